@@ -2,6 +2,7 @@
 
 mod faults;
 mod missing;
+mod partitions;
 mod refusals;
 mod series;
 

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
+use ruvector_cluster_protocol::hashing::Lineage;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 use serde::de::DeserializeOwned;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::kind::Layout;
+use crate::segment::Part;
 
 /// The version of the manifests and of the segments.
 const FORMAT: u32 = 2;
@@ -70,6 +72,9 @@ pub(crate) struct Plan<P> {
     /// That of the shard map. A restore of the control plane raises it, and may undo the splits that define the pieces.
     pub(crate) generation: u64,
     pub(crate) pieces: P,
+    /// For each piece of a partitioned collection, which partitions it can have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lineages: Vec<Lineage>,
 }
 
 /// What is written after a collection's last segment. Each key is in exactly one of the segments.
@@ -96,6 +101,9 @@ pub(crate) struct Segment {
     pub(crate) bytes: u64,
     pub(crate) crc32: u32,
     pub(crate) rows: u64,
+    /// Those of its index, if the plan has lineages. A restore of one partition then finds its files without opening others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) parts: Vec<Part>,
 }
 
 /// The size and checksum of a file.

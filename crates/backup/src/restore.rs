@@ -7,6 +7,7 @@
 //!   of a row that it had stays in effect.
 //! - A primary writes a listed row only if it is still absent, or still lost with the listed stamp. So no write is overwritten.
 //! - The backup is only read.
+//! - With `--partition`, no other partition's rows in the cluster are read or written, and only its shards have to serve.
 //!
 //! A plain restore promises a collection that equals the backup, so each run compares them again. With `--missing`, the
 //! collection is in use, so a resume continues with the first run's list.
@@ -18,6 +19,7 @@
 mod compare;
 mod destination;
 mod list;
+mod partition;
 mod select;
 mod source;
 mod tally;
@@ -60,6 +62,10 @@ pub(crate) struct Options {
     /// Restore one collection under this name, without its aliases.
     #[arg(long = "as", value_name = "NEW_NAME", value_parser = new_name)]
     new_name: Option<String>,
+    /// Restore only this partition, without aliases. The other partitions may be in use. By default, it is restored in all
+    /// collections that have partitions.
+    #[arg(long, value_name = "NAME")]
+    partition: Option<String>,
     /// Bring all deleted and lost rows back into collections that are in use. Overwrites nothing, and creates no collection or
     /// alias. An alias in --collection means the collection that has it now.
     #[arg(long)]
@@ -124,8 +130,10 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
     }
     let oldest = choices().map(|choice| choice.folder.header.began_at).min();
     let time = oldest.map(|time| format!(", as of {time}")).unwrap_or_default();
+    let partition =
+        options.partition.as_ref().map(|name| format!(" of the partition {name:?}")).unwrap_or_default();
     print_line(&format!(
-        "the restore is complete: {rows} in {}{time}",
+        "the restore is complete: {rows}{partition} in {}{time}",
         counted(jobs.len() as u64, "collection")
     ));
     Ok(())
@@ -146,21 +154,30 @@ async fn prepare<'a>(
     };
     let mut planned = Vec::new();
     for choice in choices {
-        let target = Target::choose(&cluster, choice.saved, &choice.name).await?;
+        let target = Target::choose(&cluster, &choice).await?;
         let aliases = target::missing_aliases(&cluster, &choice.name, &choice.aliases)?;
         planned.push((choice, target, aliases));
     }
     let mut jobs = Vec::new();
     for (choice, target, aliases) in planned {
         let source = Source::open(catalog, choice, options.pace, kind.noun()).await?;
-        let list = match target {
+        jobs.push(Job { source, target, aliases, list: None });
+    }
+    if let Some(partition) = &options.partition {
+        ensure!(
+            jobs.iter().any(|job| job.source.choice.totals.rows > 0),
+            "the backup has no {} of the partition {partition:?}: check the name, or choose an earlier backup with --backup",
+            kind.noun()
+        );
+    }
+    for Job { source, target, list, .. } in &mut jobs {
+        *list = match *target {
             Target::Existing { id, .. } if options.missing => {
-                Some(list_missing(&cluster, id, &source, options).await?)
+                Some(list_missing(&cluster, id, source, options).await?)
             }
-            Target::Existing { id, .. } => list_rest(&cluster, id, &source, options).await?,
+            Target::Existing { id, .. } => list_rest(&cluster, id, source, options).await?,
             Target::New(_) => source.verify().await.map(|()| None)?,
         };
-        jobs.push(Job { source, target, aliases, list });
     }
     Ok((cluster, jobs))
 }
@@ -182,6 +199,7 @@ fn choose<'a>(
         program: kind.program(),
         collections: &options.collections,
         new_name: options.new_name.as_deref(),
+        partition: options.partition.as_deref(),
         is_pinned: filter.backup.is_some(),
         serving: serving.map(|cluster| cluster.collections.iter().map(|one| &one.record).collect()),
     };

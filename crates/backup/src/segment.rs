@@ -100,7 +100,13 @@ impl Index {
 
     /// Returns a manifest's entry for the file of `bytes` bytes that ends with `trailer`.
     pub(crate) fn describe(&self, file: String, bytes: u64, trailer: &[u8]) -> Segment {
-        Segment { file, bytes, crc32: continue_crc32(self.crc32, trailer), rows: self.rows }
+        Segment {
+            file,
+            bytes,
+            crc32: continue_crc32(self.crc32, trailer),
+            rows: self.rows,
+            parts: Vec::new(),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
+use ruvector_cluster_protocol::hashing::Lineage;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::NodeStatus;
@@ -65,6 +66,7 @@ impl Source {
         let request = ReadPiece {
             collection_id: self.collection_id,
             piece: piece.clone(),
+            partition: None,
             after: after.map(Key::from),
             limit: None,
             max_bytes: Some(self.page_bytes),
@@ -112,6 +114,12 @@ pub(crate) fn pieces_of(map: &CompactMap, id: CollectionId) -> anyhow::Result<Ve
     let collection = map.collection_by_id(id).filter(|collection| collection.shard_count() > 0);
     let shards = collection.with_context(|| format!("the collection @{id} has no shards"))?.shards();
     Ok(shards.map(|shard| Piece { shard: shard.id, cuts: map.cut_count(shard.id) }).collect())
+}
+
+/// Returns the lineage of each of `pieces`, which are those of `map`. A collection without partitions has none.
+pub(crate) fn lineages_of(map: &CompactMap, id: CollectionId, pieces: &[Piece]) -> Vec<Lineage> {
+    let collection = map.collection_by_id(id);
+    pieces.iter().map(|piece| collection?.lineage(piece.shard)).collect::<Option<_>>().unwrap_or_default()
 }
 
 /// Returns the address of a shard's primary, unless it has none or that is down.

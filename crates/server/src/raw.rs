@@ -63,6 +63,13 @@ pub struct ReadPiece {
     pub collection_id: CollectionId,
     /// The piece.
     pub piece: Piece,
+    /// If set, the page has only this partition's rows.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "crate::http::partition_field"
+    )]
+    pub partition: Option<String>,
     /// `None` for the first page.
     pub after: Option<Key>,
     /// The maximum number of rows: 1 to 10,000, which is the default.

@@ -125,7 +125,7 @@ impl<D: Destination> Comparison<'_, D> {
         suspects.first().map_or(Ok(()), |key| Err(self.other_data(key)))
     }
 
-    /// Passes the key of each intact row in the collection to `visit`.
+    /// Passes the key of each intact row in the collection, or in the chosen partition, to `visit`.
     async fn scan(&self, visit: impl Fn(&Key) -> anyhow::Result<()>) -> anyhow::Result<()> {
         self.progress.replace(self.source.progress("scanned").of(None));
         let visit_page = async |page: &RowPage| {
@@ -134,13 +134,14 @@ impl<D: Destination> Comparison<'_, D> {
             self.progress.borrow_mut().advance(page.rows.len(), None);
             page.rows.iter().try_for_each(|(key, _)| visit(key))
         };
-        self.destination.scan(self.source.parallel, &visit_page).await
+        self.destination.scan(self.source.choice.partition.as_ref(), self.source.parallel, &visit_page).await
     }
 
     fn other_data(&self, key: &str) -> anyhow::Error {
         let Source { choice, noun, .. } = self.source;
+        let remedy = if choice.partition.is_some() { "delete the partition" } else { "drop or empty it" };
         anyhow!(
-            "{} has other data than the backup, such as the {noun} {key:?}: drop or empty it, add only what it lacks with \
+            "{} has other data than the backup, such as the {noun} {key:?}: {remedy}, add only what it lacks with \
              --missing, or {}",
             choice.name,
             other_name(choice.saved)

@@ -4,17 +4,19 @@ use std::cell::Cell;
 
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::NodeStatus;
 use ruvector_cluster_server::raw::{
-    Key, MissingRow, MissingRows, PIECES, Pieces, PlacedPiece, READ, ReadPiece, RowPage, RowState, STATES,
-    States, StatesRequest, WRITE_MISSING, WrittenRows,
+    Key, MissingRow, MissingRows, PIECES, Piece, Pieces, READ, ReadPiece, RowPage, RowState, STATES, States,
+    StatesRequest, WRITE_MISSING, WrittenRows,
 };
 
 use crate::client::{Client, RequestError};
 use crate::cluster::Cluster;
 use crate::kind::Row;
 use crate::progress::print_line;
+use crate::source::live_primary;
 
 const UNEXPECTED: &str = "the data node's response is invalid";
 
@@ -33,9 +35,10 @@ pub(super) trait Destination {
     /// Writes each row that is still missing. Returns the keys of the others.
     async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>>;
 
-    /// Passes all rows to `visit`, a page at a time, until that fails.
+    /// Passes all rows, or those of `partition`, to `visit`, a page at a time, until that fails.
     async fn scan(
         &self,
+        partition: Option<&Partition>,
         parallel: usize,
         visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
     ) -> anyhow::Result<()>;
@@ -98,15 +101,35 @@ impl<'a> Nodes<'a> {
         Ok(())
     }
 
+    /// Returns the pieces that can have rows of `partition`, or all pieces, with the addresses of their primaries.
+    async fn pieces(&self, partition: Option<&Partition>) -> anyhow::Result<Vec<(Piece, Option<String>)>> {
+        let Some(partition) = partition else {
+            let body = self.client.get(&self.client.path(PIECES)).await.map_err(explain)?;
+            let Pieces { pieces, .. } = serde_json::from_slice(&body).context(UNEXPECTED)?;
+            return Ok(pieces
+                .into_iter()
+                .map(|placed| (placed.piece, placed.primary.map(|node| node.addr)))
+                .collect());
+        };
+        let map = self.cluster.map().await?;
+        let collection = map.collection_by_id(self.id).context("the collection was purged")?;
+        let place = |shard| {
+            (Piece { shard, cuts: map.cut_count(shard) }, live_primary(&map, shard).map(str::to_owned))
+        };
+        Ok(collection.shards_of_partition(partition.hash()).into_iter().map(place).collect())
+    }
+
     async fn scan_piece(
         &self,
-        placed: PlacedPiece,
+        (piece, primary): (Piece, Option<String>),
+        partition: Option<&Partition>,
         visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let client = self.client.preferring(placed.primary.as_ref().map(|primary| primary.addr.as_str()));
+        let client = self.client.preferring(primary.as_deref());
         let mut request = ReadPiece {
             collection_id: self.id,
-            piece: placed.piece,
+            piece,
+            partition: partition.map(|partition| partition.name().to_owned()),
             after: None,
             limit: None,
             max_bytes: None,
@@ -154,13 +177,12 @@ impl Destination for Nodes<'_> {
 
     async fn scan(
         &self,
+        partition: Option<&Partition>,
         parallel: usize,
         visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let body = self.client.get(&self.client.path(PIECES)).await.map_err(explain)?;
-        let Pieces { pieces, .. } = serde_json::from_slice(&body).context(UNEXPECTED)?;
-        stream::iter(pieces)
-            .map(|placed| self.scan_piece(placed, visit))
+        stream::iter(self.pieces(partition).await?)
+            .map(|placed| self.scan_piece(placed, partition, visit))
             .buffer_unordered(parallel)
             .try_collect()
             .await

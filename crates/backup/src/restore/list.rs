@@ -1,7 +1,7 @@
 //! Stores the keys that a collection lacks, so that memory doesn't grow with their number. The backup's target may be read-only,
 //! so the list is on the local disk.
 //!
-//! The list of `--missing` outlasts the process. It is a directory for one collection of one cluster:
+//! The list of `--missing` outlasts the process. It is a directory for one collection of one cluster, or for one partition of it:
 //!
 //! | file | content |
 //! |---|---|
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
-use ruvector_cluster_protocol::hashing::hash_of_key;
+use ruvector_cluster_protocol::hashing::{Partition, hash_of_key};
 use ruvector_cluster_protocol::ids::{CollectionId, Position};
 use serde::{Deserialize, Serialize};
 
@@ -37,11 +37,13 @@ pub(super) struct Missing {
     pub(super) keys: Option<BTreeMap<String, Option<Position>>>,
 }
 
-/// Identifies the backup of a collection.
+/// Identifies the backup of a collection, or of one of its partitions.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     pub(super) backup: String,
     pub(super) token: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) partition: Option<Partition>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -113,7 +115,8 @@ impl List {
         }
     }
 
-    /// Opens the sealed list of a collection, whatever its origin. Without one, returns an empty list of `origin`.
+    /// Opens the sealed list of a collection or of the partition in `origin`, whatever its backup. Without one, returns an empty
+    /// list of `origin`.
     pub(super) fn durable(
         work_dir: Option<&Path>,
         cluster_id: &str,
@@ -125,7 +128,9 @@ impl List {
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
         let own = format!("ruvector-restore-{}", geteuid().as_raw());
         let own = work_dir.map_or_else(default_work_dir, Path::to_owned).join(own);
-        let directory = own.join(format!("{:016x}-{id}", hash_of_key(cluster_id)));
+        let suffix =
+            origin.partition.as_ref().map(|partition| format!("-{}", partition.hash())).unwrap_or_default();
+        let directory = own.join(format!("{:016x}-{id}{suffix}", hash_of_key(cluster_id)));
         create_private(&own).and_then(|()| create_private(&directory)).with_context(|| unusable(&own))?;
         let open = |name: &str| {
             let file = File::options()

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::UsageError;
@@ -20,6 +21,7 @@ pub(super) struct Request<'a> {
     pub(super) program: &'a str,
     pub(super) collections: &'a [String],
     pub(super) new_name: Option<&'a str>,
+    pub(super) partition: Option<&'a str>,
     /// Whether `--backup` has named the last backup. Only its own collections count then.
     pub(super) is_pinned: bool,
     /// The cluster's collections, with `--missing`.
@@ -42,6 +44,8 @@ pub(super) struct Choice<'a> {
     pub(super) fuller: Option<(&'a str, u64)>,
     pub(super) name: String,
     pub(super) aliases: Vec<String>,
+    /// If set, only its rows are restored.
+    pub(super) partition: Option<Partition>,
 }
 
 /// `history` has the backups of one cluster, oldest first.
@@ -51,7 +55,7 @@ pub(super) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyho
     let (mut choices, mut incomplete, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     let is_all = request.collections.is_empty();
     let wanted = if is_all {
-        all(&current, &dropped, request, &mut warnings)?
+        request.with_partitions(all(&current, &dropped, request, &mut warnings)?, &mut warnings)?
     } else {
         named(&current, &dropped, request)?
     };
@@ -91,6 +95,7 @@ pub(super) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyho
             program == request.program,
             "it is a backup of {program}: restore it with `{program} restore`"
         );
+        request.narrow(choice)?;
         request.rename(choice)?;
         for name in choice.aliases.iter().chain([&choice.name]) {
             let clash = || {
@@ -200,13 +205,54 @@ fn newest_complete<'a>(
                     other.entries.iter().find(|entry| entry.saved.collection.name == name)?.totals?.rows;
                 (rows > totals.rows).then_some((other.header.id.as_str(), rows))
             });
-            return Ok(Some(Choice { folder, saved, totals, without_loss, fuller, name, aliases }));
+            return Ok(Some(Choice {
+                folder,
+                saved,
+                totals,
+                without_loss,
+                fuller,
+                name,
+                aliases,
+                partition: None,
+            }));
         }
     }
     Ok(None)
 }
 
 impl Request<'_> {
+    /// With `--partition`, leaves out the collections without partitions, and adds a warning for them.
+    fn with_partitions<'a>(
+        &self,
+        records: Vec<&'a CollectionRecord>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<&'a CollectionRecord>, UsageError> {
+        if self.partition.is_none() {
+            return Ok(records);
+        }
+        let (partitioned, plain): (Vec<&CollectionRecord>, Vec<&CollectionRecord>) =
+            records.into_iter().partition(|record| record.partition_separator.is_some());
+        if partitioned.is_empty() {
+            return Err(UsageError(
+                "--partition: none of the collections to restore has partitions".to_owned(),
+            ));
+        }
+        warnings
+            .extend(plain.iter().map(|record| format!("left out {}, which has no partitions", record.name)));
+        Ok(partitioned)
+    }
+
+    /// Applies `--partition`. It restores no aliases, since an application would take the partition for the whole collection.
+    fn narrow(&self, choice: &mut Choice<'_>) -> Result<(), UsageError> {
+        let Some(name) = self.partition else { return Ok(()) };
+        let partition =
+            Partition::in_collection(name, choice.saved.collection.partition_separator).map_err(|error| {
+                UsageError(format!("--partition is invalid for the backup of {}: {error}", choice.name))
+            })?;
+        (choice.partition, choice.aliases) = (Some(partition), Vec::new());
+        Ok(())
+    }
+
     /// Applies `--as` and `--missing`, neither of which restores aliases.
     fn rename(&self, choice: &mut Choice<'_>) -> anyhow::Result<()> {
         if let Some(name) = self.new_name {
@@ -328,6 +374,22 @@ mod tests {
             outcome(&series, &[], Request { is_pinned: true, ..Request::default() }),
             "renamed@1[] from a"
         );
+    }
+
+    #[test]
+    fn partition_selects_only_partitioned_collections_and_no_aliases() {
+        let mut backup = [folder("a", &["1 v1 docs", "2 logs"])];
+        let of = |name: &'static str| Request { partition: Some(name), ..Request::default() };
+        assert!(outcome(&backup, &[], of("acme")).contains("none of the collections"));
+        backup[0].header.collections[0].partition_separator = "/".parse().ok();
+        backup[0].entries[0].saved.collection.partition_separator = "/".parse().ok();
+        assert_eq!(outcome(&backup, &[], of("acme")), "v1@1[] from a");
+        assert!(
+            outcome(&backup, &["docs", "logs"], of("acme"))
+                .contains("logs: the collection has no partitions")
+        );
+        assert!(outcome(&backup, &[], of("")).contains("must not be empty"));
+        assert!(outcome(&backup, &[], of("acme/")).contains("must not contain"));
     }
 
     #[test]

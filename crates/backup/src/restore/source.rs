@@ -1,11 +1,17 @@
 //! Reads the backup that was chosen for one collection, and divides its rows into requests.
+//!
+//! With `--partition`, no other rows leave this module, so the rest of a restore takes the partition for the whole backup.
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
+use ruvector_cluster_protocol::hashing::Partition;
+use serde::de::IgnoredAny;
 
 use super::list::Origin;
+use super::partition::may_hold;
 use super::select::Choice;
 use crate::catalog::{Catalog, Part};
 use crate::kind::Row;
+use crate::manifest::{Plan, plan_name};
 use crate::pace::{Limiter, Pace};
 use crate::progress::Progress;
 
@@ -33,15 +39,52 @@ impl<'a> Source<'a> {
     ) -> anyhow::Result<Self> {
         let limiter = pace.limiter();
         let parts = catalog.parts(choice.folder, choice.saved, &limiter).await?;
-        Ok(Self { catalog, choice, parts, parallel: pace.parallel, limiter, noun })
+        let mut source = Self { catalog, choice, parts, parallel: pace.parallel, limiter, noun };
+        if let Some(partition) = source.choice.partition.clone() {
+            source.narrow_to(&partition).await?;
+        }
+        Ok(source)
+    }
+
+    /// Drops the parts that can't have rows of `partition`. Verifies the others, and counts those rows.
+    async fn narrow_to(&mut self, partition: &Partition) -> anyhow::Result<()> {
+        let name = plan_name(self.choice.saved.collection.id);
+        let plan: Plan<IgnoredAny> = self.choice.folder.read(&self.catalog.store, &name).await?;
+        self.parts.retain(|part| match part {
+            Part::Segment(segment) => may_hold(&segment.parts, &plan.lineages, partition),
+            Part::Span(_) => true,
+        });
+        self.choice.totals.rows = self.count_rows().await?;
+        Ok(())
+    }
+
+    async fn count_rows(&self) -> anyhow::Result<u64> {
+        let counts = stream::iter(&self.parts).map(|part| async move {
+            self.limiter.take(part.bytes()).await;
+            self.rows(part).await.map(|rows| rows.len())
+        });
+        let (mut counts, mut progress) =
+            (counts.buffer_unordered(self.parallel), self.progress("verified").of(None));
+        while let Some(count) = counts.try_next().await? {
+            progress.advance(count, None);
+        }
+        Ok(progress.points())
     }
 
     pub(super) fn origin(&self) -> Origin {
-        Origin { backup: self.choice.folder.header.id.clone(), token: self.choice.saved.token.clone() }
+        Origin {
+            backup: self.choice.folder.header.id.clone(),
+            token: self.choice.saved.token.clone(),
+            partition: self.choice.partition.clone(),
+        }
     }
 
     pub(super) async fn rows(&self, part: &Part) -> anyhow::Result<Vec<Row>> {
-        self.catalog.rows(self.choice.folder, part).await
+        let mut rows = self.catalog.rows(self.choice.folder, part).await?;
+        if let Some(partition) = &self.choice.partition {
+            rows.retain(|row| partition.contains(&row.key));
+        }
+        Ok(rows)
     }
 
     /// Starts the reports of a pass over all rows.
@@ -53,6 +96,10 @@ impl<'a> Source<'a> {
 
     /// Fails at the first damaged part.
     pub(super) async fn verify(&self) -> anyhow::Result<()> {
+        if self.choice.partition.is_some() {
+            // Counting its rows has verified them.
+            return Ok(());
+        }
         let checks = stream::iter(&self.parts)
             .map(|part| self.catalog.verify(self.choice.folder, part, &self.limiter));
         let (mut checks, mut progress) = (checks.buffer_unordered(self.parallel), self.progress("verified"));

@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde_json::{Value, json};
 
+use super::select::Choice;
 use crate::cluster::{Cluster, OtherKind};
 use crate::kind::Layout;
 use crate::manifest::Saved;
@@ -32,8 +33,9 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// Fails if the collection `name` can't take the rows of `saved`. Changes nothing.
-    pub(super) async fn choose(cluster: &Cluster, saved: &Saved, name: &str) -> anyhow::Result<Self> {
+    /// Fails if the cluster can't take the rows of `choice` under its name. Changes nothing.
+    pub(super) async fn choose(cluster: &Cluster, choice: &Choice<'_>) -> anyhow::Result<Self> {
+        let (saved, name) = (choice.saved, choice.name.as_str());
         let Some(record) = cluster.find(name).map(|existing| &existing.record) else {
             ensure!(
                 name != DEFAULT_COLLECTION,
@@ -42,7 +44,12 @@ impl Target {
                 other_name(saved)
             );
             check_nodes(cluster, saved).await?;
-            return plan_creation(saved, name, &cluster.nodes).map(|request| Self::New(Box::new(request)));
+            let mut request = plan_creation(saved, name, &cluster.nodes)?;
+            if choice.partition.is_some() && name != saved.collection.name {
+                // A copy of one partition would leave all other shards empty.
+                request.num_shards = Some(1);
+            }
+            return Ok(Self::New(Box::new(request)));
         };
         ensure!(
             record.name == name,
@@ -50,6 +57,7 @@ impl Target {
             record.name,
             other_name(saved)
         );
+        check_separator(record, choice)?;
         if record.state == CollectionState::Creating {
             require_creation(cluster, record).await?;
         }
@@ -104,6 +112,25 @@ impl Target {
     }
 }
 
+/// A restore may add partitions to a whole collection, or remove them. It never moves a key from one tenant to another.
+fn check_separator(
+    present: &CollectionRecord,
+    Choice { saved, name, partition, .. }: &Choice<'_>,
+) -> anyhow::Result<()> {
+    match (present.partition_separator, saved.collection.partition_separator) {
+        (Some(now), Some(original)) if now != original => {
+            bail!(
+                "{name} has the partition separator `{now}`, but the backup has `{original}`: {}",
+                other_name(saved)
+            )
+        }
+        (None, _) if partition.is_some() => {
+            bail!("{name} has no partitions, which --partition needs: {}", other_name(saved))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Fails if the data nodes run another program, or give all their collections another layout than that of `saved`.
 async fn check_nodes(cluster: &Cluster, saved: &Saved) -> anyhow::Result<()> {
     let Some(any) = cluster.collections.iter().find(|one| one.record.state == CollectionState::Active) else {
@@ -154,6 +181,7 @@ pub(super) fn missing_aliases(
 fn differences(present: &CollectionRecord, saved: &CollectionRecord) -> Vec<String> {
     let settings = |record: &CollectionRecord| {
         let mut settings = vec![
+            ("partition_separator".to_owned(), json!(record.partition_separator)),
             ("replication_factor".to_owned(), json!(record.replication_factor)),
             ("min_in_sync".to_owned(), json!(record.min_in_sync)),
             ("split_bytes".to_owned(), json!(record.split_bytes)),
@@ -217,10 +245,12 @@ fn plan_creation(saved: &Saved, name: &str, nodes: &[Node]) -> anyhow::Result<Cr
     );
     let factor = record.replication_factor.min(u32::try_from(eligible)?);
     let mut request = CreateCollectionRequest::new(name, record.config.clone());
-    // The shards had these sizes in the source, so the restore causes no splits.
+    // The shards had these sizes in the source, so the restore causes no splits. Only a partition that was spread starts in
+    // one shard again.
     request.num_shards = Some(u32::try_from(saved.shards.clamp(1, MAX_SHARDS))?);
     (request.replication_factor, request.min_in_sync) = (Some(factor), Some(record.min_in_sync.min(factor)));
     (request.split_bytes, request.split_hot) = (Some(record.split_bytes), Some(record.split_hot));
+    request.partition_separator = record.partition_separator;
     request.split_auto = record.split_auto.then_some(true);
     (request.split_interval_ms, request.placement) =
         (Some(record.split_interval_ms), record.placement.clone());

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_server::raw::{Key, MissingRow, RowPage, RowState, digest_of};
 
@@ -58,6 +59,7 @@ impl Destination for Memory {
 
     async fn scan(
         &self,
+        _: Option<&Partition>,
         _: usize,
         visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
@@ -196,6 +198,19 @@ fn list_of_another_backup_starts_without_keys_and_marks() {
     second.reset(origin("b")).unwrap();
     assert_eq!(second.tally(1).unwrap(), Tally::default());
     assert_eq!(second.read().unwrap().0.count(), 0);
+}
+
+#[test]
+fn each_partition_has_a_list_of_its_own() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |name: Option<&str>| {
+        let partition = name.map(|name| Partition::new(name, ":".parse().unwrap()).unwrap());
+        List::durable(Some(dir.path()), "c", CollectionId(1), Origin { partition, ..Origin::default() })
+            .unwrap()
+    };
+    open(Some("../acme")).seal().unwrap();
+    let lists = [Some("../acme"), Some("acme"), None].map(open);
+    assert_eq!(lists.each_ref().map(List::is_sealed), [true, false, false]);
 }
 
 #[test]

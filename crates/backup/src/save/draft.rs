@@ -63,6 +63,7 @@ impl<'a> Draft<'a> {
     /// Reads the indexes of the segments that earlier runs have written.
     pub(super) async fn recover(&self, on_lost: OnLost) -> anyhow::Result<Ledger> {
         let (saved, mut ledger) = (&self.plan.saved, Ledger::new(self.plan.pieces.len()));
+        ledger.lists_parts = !self.plan.lineages.is_empty();
         if !self.is_resumed {
             return Ok(ledger);
         }

@@ -20,6 +20,8 @@ pub(super) struct Ledger {
     pub(super) totals: Totals,
     /// Greater than the number of every segment so far, so that a resume offers them in the order in which they continue.
     pub(super) next_number: u64,
+    /// Whether the content lists the parts of each segment.
+    pub(super) lists_parts: bool,
 }
 
 impl Ledger {
@@ -29,14 +31,18 @@ impl Ledger {
             segments: Vec::new(),
             totals: Totals::default(),
             next_number: 0,
+            lists_parts: false,
         }
     }
 
     /// Accepts a segment if each of its parts continues its piece.
-    pub(super) fn offer(&mut self, segment: Segment, index: Index) {
+    pub(super) fn offer(&mut self, mut segment: Segment, index: Index) {
         let continues = |part: &Part| matches!(self.positions.get(part.piece), Some(Position::At(at)) if *at == part.after);
         if !index.parts.iter().all(continues) {
             return;
+        }
+        if self.lists_parts {
+            segment.parts.clone_from(&index.parts);
         }
         for Part { piece, next, .. } in index.parts {
             self.positions[piece] = if next.is_some() { Position::At(next) } else { Position::End };

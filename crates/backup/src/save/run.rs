@@ -19,7 +19,7 @@ use crate::folder::{Entry, Folder};
 use crate::manifest::{Plan, Saved, Totals, new_token};
 use crate::pace::Pace;
 use crate::progress::{Progress, counted, print_line};
-use crate::source::{Source, live_primary, pieces_of, serves_pieces};
+use crate::source::{Source, lineages_of, live_primary, pieces_of, serves_pieces};
 use crate::store::{Store, StoreError};
 
 /// An older map is read again before the next collection. A map may be large, and the collections many.
@@ -167,9 +167,12 @@ impl Run {
             collection.config = config;
         }
         let saved = Saved { collection, shards: pieces.len() as u64, layout, token: new_token()? };
-        let pieces =
-            if serves_pieces(&client).await { pieces.into_iter().map(Some).collect() } else { vec![None] };
-        Ok((client, Plan { saved, generation: self.map.generation, pieces }))
+        let (lineages, pieces) = if serves_pieces(&client).await {
+            (lineages_of(&self.map, record.id, &pieces), pieces.into_iter().map(Some).collect())
+        } else {
+            (Vec::new(), vec![None])
+        };
+        Ok((client, Plan { saved, generation: self.map.generation, pieces, lineages }))
     }
 
     /// Counts a complete collection for the summary, and reports it to the cluster.

@@ -147,6 +147,7 @@ fn plan(shards: u32) -> Plan<Pieces> {
         saved,
         generation: 1,
         pieces: (0..shards).map(|id| Some(Piece { shard: ShardId(id), cuts: 0 })).collect(),
+        lineages: Vec::new(),
     }
 }
 

@@ -67,13 +67,13 @@ pub trait RawService: Clone + Send + Sync + 'static {
 }
 
 async fn ask<P: RawService>(
-    service: &P,
+    node: &DataNode<P::Store>,
     query: RawQuery,
     options: &SearchOptions,
 ) -> Result<Vec<RawReply>, ApiError> {
     let unsupported = || ApiError::unsupported("this node's store does not serve raw rows".to_owned());
     let query = P::query(query).ok_or_else(unsupported)?;
-    let found = service.node().try_search_with(query, options).await?.found;
+    let found = node.try_search_with(query, options).await?.found;
     found.into_iter().map(|found| P::reply(found).ok_or_else(mismatch)).collect()
 }
 

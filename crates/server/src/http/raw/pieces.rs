@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{DEFAULT_COLLECTION, NodeAddr, NodeStatus};
 
 use super::{RawQuery, RawReply, RawService, ask, check_collection, mismatch, parse, reject_parameters};
 use crate::http::round::ROUND_BYTES;
-use crate::http::{ApiError, MAX_ROWS, Round, Scroll, count_shards};
+use crate::http::{ApiError, MAX_ROWS, Round, Scroll, count_shards, in_partition};
 use crate::raw::{BINARY, PRIMARY_ADDR, Piece, Pieces, PlacedPiece, ReadPiece, RowPage};
 
 /// The size of a page, unless the request sets `max_bytes`. The budget for responses covers 32 of them.
@@ -69,14 +69,15 @@ pub async fn read_piece<P: RawService>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     reject_parameters(&uri)?;
-    let ReadPiece { collection_id, piece, after, limit, max_bytes } = parse(
+    let ReadPiece { collection_id, piece, partition, after, limit, max_bytes } = parse(
         &headers,
         body,
-        "`collection_id`, `piece`, `after`, `limit` and `max_bytes`",
+        "`collection_id`, `piece`, `partition`, `after`, `limit` and `max_bytes`",
         Ok::<ReadPiece, ApiError>,
     )
     .await?;
     check_collection(&service, collection_id)?;
+    let node = in_partition(service.node(), partition.as_deref())?;
     after.as_deref().map_or(Ok(()), |key| P::KEY.check(key))?;
     let limit = in_range("limit", limit.unwrap_or(MAX_ROWS), MAX_ROWS)?;
     let max_bytes = in_range("max_bytes", max_bytes.unwrap_or(DEFAULT_BYTES), ROUND_BYTES)?;
@@ -86,7 +87,7 @@ pub async fn read_piece<P: RawService>(
     let mut scroll = Scroll::new(after, limit);
     while let Some(window) = scroll.window_of_first_rows(parts, max_bytes) {
         let mut round = Round::default();
-        for reply in ask(&service, RawQuery::Page(window), &options).await? {
+        for reply in ask::<P>(&node, RawQuery::Page(window), &options).await? {
             let RawReply::Page(page) = reply else { return Err(mismatch()) };
             round.add(page);
         }

@@ -63,7 +63,7 @@ pub async fn read_states<P: RawService>(
     for keys in groups_of(service.node(), batch.keys()) {
         let mut options = SearchOptions::default();
         options.keys = Some(keys.clone());
-        for reply in ask(&service, RawQuery::States(keys), &options).await? {
+        for reply in ask::<P>(service.node(), RawQuery::States(keys), &options).await? {
             let RawReply::States(states) = reply else { return Err(mismatch()) };
             found.extend(states);
         }
