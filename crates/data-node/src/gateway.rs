@@ -10,7 +10,7 @@
 //! A read of a lost row is not retried ([`damaged_rows`]).
 //!
 //! A request stays within one collection. It fails once the map or a primary shows that the collection has lost the request's
-//! name ([`fence`]).
+//! name ([`fence`]). It may be limited to one [`partition`] of that collection.
 //!
 //! A *stale* read or search may return outdated data, so any in-sync copy can serve it. The gateway never waits for a control
 //! node once it has a map.
@@ -22,6 +22,7 @@ mod forward;
 pub(crate) mod limits;
 mod local;
 mod min_in_sync;
+mod partition;
 pub(crate) mod piece;
 pub(crate) mod request_error;
 mod search;
@@ -241,6 +242,10 @@ impl<S: ShardStore> Gateway<S> {
         key: &Key,
         epoch: Option<Epoch>,
     ) -> Result<PointRead, RequestError> {
+        // Servers read the empty key to have a primary confirm a name. No row of a partitioned collection has it.
+        if !key.is_empty() {
+            scope.check_key(key)?;
+        }
         let _permit = self.account(scope.id()).limits.reads.take()?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
@@ -274,7 +279,7 @@ impl<S: ShardStore> Gateway<S> {
         }
         Err(damage
             .unrepaired(shard)
-            .unwrap_or_else(|| self.unavailable(shard, Consistency::Linearizable))
+            .unwrap_or_else(|| self.unavailable(scope, shard, Consistency::Linearizable))
             .into())
     }
 
@@ -311,8 +316,10 @@ impl<S: ShardStore> Gateway<S> {
         mut call: ReadCall,
     ) -> Result<ReadOutcome<Write>, RequestError> {
         let (fence, keys) = (call.fence.take(), [call.key.clone()]);
-        let outcome =
-            self.collections().fenced(fence.as_ref(), || local::read(&self.copies, shard, call)).await?;
+        let outcome = self
+            .collections()
+            .fenced_for(&[shard], fence.as_ref(), || local::read(&self.copies, shard, call))
+            .await?;
         Ok(ReadOutcome::new(outcome, || self.damaged_rows(shard, Some(&keys))))
     }
 

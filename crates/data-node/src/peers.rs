@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Call, ControlClient};
-use ruvector_cluster_protocol::hashing::hash_of_key;
+use ruvector_cluster_protocol::hashing::{Partition, hash_of_key};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::Node;
@@ -117,6 +117,9 @@ pub(crate) struct ReadCall {
 pub(crate) struct SearchCall<Q> {
     /// The query.
     pub(crate) query: Q,
+    /// Limits the query to these keys. Older builds would ignore this field, but hold no partitioned shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partition: Option<Partition>,
     /// The shards, and the epochs that they were routed by.
     pub(crate) shards: Vec<(ShardId, Option<Epoch>)>,
     /// The number of cuts that the caller knows for each of these shards that has any.

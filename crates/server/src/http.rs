@@ -7,6 +7,7 @@ mod cursor;
 mod list;
 mod metering;
 mod parsing;
+mod partition;
 mod problem;
 pub mod raw;
 mod request;
@@ -33,6 +34,7 @@ pub use body::{Checks, Operation, check_content_type, name_of, off_runtime, pars
 pub use collections::{named_collection, operation_of};
 pub use cursor::cursor_of;
 pub use list::List;
+pub use partition::{in_partition, partition_field};
 pub use problem::ApiError;
 pub use request::{SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_options, with_epoch};
 pub use response::{Reservation, ResponseBudget};

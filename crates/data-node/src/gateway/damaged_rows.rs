@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::ShardId;
 use tokio::time::Instant;
 
@@ -39,6 +40,11 @@ impl DamageReports {
         {
             self.0.insert(shard, (rows, Instant::now()));
         }
+    }
+
+    /// Forgets the keys outside `partition`, so that no error names them.
+    pub(super) fn conceal_others(&mut self, partition: &Partition) {
+        self.0.values_mut().for_each(|(rows, _)| rows.keys.retain(|key| partition.contains(key)));
     }
 
     /// Fails if one of the `unserved` shards has lost a row that the request needs.
@@ -74,6 +80,8 @@ impl DamageReports {
 fn subject(DamagedRows { keys, count, .. }: &DamagedRows) -> String {
     let named: Vec<String> = keys.iter().take(MAX_NAMED).map(|key| format!("{key:?}")).collect();
     match (count.saturating_sub(named.len() as u64), named.join(", ")) {
+        (1, named) if named.is_empty() => "1 row is".to_owned(),
+        (others, named) if named.is_empty() => format!("{others} rows are"),
         (0, named) if *count == 1 => format!("{named} is"),
         (0, named) => format!("{named} are"),
         (others, named) => format!("{named} and {others} more are"),
@@ -136,6 +144,17 @@ mod tests {
         assert!(error.starts_with(r#""a" is damaged in shard 2, and the repair did not finish"#), "{error}");
         tokio::time::sleep(REPORT_VALID_FOR).await;
         assert_eq!(reports.unrepaired(shard), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rows_of_other_partitions_are_only_counted() {
+        for (name, start) in [("a", r#""a/1" and 1 more are damaged"#), ("b", "2 rows are damaged")] {
+            let (mut reports, shard) = (DamageReports::default(), ShardId(2));
+            reports.add(shard, rows(&["a/1", "ab/1"], 2, false));
+            reports.conceal_others(&Partition::new(name, "/".parse().unwrap()).unwrap());
+            let error = reports.unrepaired(shard).unwrap().to_string();
+            assert!(error.starts_with(start), "{error}");
+        }
     }
 
     #[tokio::test]

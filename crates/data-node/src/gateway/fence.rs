@@ -3,11 +3,15 @@
 //! A gateway resolves a name from its cached map, which may be outdated for any time. So each call carries the name, and the
 //! revision of the record that had it. The called node refuses if its own record is newer and lacks the name. The control nodes
 //! know when every primary has a record, and so when no new request is served by the old target.
+//!
+//! The fence also has the separator of a partitioned collection. A gateway that doesn't send it would route keys to the wrong shards,
+//! and would search all partitions, so its calls are refused.
 
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::hashing::{Partition, Separator};
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
@@ -30,15 +34,34 @@ impl NameFence {
 
 /// The collection that a request goes to. Without a fence, that is `default`, under a name that it can't lose.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Scope(pub(crate) Option<Arc<NameFence>>);
+pub(crate) struct Scope {
+    fence: Option<Arc<NameFence>>,
+    /// Limits the request to these keys, and to their shards.
+    pub(crate) partition: Option<Partition>,
+}
 
 impl Scope {
+    /// Returns the whole collection of `record`, which was found by `name`.
+    pub(crate) fn of(record: &CollectionRecord, name: &str) -> Self {
+        let fence = NameFence {
+            collection: record.id,
+            name: name.to_owned(),
+            revision: record.revision,
+            partition_separator: record.partition_separator,
+        };
+        Self { fence: Some(Arc::new(fence)), partition: None }
+    }
+
+    pub(crate) fn separator(&self) -> Option<Separator> {
+        self.fence()?.partition_separator
+    }
+
     pub(crate) fn id(&self) -> CollectionId {
-        self.0.as_ref().map_or(CollectionId::DEFAULT, |fence| fence.collection)
+        self.fence().map_or(CollectionId::DEFAULT, |fence| fence.collection)
     }
 
     pub(crate) fn fence(&self) -> Option<&NameFence> {
-        self.0.as_deref()
+        self.fence.as_deref()
     }
 
     /// Returns the collection in `map`, unless it has lost the name there.
@@ -62,6 +85,31 @@ impl Scope {
 }
 
 impl<S: ShardStore> Collections<S> {
+    /// Like [`Collections::fenced`], for a call that may come from another build. It needs the marker if one of its `shards` is
+    /// partitioned. That too is checked twice, since a shard's first record may arrive while the call waits.
+    pub(super) async fn fenced_for<F: Future>(
+        &self,
+        shards: &[ShardId],
+        fence: Option<&NameFence>,
+        call: impl FnOnce() -> F,
+    ) -> Result<F::Output, RequestError> {
+        self.check_marker(shards, fence)?;
+        let result = self.fenced(fence, call).await?;
+        self.check_marker(shards, fence).map(|()| result)
+    }
+
+    fn check_marker(&self, shards: &[ShardId], fence: Option<&NameFence>) -> Result<(), RequestError> {
+        let marker = fence.and_then(|fence| fence.partition_separator);
+        let differs =
+            |shard: &&ShardId| self.partitioning(**shard).is_some_and(|own| Some(own.separator) != marker);
+        match shards.iter().find(differs) {
+            None => Ok(()),
+            Some(shard) => Err(RequestError::InvalidPartition(format!(
+                "shard {shard} is partitioned, but the call lacks its separator: upgrade the calling data node"
+            ))),
+        }
+    }
+
     /// Runs `call` on this node's copies, and returns its result unless the collection has lost the name.
     ///
     /// The name is checked again afterwards. A call may wait until this node is promoted, and the record that comes with the

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 
 use super::limits::SearchThreads;
@@ -17,6 +18,12 @@ use crate::replica::wire::Write;
 use crate::storage::journaled::Kept;
 use crate::storage::node_store::NodeCopies;
 use crate::store::ShardStore;
+
+/// A query, and the partition that it is limited to.
+pub(super) struct ScopedQuery<Q> {
+    pub(super) query: Q,
+    pub(super) partition: Option<Partition>,
+}
 
 /// Reads the last write of a key, if this node's copy may serve the call.
 pub(super) async fn read<S: ShardStore>(
@@ -41,11 +48,13 @@ pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
     threads: &SearchThreads<'_>,
     (shard, epoch, cut_count): (ShardId, Option<Epoch>, usize),
-    query: Arc<S::Query>,
+    scoped: Arc<ScopedQuery<S::Query>>,
     consistency: Consistency,
     max_wait: Option<Duration>,
 ) -> Outcome<S::Found> {
-    let search = move |store: &Kept<S>| logged(shard, store, store.search_part(cut_count, &query));
+    let search = move |store: &Kept<S>| {
+        logged(shard, store, store.search_part(cut_count, scoped.partition.as_ref(), &scoped.query))
+    };
     // Odd while the search is queued or running.
     let steps = &AtomicUsize::new(0);
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {

@@ -81,6 +81,9 @@ pub enum RequestError {
     /// The collection's config is invalid: 422.
     #[error("{0}; nothing was done")]
     UnusableCollection(String),
+    /// The partition is invalid, or a key has none or another one: 422.
+    #[error("{0}; nothing was done")]
+    InvalidPartition(String),
     /// The collection no longer has the name that this variant carries: 409. Writes may have taken effect in that collection.
     /// [`DataNode::follow_name`](crate::node::DataNode::follow_name) finds the name's new collection.
     #[error("{0:?} no longer refers to the same collection")]
@@ -106,7 +109,7 @@ impl RequestError {
             Self::Denied(denied) => denied.status(),
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             Self::NoCollection(_) => StatusCode::NOT_FOUND,
-            Self::UnusableCollection(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Self::UnusableCollection(_) | Self::InvalidPartition(_) => StatusCode::UNPROCESSABLE_ENTITY,
             Self::CollectionChanged(_) | Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
             Self::Failed(GatewayError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed(GatewayError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
@@ -126,6 +129,7 @@ impl RequestError {
             | Self::Unsupported(_)
             | Self::NoCollection(_)
             | Self::UnusableCollection(_)
+            | Self::InvalidPartition(_)
             | Self::CollectionChanged(_) => false,
             Self::Denied(denied) => denied.status().is_server_error(),
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),

@@ -2,6 +2,8 @@
 //! primary, and makes one call to each node that holds any of the primaries. For a *stale* search, which may return outdated
 //! results, the node chooses any in-sync copy of each shard instead. It prefers its own copy, as for a stale read (see the
 //! module `stale`). A copy whose index is not ready (a *cold* one) declines, and is asked again after all others.
+//!
+//! The search of one partition asks only the shards that have its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,13 +12,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
+use ruvector_cluster_protocol::hashing::{Partition, PartitionHash};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
 use super::damaged_rows::DamageReports;
-use super::local;
+use super::local::{self, ScopedQuery};
 use super::piece::Piece;
 use super::slow_search::{NodeWaits, SearchTimer};
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
@@ -56,6 +59,7 @@ impl SearchOptions {
         &self,
         map: &CompactMap,
         collection: CollectionView<'_>,
+        partition: Option<PartitionHash>,
     ) -> Result<BTreeSet<ShardId>, GatewayError> {
         if let Some(piece) = &self.piece {
             let unknown = || {
@@ -64,11 +68,16 @@ impl SearchOptions {
                     collection.id
                 ))
             };
-            return piece.shards(map, collection.id).map(BTreeSet::from_iter).ok_or_else(unknown);
+            let mut shards = BTreeSet::from_iter(piece.shards(map, collection.id).ok_or_else(unknown)?);
+            if let Some(own) = partition.map(|hash| collection.shards_of_partition(hash)) {
+                shards.retain(|shard| own.binary_search(shard).is_ok());
+            }
+            return Ok(shards);
         }
-        Ok(match &self.keys {
-            Some(keys) => keys.iter().map(|key| collection.shard_of_key(key)).collect(),
-            None => collection.shards().map(|shard| shard.id).collect(),
+        Ok(match (&self.keys, partition) {
+            (Some(keys), _) => keys.iter().map(|key| collection.shard_of_key(key)).collect(),
+            (None, Some(hash)) => collection.shards_of_partition(hash).into_iter().collect(),
+            (None, None) => collection.shards().map(|shard| shard.id).collect(),
         })
     }
 }
@@ -101,6 +110,8 @@ type CutCounts = BTreeMap<ShardId, usize>;
 /// What a search has learned about where to send its pending shards.
 #[derive(Default)]
 struct Routes {
+    /// The partition that the search is limited to.
+    partition: Option<PartitionHash>,
     /// The cuts of the pending shards.
     cuts: CutCounts,
     /// For a linearizable search: the primaries that refusals have named.
@@ -141,10 +152,14 @@ impl Routes {
 
     /// Replaces each pending shard that has split by its parts. A shard that was searched before its cut covers both halves.
     fn follow_cuts(&mut self, map: &CompactMap, pending: &BTreeSet<ShardId>) -> BTreeSet<ShardId> {
-        let parts = pending
-            .iter()
-            .flat_map(|shard| map.parts_of(*shard, self.cuts.get(shard).copied().unwrap_or(0)))
-            .collect();
+        let parts_of = |shard: &ShardId| {
+            let cut_count = self.cuts.get(shard).copied().unwrap_or(0);
+            match self.partition {
+                Some(hash) => map.parts_of_partition(*shard, cut_count, hash),
+                None => map.parts_of(*shard, cut_count),
+            }
+        };
+        let parts = pending.iter().flat_map(parts_of).collect();
         self.plan(map, parts)
     }
 
@@ -234,6 +249,7 @@ impl<S: ShardStore> Gateway<S> {
         query: S::Query,
         options: &SearchOptions,
     ) -> Result<Searched<S::Found>, RequestError> {
+        options.keys.iter().flatten().try_for_each(|key| scope.check_key(key))?;
         let limits = &self.account(scope.id()).limits;
         let (held, running) = match options.consistency() {
             Consistency::Linearizable => (&limits.searches, &limits.running_searches),
@@ -242,12 +258,14 @@ impl<S: ShardStore> Gateway<S> {
         let _permit = held.take()?;
         let mut timer = SearchTimer::start(self, scope.id());
         let mut attempts = Attempts::new(scope, &self.server_state);
-        let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
+        let scoped = Arc::new(ScopedQuery { query, partition: scope.partition.clone() });
+        let partition = scope.partition.as_ref().map(Partition::hash);
+        let mut routes = Routes { partition, ..Routes::default() };
         let mut pending = self
             .map(&attempts)
             .await
-            .and_then(|map| Ok(routes.plan(&map, options.shards(&map, scope.view(&map)?)?)))?;
-        let mut sources = Vec::new();
+            .and_then(|map| Ok(routes.plan(&map, options.shards(&map, scope.view(&map)?, partition)?)))?;
+        let (mut found, mut sources) = (Vec::new(), Vec::new());
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
             let permit = permit?;
@@ -255,7 +273,7 @@ impl<S: ShardStore> Gateway<S> {
             timer.attempts += 1;
             let calls = asked
                 .values()
-                .map(|shards| self.search_node(shards, &query, options, &attempts, &timer.waits));
+                .map(|shards| self.search_node(shards, &scoped, options, &attempts, &timer.waits));
             let answers = running.run(permit, join_all(calls)).await;
             for (shards, answer) in asked.values().zip(answers) {
                 for (shard, body) in routes.record(shards, answer?, &mut attempts) {
@@ -268,7 +286,7 @@ impl<S: ShardStore> Gateway<S> {
                 asked.values().flat_map(|node| &node.shards).any(|(id, _)| pending.contains(id));
             let next_step = routes.next_step(&pending);
             if next_step != NextStep::Continue && !options.partial {
-                self.check_not_lost(&query, &pending, &mut routes.damage)?;
+                self.check_not_lost(&scoped.query, &pending, &mut routes.damage)?;
             }
             match next_step {
                 NextStep::Continue => {}
@@ -286,8 +304,11 @@ impl<S: ShardStore> Gateway<S> {
         }
         match pending.first() {
             Some(shard) if !options.partial => {
+                scope.partition.iter().for_each(|own| routes.damage.conceal_others(own));
                 let unrepaired = routes.damage.unrepaired(*shard);
-                Err(unrepaired.unwrap_or_else(|| self.unavailable(*shard, options.consistency())).into())
+                Err(unrepaired
+                    .unwrap_or_else(|| self.unavailable(scope, *shard, options.consistency()))
+                    .into())
             }
             Some(_) | None => Ok(Searched { found, sources, missing: pending.into_iter().collect() }),
         }
@@ -347,14 +368,15 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         call: SearchCall<S::Query>,
     ) -> Result<Vec<ReadOutcome<S::Found>>, RequestError> {
-        let SearchCall { query, shards, cuts, if_warm, consistency, partial, fence, .. } = call;
+        let SearchCall { query, partition, shards, cuts, if_warm, consistency, partial, fence, .. } = call;
         let options =
             SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None, piece: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
-        let query = Arc::new(query);
+        let scoped = Arc::new(ScopedQuery { query, partition });
+        let ids: Vec<ShardId> = shards.iter().map(|(shard, _)| *shard).collect();
         self.collections()
-            .fenced(fence.as_ref(), || {
-                self.search_until(shards, (&cuts, &if_warm), &query, &options, deadline)
+            .fenced_for(&ids, fence.as_ref(), || {
+                self.search_until(shards, (&cuts, &if_warm), &scoped, &options, deadline)
             })
             .await
     }
@@ -364,15 +386,15 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
         (cuts, if_warm): (&CutCounts, &BTreeSet<ShardId>),
-        query: &Arc<S::Query>,
+        scoped: &Arc<ScopedQuery<S::Query>>,
         options: &SearchOptions,
         deadline: Instant,
     ) -> Vec<ReadOutcome<S::Found>> {
         let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
-        let threads = self.threads.search();
+        let (threads, query) = (self.threads.search(), &scoped.query);
         let each = shards.into_iter().map(|(shard, epoch)| {
             let routed = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
-            let search = local::search(&self.copies, &threads, routed, query.clone(), consistency, max_wait);
+            let search = local::search(&self.copies, &threads, routed, scoped.clone(), consistency, max_wait);
             let is_cold = || self.copies.store(shard).and_then(|store| store.search_backlog()) > Some(0);
             // A query for certain keys needs no index.
             let declines = if_warm.contains(&shard) && is_cold() && S::keys_of(query).is_none();
@@ -390,7 +412,7 @@ impl<S: ShardStore> Gateway<S> {
     async fn search_node(
         &self,
         NodeShards { at, shards, cuts, if_warm }: &NodeShards,
-        query: &Arc<S::Query>,
+        scoped: &Arc<ScopedQuery<S::Query>>,
         options: &SearchOptions,
         attempts: &Attempts,
         waits: &NodeWaits,
@@ -399,11 +421,12 @@ impl<S: ShardStore> Gateway<S> {
         let fence = attempts.scope.fence();
         if at.node == self.node {
             let search =
-                || self.search_until(shards.clone(), (cuts, if_warm), query, options, attempts.deadline);
+                || self.search_until(shards.clone(), (cuts, if_warm), scoped, options, attempts.deadline);
             return self.collections().fenced(fence, search).await.map(NodeAnswer::Searched);
         }
         let call = SearchCall {
-            query: &**query,
+            query: &scoped.query,
+            partition: scoped.partition.clone(),
             shards: shards.clone(),
             cuts: cuts.clone(),
             if_warm: if_warm.clone(),
@@ -431,7 +454,59 @@ impl<S: ShardStore> Gateway<S> {
 
 #[cfg(test)]
 mod tests {
+    use ruvector_cluster_protocol::ids::CollectionId;
+    use ruvector_cluster_protocol::wire::CollectionRecord;
+    use serde_json::json;
+
     use super::*;
+
+    const ID: CollectionId = CollectionId(1);
+
+    /// Returns a map with the first `count` of five cuts, some of which spread the partition `big`.
+    fn map_after(count: usize) -> CompactMap {
+        let mut record = CollectionRecord::default();
+        (record.id, record.num_shards, record.partition_separator) = (ID, 1, "/".parse().ok());
+        let row = json!({"epoch": 1, "primary": null, "replicas": [], "in_sync": []});
+        let big = Some(PartitionHash::of("big"));
+        let cuts =
+            [(1, 2, big), (1, 3, None), (2, 4, big), (4, 5, None), (3, 6, big)].map(|(from, id, spread)| {
+                let mut cut = row.clone();
+                (cut["id"], cut["from"], cut["spread"]) = (json!(id), json!(from), json!(spread));
+                cut
+            });
+        let map = json!({
+            "generation": 1, "revision": count, "cluster_id": "c", "key_hash": "xxh64", "shard_hash": "jump",
+            "num_shards": 1, "replication_factor": 1, "nodes": {}, "shards": [row],
+            "partitioned": [{"record": record, "shards": [row], "split_off": cuts[..count]}],
+        });
+        CompactMap::from_full(serde_json::from_value(map).unwrap())
+    }
+
+    #[test]
+    fn search_of_a_partition_follows_later_cuts_only_to_the_keys_that_it_lacks() {
+        let new = map_after(5);
+        let now = new.collection_by_id(ID).unwrap();
+        for old in (0..=5).map(map_after) {
+            let then = old.collection_by_id(ID).unwrap();
+            for name in ["big", "a", "b", "c"] {
+                let partition = Some(PartitionHash::of(name));
+                let keys: Vec<String> = (0..200).map(|n| format!("{name}/{n}")).collect();
+                let shards = SearchOptions::default().shards(&old, then, partition).unwrap();
+                assert_eq!(shards, BTreeSet::from_iter(keys.iter().map(|key| then.shard_of_key(key))));
+                for &refusing in &shards {
+                    let mut routes = Routes { partition, ..Routes::default() };
+                    routes.plan(&old, shards.clone());
+                    let lacking = keys.iter().filter(|key| then.shard_of_key(key) == refusing);
+                    let expected = BTreeSet::from_iter(lacking.map(|key| now.shard_of_key(key)));
+                    assert_eq!(
+                        routes.follow_cuts(&new, &[refusing].into()),
+                        expected,
+                        "{name} in {refusing}"
+                    );
+                }
+            }
+        }
+    }
 
     #[test]
     fn cold_copies_are_asked_again_last_and_then_serve() {

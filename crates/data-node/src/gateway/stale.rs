@@ -33,6 +33,7 @@ impl<S: ShardStore> Gateway<S> {
     /// # Errors
     /// [`RequestError`].
     pub(crate) async fn read_stale(&self, scope: &Scope, key: &Key) -> Result<PointRead, RequestError> {
+        scope.check_key(key)?;
         let _permit = self.account(scope.id()).limits.stale_reads.take()?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
@@ -47,7 +48,10 @@ impl<S: ShardStore> Gateway<S> {
             self.wait_for_map(&mut attempts).await;
             self.follow_key(key, &mut shard, &mut attempts)?;
         }
-        Err(damage.unrepaired(shard).unwrap_or_else(|| self.unavailable(shard, Consistency::Stale)).into())
+        Err(damage
+            .unrepaired(shard)
+            .unwrap_or_else(|| self.unavailable(scope, shard, Consistency::Stale))
+            .into())
     }
 
     /// Returns the nodes that can serve a stale read of `shard`. The one to try first comes last.

@@ -5,6 +5,7 @@
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 
+use super::fence::Scope;
 use super::{Gateway, HOLD_MS};
 use crate::gateway::request_error::GatewayError;
 use crate::peers::Consistency;
@@ -14,7 +15,12 @@ use crate::store::content::Content;
 
 impl<S: ShardStore> Gateway<S> {
     /// Returns the error for a request that `shard` has not served in time.
-    pub(super) fn unavailable(&self, shard: ShardId, consistency: Consistency) -> GatewayError {
+    pub(super) fn unavailable(
+        &self,
+        scope: &Scope,
+        shard: ShardId,
+        consistency: Consistency,
+    ) -> GatewayError {
         let copy = match consistency {
             Consistency::Linearizable => "primary",
             Consistency::Stale => "in-sync copy",
@@ -28,7 +34,12 @@ impl<S: ShardStore> Gateway<S> {
             text += "; the shard has damaged rows, which the cluster's health lists";
         }
         if let Some(fault) = search_fault::of(&self.copies, shard) {
-            text += &format!("; this node's index of the shard can't answer: {fault}");
+            text += "; this node's index of the shard can't answer: ";
+            text += &match scope.separator() {
+                // The fault may name another partition's row.
+                Some(_) => "see the cluster's health".to_owned(),
+                None => fault.to_string(),
+            };
         }
         if self.lease.runs() {
             let copies = self.router.in_sync_copies(shard);

@@ -67,6 +67,7 @@ impl<S: ShardStore> Gateway<S> {
         let refused = |error: RequestError| {
             BatchError::new(error, points.iter().map(|write| write.key.clone()).collect(), Vec::new())
         };
+        points.iter().try_for_each(|write| scope.check_key(&write.key)).map_err(refused)?;
         let account = self.account(scope.id());
         let _permit = account.limits.writes.take().map_err(refused)?;
         let _keys = account.limits.keys.take_for(points.len()).map_err(refused)?;
@@ -118,7 +119,7 @@ impl<S: ShardStore> Gateway<S> {
         if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
             return Ok(vec![Outcome::Unavailable; writes.len()]);
         }
-        self.collections().fenced(fence.as_ref(), || self.submit(shard, epoch, writes)).await
+        self.collections().fenced_for(&[shard], fence.as_ref(), || self.submit(shard, epoch, writes)).await
     }
 
     /// Passes writes to this node's copy.
@@ -185,7 +186,7 @@ impl<S: ShardStore> Gateway<S> {
                 Err(changed) => break changed,
             }
             if attempts.is_over() {
-                break self.timed_out(shard, throttling).into();
+                break self.timed_out(&attempts.scope, shard, throttling).into();
             }
             let target = match self.target(shard, &mut attempts, epoch) {
                 Ok(target) => target,
@@ -249,12 +250,12 @@ impl<S: ShardStore> Gateway<S> {
         BatchError { why_unknown, ..BatchError::new(error, not_written, unknown) }
     }
 
-    fn timed_out(&self, shard: ShardId, throttling: Option<Throttling>) -> GatewayError {
+    fn timed_out(&self, scope: &Scope, shard: ShardId, throttling: Option<Throttling>) -> GatewayError {
         match throttling {
             Some(Throttling(node)) => GatewayError::Unavailable(format!(
                 "{node}, the primary of shard {shard}, is overloaded and throttled the writes"
             )),
-            None => self.unavailable(shard, Consistency::Linearizable),
+            None => self.unavailable(scope, shard, Consistency::Linearizable),
         }
     }
 

@@ -1,9 +1,10 @@
-//! Resolves the name of a collection to a handle whose requests go to that collection.
+//! Resolves the name of a collection to a handle whose requests go to that collection, or to one of its partitions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::hashing::{Partition, Separator};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState};
@@ -11,7 +12,6 @@ use tokio::time::timeout;
 
 use crate::gateway::fence::Scope;
 use crate::node::{DataNode, GatewayError, RequestError};
-use crate::peers::name_fence::NameFence;
 use crate::storage::collections::options_of;
 use crate::store::ShardStore;
 
@@ -48,9 +48,11 @@ impl<S: ShardStore> DataNode<S> {
     }
 
     /// Resolves this handle's name again, after [`RequestError::CollectionChanged`]. Waits until the cached map has the change.
+    /// The new handle keeps this one's partition.
     ///
     /// # Errors
-    /// Those of [`DataNode::collection`], and [`GatewayError::Unavailable`] if the change doesn't arrive in time.
+    /// Those of [`DataNode::collection`] and [`DataNode::in_partition`], and [`GatewayError::Unavailable`] if the change
+    /// doesn't arrive in time.
     pub async fn follow_name(&self) -> Result<Self, RequestError> {
         let Some(fence) = self.scope.fence() else { return Ok(self.clone()) };
         let has_change = |map: &CompactMap| {
@@ -58,7 +60,43 @@ impl<S: ShardStore> DataNode<S> {
             record.is_none_or(|record| record.revision > fence.revision)
         };
         timeout(RESOLVE_WITHIN, self.until_map(has_change)).await.map_err(|_| outdated(&fence.name))?;
-        self.collection(&fence.name).await
+        let whole = self.collection(&fence.name).await?;
+        match self.partition() {
+            Some(partition) => whole.in_partition(partition.name()),
+            None => Ok(whole),
+        }
+    }
+
+    /// Returns a handle that is limited to one partition of this handle's collection. Its searches ask only that partition's
+    /// shards, whose stores get it from [`View::partition`](crate::node::View::partition). It refuses the keys of other partitions.
+    ///
+    /// # Errors
+    /// [`RequestError::InvalidPartition`] if the collection has no partitions, or this handle is limited to another one. Also if
+    /// `name` is empty, has the separator, or exceeds 512 bytes.
+    pub fn in_partition(&self, name: &str) -> Result<Self, RequestError> {
+        Ok(Self {
+            inner: self.inner.clone(),
+            scope: self.scope.narrowed(name)?,
+            options: self.options.clone(),
+        })
+    }
+
+    /// Returns the partition that this handle is limited to.
+    pub fn partition(&self) -> Option<&Partition> {
+        self.scope.partition.as_ref()
+    }
+
+    /// Returns the separator of this handle's collection, if that is partitioned.
+    pub fn partition_separator(&self) -> Option<Separator> {
+        self.scope.separator()
+    }
+
+    /// Checks the partition of `key`, as reads and writes do.
+    ///
+    /// # Errors
+    /// [`RequestError::InvalidPartition`] if a key of a partitioned collection has no partition, or is outside this handle's.
+    pub fn check_key(&self, key: &str) -> Result<(), RequestError> {
+        self.scope.check_key(key)
     }
 
     /// Returns the id of the collection that this handle's requests go to.
@@ -91,13 +129,10 @@ impl<S: ShardStore> DataNode<S> {
                 options: inner.store_options.clone(),
             }));
         };
-        let fence = NameFence { collection: record.id, name: name.to_owned(), revision: record.revision };
         Some(match options_of::<S>(&inner.store_options, record) {
-            Ok(options) => Ok(Self {
-                inner: inner.clone(),
-                scope: Scope(Some(Arc::new(fence))),
-                options: Arc::new(options),
-            }),
+            Ok(options) => {
+                Ok(Self { inner: inner.clone(), scope: Scope::of(record, name), options: Arc::new(options) })
+            }
             Err(why) => {
                 Err(RequestError::UnusableCollection(format!("cannot use collection {name:?}: {why}")))
             }

@@ -1,6 +1,7 @@
 //! Defines the part of a forwarded request that names its collection. `gateway/fence.rs` has the rules.
 
 use http::StatusCode;
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,9 @@ pub(crate) struct NameFence {
     pub(crate) name: String,
     /// The revision of the gateway's record.
     pub(crate) revision: Revision,
+    /// The *marker* of a partitioned collection. It shows that the gateway routes and filters by partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partition_separator: Option<Separator>,
 }
 
 impl NameFence {

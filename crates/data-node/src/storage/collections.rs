@@ -174,11 +174,6 @@ impl<S: ShardStore> Collections<S> {
         Partitioning::of(state.by_id.get(state.by_shard.get(&shard)?)?.record.as_ref()?)
     }
 
-    /// Whether a shard is known to belong to a partitioned collection.
-    pub(crate) fn is_partitioned(&self, shard: ShardId) -> bool {
-        self.partitioning(shard).is_some()
-    }
-
     /// Returns the record that fences the names of a collection.
     pub(crate) fn record(&self, id: CollectionId) -> Option<Arc<CollectionRecord>> {
         self.read().by_id.get(&id)?.record.clone()

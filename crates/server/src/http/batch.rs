@@ -130,6 +130,19 @@ impl Batch {
         self.writes.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)))
     }
 
+    /// Checks each key's partition, as [`Batch::write`] does.
+    ///
+    /// # Errors
+    /// Those of [`DataNode::check_key`], naming the first such row.
+    pub fn check_partitions<S: ShardStore>(&self, node: &DataNode<S>) -> Result<(), ApiError> {
+        self.keys.iter().enumerate().try_for_each(|(index, key)| match node.check_key(key) {
+            Err(RequestError::InvalidPartition(why)) => {
+                Err(self.refusal_at(index, key, ApiError::invalid(why)))
+            }
+            checked => checked.map_err(ApiError::from),
+        })
+    }
+
     /// Turns the error of one of the [`rows`](Batch::rows) into that of the batch.
     #[must_use]
     pub fn refusal_of(&self, key: &Key, error: ApiError) -> ApiError {
@@ -154,6 +167,7 @@ impl Batch {
         node: &DataNode<S>,
         epoch: Option<Epoch>,
     ) -> Result<(usize, Option<Epoch>), ApiError> {
+        self.check_partitions(node)?;
         let writes = std::mem::take(&mut self.writes).into_iter().collect();
         match node.try_write_batch(writes, epoch).await {
             Ok(epoch) => Ok((self.keys.len(), epoch)),

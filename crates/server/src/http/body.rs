@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_ignored::Path;
 use serde_path_to_error::Track;
 
-use super::{ApiError, collections, metering, parsing};
+use super::{ApiError, collections, metering, parsing, partition};
 use crate::raw::{READ, STATES, WRITE_MISSING};
 
 /// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
@@ -107,6 +107,9 @@ async fn admit_and_run<S: ShardStore>(
     };
     if let Some(meter) = meter {
         meter.received_bytes = received.len() as u64;
+    }
+    if name.is_some() {
+        partition::reject_parameter(&parts.uri)?;
     }
     // Other nodes send plain JSON, and raw rows are binary.
     let has_json = parts.method == Method::POST || (parts.method == Method::DELETE && !received.is_empty());

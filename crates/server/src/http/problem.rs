@@ -188,6 +188,7 @@ impl From<RequestError> for ApiError {
         match error {
             RequestError::Failed(GatewayError::StaleEpoch(epoch)) => response.with_epoch(epoch),
             RequestError::CollectionChanged(_) => Self { repeat: Some(Repeat::Always), ..response },
+            RequestError::InvalidPartition(_) => Self { repeat: Some(Repeat::IfMoved), ..response },
             _ => response,
         }
     }

@@ -58,6 +58,19 @@ impl Scroll {
         Ok(Self::new(cursor.map(|cursor| key_of_cursor(cursor, collection)).transpose()?, limit))
     }
 
+    /// Checks that the cursor belongs to the handle's partition, if it has one.
+    ///
+    /// # Errors
+    /// 422. Another partition's cursor would silently end or restart the scroll.
+    pub fn within<S: ShardStore>(self, node: &DataNode<S>) -> Result<Self, ApiError> {
+        if node.partition().zip(self.after.as_ref()).is_some_and(|(partition, key)| !partition.contains(key))
+        {
+            let why = "field `cursor` belongs to another partition: send the same `partition` for each page";
+            return Err(ApiError::invalid(why.to_owned()));
+        }
+        Ok(self)
+    }
+
     /// Returns the next request to `shards` shards, or `None` once the page is complete.
     #[must_use]
     pub fn window(&self, shards: usize) -> Option<Window> {
@@ -115,8 +128,13 @@ impl Scroll {
     }
 }
 
-/// Returns the number of shards in the handle's collection, and at least 1.
+/// Returns the number of shards in the handle's collection or partition, and at least 1.
 pub fn count_shards<S: ShardStore>(node: &DataNode<S>) -> usize {
     let map = node.router().cache().load();
-    map.and_then(|map| Some(map.collection_by_id(node.collection_id())?.shard_count())).unwrap_or(1).max(1)
+    let collection = map.as_ref().and_then(|map| map.collection_by_id(node.collection_id()));
+    let count = collection.map(|collection| match node.partition() {
+        Some(partition) => collection.shards_of_partition(partition.hash()).len(),
+        None => collection.shard_count(),
+    });
+    count.unwrap_or(1).max(1)
 }

@@ -381,7 +381,12 @@ async fn write_from_a_node_of_another_kind_is_refused() {
 async fn name_is_checked_again_after_the_call() {
     let dir = tempfile::tempdir().unwrap();
     let collections = Collections::<Rows>::open(open_dir(dir.path()), String::new()).unwrap();
-    let fence = NameFence { collection: ID, name: "live".to_owned(), revision: Revision(5) };
+    let fence = NameFence {
+        collection: ID,
+        name: "live".to_owned(),
+        revision: Revision(5),
+        partition_separator: None,
+    };
     let accept = |record| collections.accept(&Arc::new(record), &BTreeSet::new()).unwrap();
     assert!(collections.fenced(Some(&fence), async || accept(record(5, &["live"]))).await.is_ok());
     assert!(collections.fenced(Some(&fence), async || collections.delete(ID).unwrap()).await.is_err());
