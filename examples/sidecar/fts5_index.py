@@ -28,13 +28,13 @@ class FullText(Index):
                 id = self.db.execute("INSERT INTO keys (key, stamp) VALUES (?, ?)", [row.key, row.stamp]).lastrowid
                 self.db.execute("INSERT INTO texts (rowid, text) VALUES (?, ?)", [id, row.value["text"]])
 
-    def query(self, query: Any) -> Any:
-        sql = "SELECT key, rank FROM texts JOIN keys ON id = texts.rowid WHERE texts MATCH ? ORDER BY rank LIMIT ?"
-        hits = self.db.execute(sql, [query["match"], query.get("k", 10)])
+    def query(self, query: Any, prefix: str = "") -> Any:
+        sql = "SELECT key, rank FROM texts JOIN keys ON id = texts.rowid WHERE texts MATCH ? AND instr(key, ?) = 1 ORDER BY rank LIMIT ?"
+        hits = self.db.execute(sql, [query["match"], prefix, query.get("k", 10)])
         return [{"key": key, "score": rank} for key, rank in hits]  # The rank is BM25, negated: lower is better.
 
     def close(self) -> None:
         self.db.close()
 
 if __name__ == "__main__":
-    serve(FullText)
+    serve(FullText, partitions=True)

@@ -21,9 +21,9 @@ function serveIndex() {
       for (const { key, value } of put) texts.set(key, words(value.text));
       return {};
     },
-    query({ query: { word, k = 10 } }) {
-      const wanted = word.toLowerCase();
-      const hits = [...texts].map(([key, text]) => ({ key, score: -text.filter((each) => each === wanted).length }));
+    query({ query: { word, k = 10 }, prefix = "" }) {
+      const wanted = word.toLowerCase(), rows = [...texts].filter(([key]) => key.startsWith(prefix));
+      const hits = rows.map(([key, text]) => ({ key, score: -text.filter((each) => each === wanted).length }));
       return { result: hits.filter((hit) => hit.score < 0).sort((a, b) => a.score - b.score).slice(0, Math.min(k, 1000)) };
     },
   };
@@ -37,4 +37,4 @@ function serveIndex() {
 }
 
 const first = connect((request) => request.op === "connect" && serveIndex());
-first.on("close", () => process.exit(0)).write('{"protocol":1}\n');
+first.on("close", () => process.exit(0)).write('{"protocol":1,"partitions":true}\n');

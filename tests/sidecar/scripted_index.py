@@ -6,6 +6,7 @@ Three things steer it:
 - `--bug`, which breaks the contract in a way that `ruvector-sidecar check` must find.
 
 It appends each call to the file `calls` in `--control`, and reads its index version from the file `version` there.
+It declares that it filters by partition, unless that version is `released`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ _POLL_INTERVAL_S = 0.05
 _parser = argparse.ArgumentParser()
 _parser.add_argument("--control", type=Path)
 _parser.add_argument("--persistent", action="store_true")
-_parser.add_argument("--bug", choices=("ignores-deletes", "keeps-first-stamp", "keeps-first-value", "shares-rows", "never-exits"))
+_FILTER_BUGS = ("ignores-prefix", "omits-separator", "ignores-case", "filters-last")
+_parser.add_argument("--bug", choices=("ignores-deletes", "keeps-first-stamp", "keeps-first-value", "shares-rows", "never-exits", *_FILTER_BUGS))
 _options = _parser.parse_args()
 
 #: The stamp and the value of each key.
@@ -156,8 +158,18 @@ class Index:
             return {"result": subprocess.Popen(["sleep", str(_HANG_S)], stdin=subprocess.DEVNULL).pid}
         if _action(query) == "describe":
             return {"result": {"node": _options.control.name, "config": self._config, "query": query}}
-        rows = sorted(dict(self._rows).items())
+        if _action(query) == "respond":
+            return query["with"]
+        rows = sorted(dict(self._rows).items())[: 3 if _options.bug == "filters-last" else None]
+        rows = [row for row in rows if _is_selected(row[0], request)]
         return {"result": [{"key": key, "score": value if type(value) in (int, float) else 0, "value": value} for key, (_, value) in rows]}
+
+
+def _is_selected(key: str, request: dict[str, Any]) -> bool:
+    prefix = request.get("partition" if _options.bug == "omits-separator" else "prefix", "")
+    if _options.bug == "ignores-case":
+        key, prefix = key.lower(), prefix.lower()
+    return key.startswith(prefix) or _options.bug == "ignores-prefix"
 
 
 def _connect() -> socket.socket:
@@ -168,7 +180,8 @@ def _connect() -> socket.socket:
 
 def main() -> None:
     first = _connect()
-    first.sendall(json.dumps({"protocol": 1, "index_version": _read("version") or None}).encode() + b"\n")
+    declared = {} if _read("version") == "released" else {"partitions": True}
+    first.sendall(json.dumps({"protocol": 1, "index_version": _read("version") or None, **declared}).encode() + b"\n")
     with suppress(OSError):
         for _ in first.makefile("rb"):
             threading.Thread(target=Index(_connect()).serve, daemon=True).start()

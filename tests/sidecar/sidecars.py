@@ -72,10 +72,10 @@ class Api:
     def query(self, query: Any, **fields: Any) -> Any:
         return self.call("POST", "query", {"query": query, **fields})["results"]
 
-    def rows(self) -> dict[str, Any]:
+    def rows(self, **fields: Any) -> dict[str, Any]:
         """Returns what the sidecars store."""
         rows: dict[str, Any] = {}
-        request: dict[str, Any] = {"limit": 1_000}
+        request: dict[str, Any] = {"limit": 1_000, **fields}
         while request.get("cursor", "") is not None:
             page = self.call("POST", "scroll", request)
             rows.update((row["key"], row["value"]) for row in page["rows"])

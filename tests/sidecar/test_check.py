@@ -57,6 +57,12 @@ class Check(unittest.TestCase):
     def test_persistent_indexes_that_share_their_rows(self) -> None:
         self.assert_fails("isolation", "--bug", "shares-rows", "--persistent")
 
+    def test_programs_that_filter_wrongly(self) -> None:
+        for bug in ("ignores-prefix", "omits-separator", "ignores-case", "filters-last"):
+            with self.subTest(bug):
+                done = run_check(self.samples, [*SCRIPTED_INDEX, "--bug", bug], "--rounds", "1", "--seed", "7")
+                self.assertIn('FAILED: rule "partitions": ', done.stdout, done.stderr)
+
     def test_program_that_does_not_exit(self) -> None:
         self.assert_fails("exit", "--bug", "never-exits")
 

@@ -113,6 +113,16 @@ class Calls(SidecarCase):
         self.stack.enter_context(ThreadPoolExecutor()).submit(serve, Values, index_version=2)
         self.assertEqual(json.loads(self.accept().lines.readline()), {"protocol": 1, "index_version": "2"})
 
+    def test_partitions_are_declared_only_for_a_query_that_takes_a_prefix(self) -> None:
+        self.assertRaisesRegex(TypeError, "query must take .*prefix", serve, Values, partitions=True)
+        index = type("Tested", (Values,), {"query": lambda self, query, prefix: prefix})
+        self.stack.enter_context(ThreadPoolExecutor()).submit(serve, index, partitions=True)
+        self.first = self.accept()
+        self.assertEqual(json.loads(self.first.lines.readline()), {"protocol": 1, "partitions": True})
+        peer = self.open()
+        self.assertEqual(peer.call("query", query=0, partition="é", prefix="é/"), {"result": "é/"})
+        self.assertEqual(peer.call("query", query=0), {"result": ""})
+
     def test_only_apply_and_query_are_needed(self) -> None:
         self.start(Index, apply=lambda self, put, remove: None, query=lambda self, query: query)
         self.assertEqual(self.connect().call("validate", config=None, values=[1, None]), {})

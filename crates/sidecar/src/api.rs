@@ -3,6 +3,7 @@
 //! Unknown fields and query parameters are refused. The sidecar can't know what one such as `dry_run` or `filter` was meant to
 //! prevent.
 
+mod delete;
 mod query;
 mod raw;
 mod rows;
@@ -43,7 +44,7 @@ pub(crate) fn routes(node: DataNode<Rows>) -> Router {
         Router::new()
             .route(&path("rows"), post(rows::write))
             .route(&path("rows/{*key}"), get(rows::read).delete(rows::delete_one))
-            .route(&path("delete"), post(rows::delete))
+            .route(&path("delete"), post(delete::delete))
             .route(&path("scroll"), post(rows::scroll))
             .route(&path("query"), post(query::query))
             .route(&path("info"), get(info))
@@ -117,12 +118,16 @@ fn compact(json: &RawValue, field: &str, key: &str) -> Result<String, ApiError> 
 
 async fn info(service: Service) -> Json<Value> {
     let options = service.node.store_options();
-    Json(json!({
+    let mut info = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "layout": options.layout.strip_prefix(crate::node::LAYOUT_PREFIX),
         "program": if options.indexes.program.link().is_ok() { "running" } else { "down" },
         "index_backlog": options.indexes.backlog(),
-    }))
+    });
+    if let Some(separator) = service.node.partition_separator() {
+        info["partition_separator"] = json!(separator);
+    }
+    Json(info)
 }
 
 async fn ready(State(node): State<DataNode<Rows>>) -> Response {

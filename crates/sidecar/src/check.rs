@@ -5,6 +5,7 @@
 //! process builds, so that no state can be shared with it.
 
 mod model;
+mod partitions;
 mod results;
 mod samples;
 mod subject;
@@ -146,6 +147,12 @@ impl Check<'_> {
                     .to_owned(),
             ));
         }
+        let mut filters = "";
+        if self.subject.declares_partitions() {
+            self.stage = "in an index with several partitions".to_owned();
+            self.check_partitions()?;
+            filters = ", and filters by partition";
+        }
         let kind = match (self.has_kept_rows, self.flags.rounds as usize >= FAULTS.len()) {
             (true, _) => "keeps its rows across restarts",
             (false, true) => "is rebuilt after each restart",
@@ -153,7 +160,7 @@ impl Check<'_> {
         };
         let (rounds, recall) = (self.flags.rounds, self.recall.share());
         Ok(format!(
-            "{rounds} round{} on {INDEXES} indexes, recall {recall:.3}; the index {kind}",
+            "{rounds} round{} on {INDEXES} indexes, recall {recall:.3}; the index {kind}{filters}",
             if rounds == 1 { "" } else { "s" }
         ))
     }
@@ -256,7 +263,7 @@ impl Check<'_> {
     fn compare_results(&mut self, rule: &'static str, fresh_name: &str) -> Result<(), Stop> {
         let mut actual = Vec::new();
         for (model, index) in self.models.iter().zip(&mut self.indexes) {
-            let results = index.query_all(self.samples)?;
+            let results = index.query_all(self.samples, None)?;
             let absent_rule = if rule == "stamps" { rule } else { "deletes" };
             model.check_keys(results::strings(&results), &index.held, "a query returns", absent_rule)?;
             actual.push(results);
@@ -298,7 +305,7 @@ impl Check<'_> {
             &rows.iter().map(|(key, version)| (key.clone(), Some(*version))).collect(),
             self.samples,
         )?;
-        let results = index.query_all(self.samples)?;
+        let results = index.query_all(self.samples, None)?;
         index.close().map(|()| results)
     }
 }

@@ -35,13 +35,14 @@ use parking_lot::Mutex;
 use ruvector_cluster_data_node::node::{HOLD_MS, Row, SearchFault, ShardStore, StoreFault, View};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::unstable::release_core;
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_row_file::RowFile;
 use serde_json::value::RawValue;
 
-use crate::now_ms;
 use crate::program::{CallError, Link};
 use crate::protocol::{Answer, Request};
+use crate::{isolation, now_ms};
 use backlog::Backlog;
 pub(crate) use collection::Collection;
 pub(crate) use host::Indexes;
@@ -69,6 +70,15 @@ pub(crate) struct Index {
     worker: OnceLock<Thread>,
     is_closed: AtomicBool,
     errors: Recurring,
+}
+
+/// The outcome of a query that must not be retried. Its text is fit for the query's client.
+pub(crate) enum Reply {
+    Result(Box<RawValue>),
+    Refused(String),
+    Failed(String),
+    /// The query has a partition, but the program doesn't filter.
+    Undeclared,
 }
 
 #[derive(Default)]
@@ -188,12 +198,12 @@ impl Index {
         self.backlog.lock().throttles()
     }
 
-    /// Runs a query. The inner error is the program's response to this query, which must not be retried.
+    /// Runs a query, within the view's partition if it has one.
     pub(crate) fn query<S: ShardStore>(
         &self,
         view: &View<'_, S>,
         query: &RawValue,
-    ) -> Result<Result<Box<RawValue>, CallError>, StoreFault> {
+    ) -> Result<Reply, StoreFault> {
         let (Ok(_in_collection), Ok(_on_node)) =
             (self.collection.queries.try_acquire(), self.host.queries.try_acquire())
         else {
@@ -223,6 +233,9 @@ impl Index {
             else {
                 continue;
             };
+            if view.partition().is_some() && !caller.session.connection.link().declared.partitions {
+                return Ok(Reply::Undeclared);
+            }
             caller.yield_now = &release_core;
             if !self.backlog.lock().has_passed(mark) {
                 caller.refresh(|| self.backlog.lock().pop())?;
@@ -230,16 +243,45 @@ impl Index {
             }
             let changes = changes_for(view, &mut caller)?;
             caller.apply(changes, until_ms)?;
-            return match caller.session.connection.call_yielding(&Request::Query { query }, &release_core) {
+            let request = Request::query(query, view.partition());
+            return match caller.session.connection.call_yielding(&request, &release_core) {
                 Err(CallError::Unsent(failure)) => Err(SearchFault::Failed(failure.to_string()).into()),
                 Err(CallError::Late(why)) => {
                     self.note_late(&why);
-                    Ok(Err(CallError::Late(why)))
+                    Ok(Reply::Failed(why))
                 }
-                answer => Ok(answer.map(|Answer { result }| result)),
+                answer => Ok(self.screen(answer, view.partition())),
             };
         }
         Err(SearchFault::Behind("the request has ended".to_owned()).into())
+    }
+
+    /// Withholds and logs an answer that may show a key outside `partition`.
+    fn screen(&self, answer: Result<Answer, CallError>, partition: Option<&Partition>) -> Reply {
+        let separator = partition.map(Partition::separator);
+        let log = |why: &str| {
+            if let Some(times) = self.errors.came(now_ms()) {
+                tracing::warn!(dir = %self.dir.display(), why, times, "withheld the response to a partition's query");
+            }
+        };
+        match answer {
+            Ok(Answer { result }) => match partition.map(|own| isolation::check_result(&result, own)) {
+                None | Some(Ok(())) => Reply::Result(result),
+                Some(Err(why)) => {
+                    log(why);
+                    Reply::Failed(why.to_owned())
+                }
+            },
+            Err(ref error @ CallError::Refused(ref why)) => {
+                let shown = isolation::describe(error, separator);
+                if shown != *why {
+                    log(why);
+                }
+                Reply::Refused(shown)
+            }
+            // The program's supervisor logs its failure.
+            Err(error) => Reply::Failed(isolation::describe(&error, separator)),
+        }
     }
 }
 

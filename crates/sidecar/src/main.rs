@@ -12,6 +12,7 @@ mod backup;
 mod check;
 mod command_line;
 mod index;
+mod isolation;
 mod memory;
 mod node;
 mod proc_stat;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ruvector_cluster_protocol::causes::in_json_terms;
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,11 @@ pub(crate) enum Request<'a> {
     },
     Query {
         query: &'a RawValue,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        partition: Option<&'a str>,
+        /// The start of that partition's keys.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        prefix: Option<&'a str>,
     },
     Validate {
         config: &'a RawValue,
@@ -54,6 +60,15 @@ pub(crate) struct Put<'a> {
     pub(crate) key: &'a str,
     pub(crate) stamp: String,
     pub(crate) value: &'a RawValue,
+}
+
+/// What a program declares in its first line.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Declared {
+    /// Empty if it has none.
+    pub(crate) index_version: String,
+    /// Its queries filter by `prefix`.
+    pub(crate) partitions: bool,
 }
 
 /// The response to `open` and `validate`.
@@ -87,7 +102,15 @@ pub(crate) enum Unexpected {
     Invalid(String),
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
+    pub(crate) fn query(query: &'a RawValue, partition: Option<&'a Partition>) -> Self {
+        Self::Query {
+            query,
+            partition: partition.map(Partition::name),
+            prefix: partition.map(Partition::prefix),
+        }
+    }
+
     pub(crate) fn op(&self) -> &'static str {
         match self {
             Self::Connect => "connect",
@@ -153,28 +176,37 @@ pub(crate) fn decode<T: DeserializeOwned>(line: &[u8]) -> Result<T, Unexpected> 
     serde_json::from_slice(line).map_err(|error| invalid(&in_json_terms(&error)))
 }
 
-/// Checks the first line of the first connection. Returns its index version, which is empty if it has none.
-pub(crate) fn parse_greeting(line: &[u8]) -> Result<String, String> {
+/// Checks the first line of the first connection.
+pub(crate) fn parse_greeting(line: &[u8]) -> Result<Declared, String> {
     #[derive(Deserialize)]
     struct Greeting {
         protocol: u64,
         index_version: Option<Value>,
+        /// An older program may use this name for something else.
+        partitions: Option<Value>,
     }
     match decode(line) {
-        Ok(Greeting { protocol: VERSION, index_version }) => match index_version {
-            None => Ok(String::new()),
-            Some(Value::Number(number)) => Ok(number.to_string()),
-            Some(Value::String(text)) if text.len() <= MAX_INDEX_VERSION_BYTES => Ok(text),
-            Some(_) => Err(format!(
-                "the program's `index_version` must be a number, or a string of at most {MAX_INDEX_VERSION_BYTES} bytes"
-            )),
-        },
+        Ok(Greeting { protocol: VERSION, index_version, partitions }) => Ok(Declared {
+            index_version: text_of_version(index_version)?,
+            partitions: partitions == Some(Value::Bool(true)),
+        }),
         Ok(Greeting { protocol, .. }) => {
             Err(format!("the program speaks protocol {protocol}, but this sidecar speaks {VERSION}"))
         }
         Err(_) => Err(format!(
             r#"the program's first line must be {{"protocol": {VERSION}}}, but is {}"#,
             shown(line)
+        )),
+    }
+}
+
+fn text_of_version(index_version: Option<Value>) -> Result<String, String> {
+    match index_version {
+        None => Ok(String::new()),
+        Some(Value::Number(number)) => Ok(number.to_string()),
+        Some(Value::String(text)) if text.len() <= MAX_INDEX_VERSION_BYTES => Ok(text),
+        Some(_) => Err(format!(
+            "the program's `index_version` must be a number, or a string of at most {MAX_INDEX_VERSION_BYTES} bytes"
         )),
     }
 }
@@ -194,7 +226,7 @@ mod tests {
     fn request_is_one_line_for_every_line_reader() {
         let text = "\"ä\u{85}\u{2028}\u{2029}\\n\"";
         let query = RawValue::from_string(format!("[\r\n{text}]")).unwrap();
-        let line = Request::Query { query: &query }.encode().unwrap();
+        let line = Request::query(&query, None).encode().unwrap();
         let escaped = r#""ä\u0085\u2028\u2029\n""#;
         assert_eq!(line, format!("{{\"op\":\"query\",\"query\":[  {escaped}]}}\n"));
         assert_eq!(encoded_bytes(text), escaped.len());
@@ -215,7 +247,7 @@ mod tests {
     fn index_version_is_a_short_string_or_a_number() {
         let version =
             |json: &str| parse_greeting(format!(r#"{{"protocol":1,"index_version":{json}}}"#).as_bytes());
-        assert_eq!(["null", "2", r#""2""#].map(|json| version(json).unwrap()), ["", "2", "2"]);
+        assert_eq!(["null", "2", r#""2""#].map(|json| version(json).unwrap().index_version), ["", "2", "2"]);
         for json in ["[]", &format!("{:?}", "x".repeat(65))] {
             assert!(version(json).unwrap_err().contains("`index_version` must be"));
         }
@@ -223,7 +255,8 @@ mod tests {
 
     #[test]
     fn greeting_names_both_versions() {
-        assert_eq!(parse_greeting(br#"{"protocol": 1, "name": "x"}"#), Ok(String::new()));
+        assert_eq!(parse_greeting(br#"{"protocol": 1, "name": "x"}"#), Ok(Declared::default()));
+        assert_eq!(parse_greeting(br#"{"protocol": 1, "partitions": 8}"#), Ok(Declared::default()));
         assert!(
             parse_greeting(br#"{"protocol":2}"#)
                 .unwrap_err()

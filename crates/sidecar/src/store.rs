@@ -15,8 +15,10 @@ use ruvector_cluster_server::http::{Page, Share, Window};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::index::{Collection, Index, Indexes};
-use crate::program::CallError;
+use crate::index::{Collection, Index, Indexes, Reply};
+
+/// The number of keys in a full response to [`Query::Keys`]. A shard deletes this many in one write.
+pub(crate) const KEYS_PER_SHARD: usize = 256;
 
 /// The options of one collection's copies.
 #[derive(Clone)]
@@ -41,6 +43,10 @@ pub(crate) enum Query {
     Scroll(Window),
     /// Nodes of 0.1.12 reject it.
     States(Vec<Key>),
+    /// Lists the next keys of a partition, including those of lost rows.
+    Keys {
+        after: Option<Key>,
+    },
 }
 
 /// A shard's response. The program's errors are responses, so that the library neither retries nor blames the copy.
@@ -53,7 +59,10 @@ pub(crate) enum Found {
     Refused(String),
     /// The program failed during the query, or took too long.
     Failed(String),
+    /// The query has a partition, but the program doesn't filter.
+    Undeclared,
     Page(Page),
+    Keys(Vec<Key>),
     States(KeyStates),
 }
 
@@ -70,6 +79,8 @@ impl ShardStore for Rows {
     const MIN_DIRECT_BYTES: u64 = 256 << 10;
     const VERIFIES_ROWS: bool = true;
     const COLLECTIONS: bool = true;
+    // The program may start late, or change at any restart. So each write and query checks what it has declared.
+    const PARTITIONS: bool = true;
 
     fn options_for(node: &Options, config: &CollectionConfig) -> Result<Options, StoreFault> {
         Ok(Options { collection: Collection::new(to_raw_value(config)?), ..node.clone() })
@@ -80,7 +91,7 @@ impl ShardStore for Rows {
     }
 
     fn index_version(options: &Options) -> Option<String> {
-        Some(options.indexes.program.link().ok()?.index_version.clone())
+        Some(options.indexes.program.link().ok()?.declared.index_version.clone())
     }
 
     fn node_kind(options: &Options) -> Option<String> {
@@ -115,21 +126,25 @@ impl ShardStore for Rows {
         let query = match query {
             Query::Scroll(window) => return page(view, window).map(Found::Page),
             Query::States(keys) => return states_in(view, keys).map(Found::States),
+            Query::Keys { after } => {
+                return Ok(Found::Keys(keys_after(view, after.as_ref()).take(KEYS_PER_SHARD).collect()));
+            }
             Query::Program(text) => match serde_json::from_str(text) {
                 Ok(query) => query,
                 Err(error) => return Ok(Found::Refused(error.to_string())),
             },
         };
         Ok(match view.store().0.query(view, query)? {
-            Ok(result) => Found::Result(Box::<str>::from(result).into()),
-            Err(CallError::Refused(why)) => Found::Refused(why),
-            Err(error) => Found::Failed(error.to_string()),
+            Reply::Result(result) => Found::Result(Box::<str>::from(result).into()),
+            Reply::Refused(why) => Found::Refused(why),
+            Reply::Failed(why) => Found::Failed(why),
+            Reply::Undeclared => Found::Undeclared,
         })
     }
 
-    /// A query of states reports damaged rows instead of failing.
+    /// A query of states reports damaged rows instead of failing, and a list of keys reads no row.
     fn keys_of(query: &Query) -> Option<Vec<Key>> {
-        matches!(query, Query::States(_)).then(Vec::new)
+        matches!(query, Query::States(_) | Query::Keys { .. }).then(Vec::new)
     }
 
     fn search_fault(&self) -> Option<SearchFault> {
@@ -186,13 +201,10 @@ impl Drop for Rows {
 /// Reads this shard's part of a scroll. A lost row is listed without a value.
 fn page(view: &View<'_, Rows>, Window { after, upto, limit, share }: &Window) -> Result<Page, StoreFault> {
     let (mut page, mut bytes, Share { max_bytes, defers }) = (Page::default(), 0, *share);
-    let keys = std::iter::successors(key_after(view, after.as_ref()), |key| key_after(view, Some(key)));
-    for key in keys.take_while(|key| upto.as_ref().is_none_or(|upto| key <= upto) && view.keep_searching()) {
+    for key in keys_after(view, after.as_ref()).take_while(|key| upto.as_ref().is_none_or(|upto| key <= upto))
+    {
         let fresh = view.fresh().binary_search_by(|row| row.key.cmp(&key)).ok().map(|at| &view.fresh()[at]);
         let is_lost = view.lost_keys().binary_search(&key).is_ok();
-        if fresh.is_none() && !is_lost && !view.is_current(&key) {
-            continue;
-        }
         let listed = page.rows.len() + page.deferred.len();
         if listed > 0 && (bytes >= max_bytes || listed >= *limit) {
             page.is_full = true;
@@ -212,6 +224,27 @@ fn page(view: &View<'_, Rows>, Window { after, upto, limit, share }: &Window) ->
         }
     }
     Ok(page)
+}
+
+/// Iterates in order over the keys above `after`, within the view's partition if it has one. Lost rows are included.
+fn keys_after(view: &View<'_, Rows>, after: Option<&Key>) -> impl Iterator<Item = Key> {
+    let prefix = view.partition().map(|partition| Key::from(partition.prefix()));
+    let first = match prefix.filter(|prefix| after < Some(prefix)) {
+        // The prefix is itself a valid key.
+        Some(prefix) if !view.is_current(&prefix) || view.store().0.rows.position(&prefix).is_some() => {
+            Some(prefix)
+        }
+        Some(prefix) => key_after(view, Some(&prefix)),
+        None => key_after(view, after),
+    };
+    let exists = move |key: &Key| {
+        view.is_current(key)
+            || view.fresh().binary_search_by(|row| row.key.cmp(key)).is_ok()
+            || view.lost_keys().binary_search(key).is_ok()
+    };
+    std::iter::successors(first, move |key| key_after(view, Some(key)))
+        .take_while(move |key| view.partition().is_none_or(|own| own.contains(key)) && view.keep_searching())
+        .filter(exists)
 }
 
 /// Returns the lowest key above `after` that may have a row.

@@ -86,6 +86,9 @@ class Index(abc.ABC):
 
         The sidecar can merge the results of shards if they are lists of `{"key": ..., "score": ...}`, where a lower score is
         better. The client gets an exception's text with status 422.
+
+        With `serve(..., partitions=True)`, this method also takes `prefix: str = ""`. It must then consider only the rows whose
+        keys start with that. For a prefix, the result must be a list of objects with `key`, or a number, a bool or None.
         """
 
     def stamps(self) -> Iterable[tuple[str, str]]:
@@ -106,17 +109,23 @@ class Index(abc.ABC):
         """Saves or releases the index. It is not called after a crash. The directory may be gone, if the copy was deleted."""
 
 
-def serve(index: type[Index], *, index_version: str | int | None = None) -> None:
+def serve(index: type[Index], *, index_version: str | int | None = None, partitions: bool = False) -> None:
     """Serves instances of `index` to the sidecar that started this process. The program should end when this returns.
 
     Change `index_version` whenever saved indexes no longer suit the program, such as with a new tokenizer. The sidecar then
     rebuilds them from the rows. It has at most 64 bytes.
+
+    `partitions` declares that `Index.query` filters by its argument `prefix`, which partitioned collections need.
 
     Returns once the sidecar has disconnected and every index has closed. Raises `TypeError` if the class is incomplete.
     Raises `SystemExit` if there is no sidecar, or if an index is still busy 10 s after it disconnected.
     """
     _check_class(index)
     greeting = _greeting(index_version)
+    if partitions:
+        if "prefix" not in inspect.signature(index.query).parameters:
+            raise TypeError(f'with partitions=True, {index.__name__}.query must take (self, query, prefix="")')
+        greeting["partitions"] = True
     path = os.environ.get("RUVECTOR_SOCKET")
     if not path:
         command = " ".join([os.path.basename(sys.executable), *sys.argv])
@@ -137,27 +146,27 @@ def serve(index: type[Index], *, index_version: str | int | None = None) -> None
     connections: list[_Connection] = []
     try:
         with control, control.makefile("rb") as lines, contextlib.suppress(ConnectionError):
-            control.sendall(greeting)
+            control.sendall(_encode(greeting))
             for line in lines:
                 if line.endswith(b"\n") and json.loads(line).get("op") == "connect":
                     connections = [connection for connection in connections if connection.is_alive()]
                     # The socket is gone if the sidecar is stopping. The first connection then closes next.
                     with contextlib.suppress(ConnectionError, FileNotFoundError):
-                        connection = _Connection(_connect(path), index, tracebacks)
+                        connection = _Connection(_connect(path), index, tracebacks, partitions)
                         connection.start()
                         connections.append(connection)
     finally:
         _close_all(connections)
 
 
-def _greeting(index_version: object) -> bytes:
+def _greeting(index_version: object) -> dict[str, Any]:
     if index_version is None:
-        return _encode({"protocol": 1})
+        return {"protocol": 1}
     if not isinstance(index_version, (str, int)):
         raise TypeError(f"index_version must be a string or an integer, not {index_version!r}")
     if len(str(index_version).encode()) > _MAX_INDEX_VERSION_BYTES:
         raise ValueError(f"index_version must have at most {_MAX_INDEX_VERSION_BYTES} bytes")
-    return _encode({"protocol": 1, "index_version": str(index_version)})
+    return {"protocol": 1, "index_version": str(index_version)}
 
 
 def _check_class(index: type[Index]) -> None:
@@ -202,11 +211,12 @@ def _close_all(connections: list[_Connection]) -> None:
 class _Connection(threading.Thread):
     """The thread of one connection, which owns that connection's index."""
 
-    def __init__(self, stream: socket.socket, index: type[Index], tracebacks: _Tracebacks) -> None:
+    def __init__(self, stream: socket.socket, index: type[Index], tracebacks: _Tracebacks, takes_prefix: bool) -> None:
         # A daemon, so that a hung index can't keep the process alive.
         super().__init__(daemon=True)
         self._stream = stream
         self._class = index
+        self._takes_prefix = takes_prefix
         self._tracebacks = tracebacks
         self._index: Index | None = None
         # The rest of the stamps that are being listed, and the cursor that continues them.
@@ -254,7 +264,8 @@ class _Connection(threading.Thread):
         if self._index is None:
             raise ValueError(f"{op} needs an open index")
         if op == "query":
-            return {"result": self._index.query(request["query"])}
+            narrowing = {"prefix": request.get("prefix", "")} if self._takes_prefix else {}
+            return {"result": self._index.query(request["query"], **narrowing)}
         if op == "apply":
             self._end_listing()
             return _apply(self._index, request)

@@ -6,17 +6,22 @@ use axum::response::Response;
 use ruvector_cluster_data_node::node::Searched;
 use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_server::http::{ApiError, Batch, List, MAX_ROWS, requested_options};
+use ruvector_cluster_server::http::{
+    ApiError, Batch, List, MAX_ROWS, in_partition, partition_field, requested_options,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{KEY, Service, compact, parse};
+use crate::isolation::UNDECLARED;
 use crate::store::{Found, Query};
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `query`")]
 struct QueryBody {
     query: Box<RawValue>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
     keys: Option<List<String>>,
     partial: Option<bool>,
     top: Option<usize>,
@@ -42,8 +47,17 @@ struct ShardError {
     shard: ShardId,
     node: NodeId,
     why: String,
+    cause: Cause,
+}
+
+/// The kinds of [`ShardError`], in order of precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Failed,
+    /// The program doesn't filter by partition.
+    Undeclared,
     /// The program has responded with `error`.
-    is_refusal: bool,
+    Refused,
 }
 
 pub(super) async fn query(
@@ -53,7 +67,7 @@ pub(super) async fn query(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let mut options = requested_options(&uri)?;
-    let take = move |QueryBody { query, keys, partial, top }| {
+    let take = move |QueryBody { query, partition, keys, partial, top }| {
         if top > Some(MAX_ROWS) {
             return Err(ApiError::invalid(format!("field `top` must be at most {MAX_ROWS}")));
         }
@@ -62,10 +76,12 @@ pub(super) async fn query(
             .map(|keys| Batch::of_keys("keys", KEY, "read", keys))
             .transpose()?
             .map(|batch| batch.keys().to_vec());
-        Ok((Query::Program(compact(&query, "query", "")?), options, top))
+        Ok((Query::Program(compact(&query, "query", "")?), partition, options, top))
     };
-    let (query, options, top) = parse(&headers, body, "`query`, `keys`, `partial` and `top`", take).await?;
-    let Searched { found, sources, mut missing, .. } = service.node.try_search_with(query, &options).await?;
+    let (query, partition, options, top) =
+        parse(&headers, body, "`query`, `partition`, `keys`, `partial` and `top`", take).await?;
+    let node = in_partition(&service.node, partition.as_deref())?;
+    let Searched { found, sources, mut missing, .. } = node.try_search_with(query, &options).await?;
     if found.is_empty() && !missing.is_empty() {
         return Err(ApiError::unavailable("no shard can be queried".to_owned()));
     }
@@ -97,9 +113,12 @@ fn separate(
     for (found, (shard, node)) in found.into_iter().zip(sources) {
         match found {
             Found::Result(json) => results.push(json),
-            Found::Refused(why) => errors.push(ShardError { shard, node, why, is_refusal: true }),
-            Found::Failed(why) => errors.push(ShardError { shard, node, why, is_refusal: false }),
-            Found::Page(_) | Found::States(_) => {
+            Found::Refused(why) => errors.push(ShardError { shard, node, why, cause: Cause::Refused }),
+            Found::Failed(why) => errors.push(ShardError { shard, node, why, cause: Cause::Failed }),
+            Found::Undeclared => {
+                errors.push(ShardError { shard, node, why: UNDECLARED.to_owned(), cause: Cause::Undeclared })
+            }
+            Found::Page(_) | Found::Keys(_) | Found::States(_) => {
                 return Err(ApiError::damaged("a shard returned rows for a query".to_owned()));
             }
         }
@@ -107,10 +126,10 @@ fn separate(
     Ok((results, errors))
 }
 
-/// Returns the error of the whole query, of which `answered` shards have a result. A failed program takes precedence over a refusal.
+/// Returns the error of the whole query, of which `answered` shards have a result.
 fn error_of(errors: &[ShardError], answered: usize) -> Option<ApiError> {
-    let ShardError { shard, node, why, is_refusal } =
-        errors.iter().min_by_key(|error| (error.is_refusal, error.shard))?;
+    let ShardError { shard, node, why, cause } =
+        errors.iter().min_by_key(|error| (error.cause, error.shard))?;
     let others = match answered {
         0 => String::new(),
         _ => format!(
@@ -119,9 +138,10 @@ fn error_of(errors: &[ShardError], answered: usize) -> Option<ApiError> {
         ),
     };
     let detail = format!("{why} (shard {shard} on node {node}{others})");
-    Some(match is_refusal {
-        true => ApiError::invalid(detail),
-        false => {
+    Some(match cause {
+        Cause::Refused => ApiError::invalid(detail),
+        Cause::Undeclared => ApiError::unsupported(detail),
+        Cause::Failed => {
             ApiError::program_failed(format!("{detail}; this query may be the cause, so don't retry it"))
         }
     })

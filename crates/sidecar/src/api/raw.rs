@@ -33,7 +33,9 @@ impl RawService for Service {
         match found {
             Found::Page(page) => Some(RawReply::Page(page)),
             Found::States(states) => Some(RawReply::States(states)),
-            Found::Result(_) | Found::Refused(_) | Found::Failed(_) => None,
+            Found::Result(_) | Found::Refused(_) | Found::Failed(_) | Found::Undeclared | Found::Keys(_) => {
+                None
+            }
         }
     }
 

@@ -6,25 +6,28 @@ use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
+use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_server::http::{
-    ApiError, Batch, List, Round, Scroll, count_shards, cursor_of, delete_keys, read_row, requested_epoch,
-    requested_options, with_epoch,
+    ApiError, Batch, List, Round, Scroll, count_shards, cursor_of, delete_keys, in_partition,
+    partition_field, read_row, requested_epoch, requested_options, with_epoch,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::{KEY, Service, compact, parse};
+use crate::isolation::{UNDECLARED, describe};
 use crate::program::CallError;
 use crate::protocol::{BATCH_BYTES, MAX_BATCH_KEYS, encoded_bytes};
-use crate::store::{Found, Options, Query};
+use crate::store::{Found, Query, Rows};
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `rows`")]
 struct WriteBody {
     rows: List<RowJson>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -35,16 +38,12 @@ struct RowJson {
 }
 
 #[derive(Deserialize)]
-#[serde(expecting = "an object with `keys`")]
-struct DeleteBody {
-    keys: List<String>,
-}
-
-#[derive(Deserialize)]
 #[serde(expecting = "an object, such as {}")]
 struct ScrollBody {
     cursor: Option<String>,
     limit: Option<usize>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -72,15 +71,21 @@ fn json_of<'a>(key: &str, value: &'a Value) -> Result<&'a RawValue, ApiError> {
         .map_err(|error| ApiError::damaged(format!("the stored value of {key:?} is not JSON: {error}")))
 }
 
-pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
-    let take = |WriteBody { rows }| {
+pub(super) async fn write(
+    mut service: Service,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let take = |WriteBody { rows, partition }| {
         let mut batch = Batch::new("rows", KEY, "written", rows.count)?;
         for RowJson { key, value } in rows.items {
             batch.push(&key, || Ok(Some(compact(&value, "value", &key)?.into())))?;
         }
-        Ok(batch)
+        Ok((batch, partition))
     };
-    let batch = parse(&headers, body, "`rows`, each with `key` and `value`", take).await?;
+    let (batch, partition) =
+        parse(&headers, body, "`partition` and `rows`, each with `key` and `value`", take).await?;
+    service.node = in_partition(&service.node, partition.as_deref())?;
     let epoch = requested_epoch(&headers)?;
     let (written, epoch) = validated(&service, batch).await?.write(&service.node, epoch).await?;
     Ok(with_epoch(epoch, Json(json!({"written": written}))))
@@ -88,18 +93,26 @@ pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> 
 
 /// Returns the batch once the program has accepted all its values.
 pub(super) async fn validated(service: &Service, batch: Batch) -> Result<Batch, ApiError> {
-    let (collection, options) = (service.node.collection_id(), service.node.store_options().clone());
-    let permit = options.indexes.validation_permits(collection).await;
+    let (node, indexes) = (service.node.clone(), &service.node.store_options().indexes);
+    batch.check_partitions(&node)?;
+    // The rows could be stored, but the user should learn before loading them that no partition can be queried.
+    if node.partition_separator().is_some()
+        && indexes.program.link().is_ok_and(|link| !link.declared.partitions)
+    {
+        return Err(ApiError::unsupported(format!("{UNDECLARED}; nothing was written")));
+    }
+    let permit = indexes.validation_permits(node.collection_id()).await;
     let validated = tokio::task::spawn_blocking(move || {
         // The thread keeps the permit, since it continues if the client disconnects.
         let _permit = permit;
-        validate(collection, &options, &batch).map(|()| batch)
+        validate(&node, &batch).map(|()| batch)
     });
     validated.await.map_err(|error| ApiError::damaged(error.to_string()))?
 }
 
 /// Has the program validate all values. If it refuses a part, that is halved until the error names one row.
-fn validate(collection: CollectionId, options: &Options, batch: &Batch) -> Result<(), ApiError> {
+fn validate(node: &DataNode<Rows>, batch: &Batch) -> Result<(), ApiError> {
+    let (collection, options) = (node.collection_id(), node.store_options());
     let keys: Vec<&Key> = batch.rows().map(|(key, _)| key).collect();
     let values: Vec<&RawValue> =
         batch.rows().map(|(key, value)| json_of(key, value)).collect::<Result<_, _>>()?;
@@ -118,12 +131,14 @@ fn validate(collection: CollectionId, options: &Options, batch: &Batch) -> Resul
                 return Err(batch.refusal_of(keys[start], ApiError::invalid(why)));
             }
             Err(CallError::Refused(why)) => (max_keys, refusal) = (count / 2, Some(why)),
-            Err(CallError::Unsent(why)) => {
+            Err(error @ CallError::Unsent(_)) => {
+                let why = describe(&error, node.partition_separator());
                 return Err(ApiError::unavailable(format!(
                     "this node can't validate values ({why}): try another node; nothing was written"
                 )));
             }
-            Err(why @ (CallError::Failed(_) | CallError::Late(_))) => {
+            Err(error @ (CallError::Failed(_) | CallError::Late(_))) => {
+                let why = describe(&error, node.partition_separator());
                 return Err(ApiError::program_failed(format!(
                     "{why}, during `validate`; nothing was written"
                 )));
@@ -139,9 +154,14 @@ pub(super) async fn read(
     path: Result<Path<RowPath>, PathRejection>,
     uri: Uri,
     headers: HeaderMap,
+    body: Bytes,
 ) -> Result<Response, ApiError> {
     let Path(RowPath { key }) = path?;
     KEY.check(&key)?;
+    // It might have a `partition`. Released clients of other collections may send any body.
+    if service.node.partition_separator().is_some() {
+        reject_body(&body)?;
+    }
     let body_of = |value: Option<Value>| {
         RowJson::of(&key, &value.ok_or_else(|| ApiError::not_found(&format!("row {key:?}")))?)
     };
@@ -156,19 +176,16 @@ pub(super) async fn delete_one(
 ) -> Result<Response, ApiError> {
     let Path(RowPath { key }) = path?;
     KEY.check(&key)?;
-    if !matches!(body.trim_ascii(), b"" | b"{}") {
-        return Err(ApiError::invalid("this request takes no body; nothing was done".to_owned()));
-    }
+    reject_body(&body)?;
     let epoch = delete_keys(&service.node, vec![key.into()], requested_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn delete(service: Service, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
-    let batch =
-        parse(&headers, body, "`keys`", |DeleteBody { keys }| Batch::of_keys("keys", KEY, "deleted", keys))
-            .await?;
-    let (deleted, epoch) = batch.write(&service.node, requested_epoch(&headers)?).await?;
-    Ok(with_epoch(epoch, Json(json!({"deleted": deleted}))))
+fn reject_body(body: &[u8]) -> Result<(), ApiError> {
+    match body.trim_ascii() {
+        b"" | b"{}" => Ok(()),
+        _ => Err(ApiError::invalid("this request takes no body; nothing was done".to_owned())),
+    }
 }
 
 pub(super) async fn scroll(
@@ -179,8 +196,12 @@ pub(super) async fn scroll(
 ) -> Result<Response, ApiError> {
     let (collection, options, mut reservation) =
         (node.collection_id(), requested_options(&uri)?, responses.reservation());
-    let take = move |ScrollBody { cursor, limit }| Scroll::requested(cursor.as_deref(), limit, collection);
-    let mut scroll = parse(&headers, body, "`cursor` and `limit`", take).await?;
+    let take = move |ScrollBody { cursor, limit, partition }| {
+        Scroll::requested(cursor.as_deref(), limit, collection).map(|scroll| (scroll, partition))
+    };
+    let (scroll, partition) = parse(&headers, body, "`partition`, `cursor` and `limit`", take).await?;
+    let node = in_partition(&node, partition.as_deref())?;
+    let mut scroll = scroll.within(&node)?;
     while let Some(window) = scroll.window(count_shards(&node)) {
         let mut round = Round::default();
         for found in node.try_search_with(Query::Scroll(window), &options).await?.found {

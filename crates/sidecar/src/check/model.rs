@@ -26,6 +26,10 @@ pub(super) struct Version {
 }
 
 impl Version {
+    pub(super) fn first(value: usize) -> Self {
+        Self { number: 1, value }
+    }
+
     pub(super) fn stamp(self) -> String {
         // Some stamps then differ only by trailing zeros, which a program that stores them as numbers would lose.
         stamp_of(Position { epoch: Epoch(1), n: self.number })

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use ruvector_cluster_protocol::hashing::Partition;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -14,6 +15,7 @@ use super::model::{Batch, MAX_CHANGES_PER_BATCH, Rows};
 use super::samples::Samples;
 use crate::command_line::ProgramFlags;
 use crate::index::list_stamps;
+use crate::isolation::check_result;
 use crate::program::{CallError, Connection, Failure, GRACE, Home, Link, Process};
 use crate::protocol::{Answer, Applied, Done, Put, Request};
 
@@ -106,6 +108,10 @@ impl Subject {
         Ok(OpenIndex { connection, open_timeout: self.open_timeout, held: Rows::new() })
     }
 
+    pub(super) fn declares_partitions(&self) -> bool {
+        self.link.declared.partitions
+    }
+
     pub(super) fn check_silent(&self) -> Result<(), Stop> {
         self.link.watch().map_err(|failure| Stop::Broken("protocol", failure.to_string()))
     }
@@ -163,12 +169,24 @@ impl OpenIndex {
         Ok(())
     }
 
-    pub(super) fn query_all(&mut self, samples: &Samples) -> Result<Vec<Value>, Stop> {
+    pub(super) fn query_all(
+        &mut self,
+        samples: &Samples,
+        partition: Option<&Partition>,
+    ) -> Result<Vec<Value>, Stop> {
         let run = |(at, query): (usize, &RawValue)| {
             let what =
                 format!("the sample queries[{at}], on an index with {} of the values,", self.held.len());
             let Answer { result } =
-                self.connection.call(&Request::Query { query }).map_err(broken("results", &what))?;
+                self.connection.call(&Request::query(query, partition)).map_err(broken("results", &what))?;
+            if let Some(partition) = partition
+                && let Err(why) = check_result(&result, partition)
+            {
+                let (prefix, result) = (partition.prefix(), result.get());
+                let why =
+                    format!("{why}\nWith the prefix {prefix:?}, queries[{at}] returns\n  {result:.600}");
+                return Err(Stop::Broken("partitions", why));
+            }
             serde_json::from_str(result.get())
                 .map_err(|error| Stop::Broken("results", format!("{what} returns invalid JSON: {error}")))
         };

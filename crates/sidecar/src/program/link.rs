@@ -16,7 +16,7 @@ use super::connection::{CallError, Connection, expect_silence};
 use super::exchange::{accept, wait_for};
 use super::home::Socket;
 use crate::command_line::ProgramFlags;
-use crate::protocol::Request;
+use crate::protocol::{Declared, Request};
 
 /// How long a blocking call waits before it checks for other events.
 pub(super) const POLL: Duration = Duration::from_millis(50);
@@ -63,8 +63,7 @@ pub(crate) struct Link {
     connected: Instant,
     has_indexed: AtomicBool,
     pub(super) timeouts: Timeouts,
-    /// Empty if the program declares none.
-    pub(crate) index_version: String,
+    pub(crate) declared: Declared,
 }
 
 /// Counts as a call of the program until it is dropped.
@@ -78,7 +77,7 @@ impl Link {
         control: UnixStream,
         socket: Socket,
         flags: &ProgramFlags,
-        index_version: String,
+        declared: Declared,
     ) -> Arc<Self> {
         let timeouts =
             Timeouts { call: flags.call_timeout, long: flags.open_timeout.max(flags.call_timeout) };
@@ -93,7 +92,7 @@ impl Link {
             connected,
             has_indexed,
             timeouts,
-            index_version,
+            declared,
         })
     }
 

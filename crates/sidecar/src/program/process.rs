@@ -88,8 +88,8 @@ impl Process {
                 Err(error) => return Err(Failure::of_io(&error, "its first line", timeout)),
             }
         };
-        let index_version = protocol::parse_greeting(&line).map_err(Failure::Broke)?;
-        Ok(Link::new(control, socket, flags, index_version))
+        let declared = protocol::parse_greeting(&line).map_err(Failure::Broke)?;
+        Ok(Link::new(control, socket, flags, declared))
     }
 
     /// Whether a signal has stopped the process.
