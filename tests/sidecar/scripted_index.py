@@ -136,8 +136,8 @@ class Index:
                 self._put(row["key"], row["stamp"], row["value"])
         for key in request["remove"] if _options.bug != "ignores-deletes" else ():
             self._rows.pop(key, None)
-        if _fault().startswith("slow "):
-            time.sleep(float(_fault().split()[1]) * len(request["put"]))
+        if (fault := _fault()).startswith("slow "):
+            time.sleep(float(fault.split()[1]) * len(request["put"]))
         if _options.persistent and self._file:
             unfinished = self._file.with_suffix(".part")
             unfinished.write_text(json.dumps(dict(self._rows)))

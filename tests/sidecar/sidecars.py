@@ -127,6 +127,7 @@ class Sidecar(_Process):
         self.api = Api(lambda: HTTPConnection(addr, timeout=DEADLINE_S))
         self._control = folder / "control" / name
         self._control.mkdir(parents=True)
+        self._taken_calls = 0
         args = [str(program("ruvector-sidecar")), "store", "--layout", "test", "--node-id", name, "--listen", addr]
         args += ["--data-dir", str(self.data_dir), *flags, "--", *command]
         if list(command[: len(SCRIPTED_INDEX)]) == SCRIPTED_INDEX:
@@ -164,8 +165,10 @@ class Sidecar(_Process):
     def take_calls(self) -> list[Any]:
         """Returns the calls that scripted_index.py has recorded since the last time."""
         with suppress(FileNotFoundError):
-            taken = (self._control / "calls").replace(self._control / "taken")
-            return [json.loads(line) for line in taken.read_text().splitlines()]
+            # The program may be about to append, so the file stays in place, and a partial line waits for the next time.
+            lines = (self._control / "calls").read_text().split("\n")[self._taken_calls : -1]
+            self._taken_calls += len(lines)
+            return [json.loads(line) for line in lines]
         return []
 
 
