@@ -179,6 +179,8 @@ def _connect() -> socket.socket:
 
 
 def main() -> None:
+    if _fault() == "never starts":
+        os._exit(3)
     first = _connect()
     declared = {} if _read("version") == "released" else {"partitions": True}
     first.sendall(json.dumps({"protocol": 1, "index_version": _read("version") or None, **declared}).encode() + b"\n")

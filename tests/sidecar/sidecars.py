@@ -204,6 +204,10 @@ class SidecarCluster(Cluster):
         is_whole = health.status == "healthy" and health.healthy_nodes == len(self.data) and health.shards.active == health.shards.total
         return is_whole and all(sidecar.api.is_ready() for sidecar in self.sidecars.values())
 
+    def wait_until_at_rest(self) -> None:
+        """A cluster is healthy again before the handovers that a fault has started are done."""
+        wait_for("a cluster at rest", lambda: self._is_healthy(self.client) and not list(self.client.migrations(active=True)))
+
     def set_policy(self, **changes: Any) -> None:
         self.client.put_policy(dataclasses.replace(self.client.policy(), **changes))
 

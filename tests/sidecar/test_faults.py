@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 
 from sidecars import Sidecar, SidecarCluster, SidecarTest, write_request
 from support.waiting import wait_for
@@ -18,7 +19,7 @@ class Faults(SidecarTest):
         return SidecarCluster(num_shards=2, flags=["--call-timeout", "2s", "--open-timeout", "2s"])
 
     def setUp(self) -> None:
-        self.cluster.wait_until_healthy()
+        self.cluster.wait_until_at_rest()
         self.primary = self.cluster.primary(0)
         # It has no copy of shard 0, so its program stays up and validates the writes.
         self.api = self.cluster.other_than(self.primary, self.cluster.replica(0)).api
@@ -51,8 +52,9 @@ class Faults(SidecarTest):
         self.addCleanup(faulty.set_fault, "")
         faulty.set_fault(fault)
         self.write_more()
-        failures = wait_for("health to name the node", lambda: faulty.name in (text := self.cluster.index_failures()) and text)
-        self.assertRegex(failures, f"index can't answer queries: {faulty.name} .*({cause})")
+        # Before a call times out, health says only that the index is opening or catching up.
+        pattern = f"index can't answer queries: {faulty.name} .*({cause})"
+        wait_for(f"health to say {pattern}", lambda: re.search(pattern, self.cluster.index_failures()))
         # The leader knows of a hanging program before the node has the verdict that the fault is its own.
         wait_for("the node to be unready", lambda: not faulty.api.is_ready())
         self.assertEqual(faulty.api.send("GET", "/livez").status, 200)
@@ -85,7 +87,7 @@ class Faults(SidecarTest):
         key, other = self.key_in(0), self.key_in(1)
         self.api.write({key: {"do": "crash"}})
         wait_for("health to name the row", lambda: f'"{key}"' in self.cluster.index_failures())
-        self.assertIn(f'"{key}"', self.primary.log() + self.cluster.primary(0).log())
+        wait_for("the log to name the row", lambda: f'"{key}"' in self.primary.log() + self.cluster.primary(0).log())
         self.assertEqual(self.api.get(key), {"do": "crash"})
         # The programs also crash at each retry of the row, and take the other shard's index with them for a moment.
         wait_for("a query in the other shard", lambda: other in self.api.indexed(keys=[other]))
@@ -112,6 +114,8 @@ class Faults(SidecarTest):
     def test_rejected_row_is_kept_and_counted_but_not_found(self) -> None:
         key, rejected = self.key_in(0), self.primary.api.metric("node_rejected_rows_total")
         self.api.write({key: {"do": "reject"}})
+        # A query during the flush may send the row a second time.
+        wait_for("the rejection", lambda: self.primary.api.metric("node_rejected_rows_total") > rejected)
         self.assertEqual(self.api.indexed(), {other: value for other, value in self.rows.items() if other != key})
         self.assertEqual(self.api.get(key), {"do": "reject"})
         self.assertEqual(self.primary.api.metric("node_rejected_rows_total"), rejected + 1)
@@ -123,7 +127,7 @@ class Faults(SidecarTest):
     def test_query_that_kills_the_program_gets_502_and_is_not_tried_on_the_replica(self) -> None:
         for action in ("crash", "hang", "garbage"):
             with self.subTest(action):
-                self.cluster.wait_until_healthy()
+                self.cluster.wait_until_at_rest()
                 replica = self.cluster.replica(0)
                 pid = replica.program_pid()
                 response = self.api.send("POST", "query", {"query": {"do": action}, "keys": [self.key_in(0)]})

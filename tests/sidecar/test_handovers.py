@@ -21,7 +21,7 @@ class Handovers(SidecarTest):
         return SidecarCluster(num_shards=1)
 
     def setUp(self) -> None:
-        self.cluster.wait_until_healthy()
+        self.cluster.wait_until_at_rest()
         self.primary, self.replica = self.cluster.primary(0), self.cluster.replica(0)
         self.spare = self.cluster.other_than(self.primary, self.replica)
         self.rows = {f"k{number}": number for number in range(ROWS)}
@@ -92,8 +92,8 @@ class Promotions(SidecarTest):
 
     def test_promotion_waits_for_the_index(self) -> None:
         client, primary, replica = self.cluster.client, self.cluster.primary(0), self.cluster.replica(0)
-        # A failing index is refused as a target. So this one is held where it seems to need about 1 s: not ready, and not behind.
-        replica.set_fault("slow 0.5")
+        # A failing index is refused as a target. So this one is held where it seems to need about 1 s: not ready, and not throttled.
+        replica.set_fault("slow 0.3")
         primary.api.write({"a": 0})
         wait_for("a slow batch", lambda: any(call["op"] == "apply" for call in replica.take_calls()))
         replica.set_fault("waiting")

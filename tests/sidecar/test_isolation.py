@@ -76,7 +76,7 @@ class OneNode(SidecarTest):
         return SidecarCluster(nodes=2, num_shards=2)
 
     def setUp(self) -> None:
-        self.cluster.wait_until_healthy()
+        self.cluster.wait_until_at_rest()
         self.broken, self.working = self.cluster.primary(0), self.cluster.replica(0)
         self.addCleanup(self.broken.set_fault, "")
 

@@ -76,6 +76,8 @@ class Lifecycle(SidecarTest):
         self.api.delete(["k2"])
         self.rows["k1"] = "new"
         del self.rows["k2"]
+        # A query during the flush may send a change a second time. A closed index lacks all flushed rows.
+        wait_for("the flush", lambda: self.api.metric("node_index_backlog") == len(self.rows))
         self.node.set_fault("")
         self.assert_index_recovers_with(put=["k1"], remove=["k2"])
 
@@ -92,12 +94,11 @@ class Lifecycle(SidecarTest):
         self.assert_index_recovers_with(put=[], remove=[])
 
     def test_only_writes_and_queries_need_the_program(self) -> None:
-        self.node.set_fault("crash")
+        self.node.set_fault("never starts")
         self.node.kill_program()
-        # The program is up for a moment after each restart.
-        wait_for("a write that finds no program", lambda: self.write_until_refused().status == 503)
-        wait_for("info to say so", lambda: self.api.call("GET", "info")["program"] == "down")
-        wait_for("the metric to say so", lambda: self.api.metric("node_program_up") == 0)
+        wait_for("the program to be down", lambda: self.api.call("GET", "info")["program"] == "down")
+        self.assertEqual(self.api.send("POST", "rows", write_request({"k0": self.rows["k0"]})).status, 503)
+        self.assertEqual(self.api.metric("node_program_up"), 0)
         self.assertFalse(self.api.is_ready())
         self.assertEqual(self.api.get("k1"), self.id())
         self.api.delete(["k1"])

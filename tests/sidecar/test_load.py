@@ -56,30 +56,26 @@ class UnderLoad(SidecarTest):
         print(f"\n  {name}, {time.monotonic() - started:.0f} s: {counts}; {len(self.failed()) - failed} failed", end="", flush=True)
         self.assert_no_wrong_response()
 
-    def wait_until_at_rest(self) -> None:
-        wait_for("the migrations", lambda: not list(self.client.migrations(active=True)))
-        self.cluster.wait_until_healthy()
-
     def join(self) -> None:
         joining = self.cluster.add()
         joining.start()
         self.cluster.wait_until_healthy()
         self.apis.append(joining.api)
         wait_for("a plan", lambda: self.client.rebalance().moves)
-        self.wait_until_at_rest()
+        self.cluster.wait_until_at_rest()
         self.assertGreaterEqual(len(list(self.client.shards(node=joining.name))), 2)
 
     def drain(self) -> None:
         self.client.resume()
         self.client.drain("d1")
         wait_for("the drain", lambda: not list(self.client.shards(node="d1")))
-        self.wait_until_at_rest()
+        self.cluster.wait_until_at_rest()
 
     def split(self) -> None:
         for shard in range(3):
             self.client.split_shard(shard)
             wait_for("the split", lambda shard=shard: (now := self.client.shard(shard)).into and now.split is None)
-        self.wait_until_at_rest()
+        self.cluster.wait_until_at_rest()
 
     def kill_programs(self) -> None:
         """Kills the program of one primary, and then all programs at once."""
@@ -128,7 +124,7 @@ class UnderLoad(SidecarTest):
 
         # The replicas' indexes must be complete too.
         self.client.pause()
-        self.wait_until_at_rest()
+        self.cluster.wait_until_at_rest()
         for migration in [self.cluster.migrate(shard.id, self.cluster.replica(shard.id)) for shard in self.client.shards()]:
             self.assertEqual(self.cluster.finish(migration).phase, "done")
         self.assert_nothing_is_lost()

@@ -26,7 +26,7 @@ class Metrics(SidecarTest):
 
         self.assertEqual(api.metric('node_collection_request_duration_seconds_count{collection="docs",operation="write"}'), 3)
         self.assertEqual(api.metric('node_collection_errors_total{collection="docs",operation="search",cause="client"}'), 1)
-        self.assertEqual(api.metric('node_collection_vectors{collection="docs"}'), 3)
+        wait_for("the copy's size", lambda: api.metric('node_collection_vectors{collection="docs"}') == 3)
         self.assertGreater(api.metric('node_collection_memory_bytes{collection="docs"}'), 1e6)
         self.assertNotRegex(api.call("GET", "/metrics"), '"(live|absent|@)')
 

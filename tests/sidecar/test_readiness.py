@@ -16,7 +16,7 @@ class Readiness(SidecarTest):
         return SidecarCluster(num_shards=1)
 
     def setUp(self) -> None:
-        self.cluster.wait_until_healthy()
+        self.cluster.wait_until_at_rest()
         self.cluster.primary(0).api.write({f"k{number}": number for number in range(ROWS)})
         for sidecar in self.cluster.sidecars.values():
             self.addCleanup(sidecar.set_fault, "")

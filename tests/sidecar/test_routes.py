@@ -104,13 +104,18 @@ class Routes(SidecarTest):
     def test_only_stale_reads_are_served_by_a_replica(self) -> None:
         rows, shard = self.write_numbers(20), self.cluster.client.shard_of("k1")
         primary, replica = self.cluster.primary(shard), self.cluster.replica(shard)
-        for parameter, server in [("", primary), ("?consistency=linearizable", primary), ("?consistency=stale", replica)]:
-            with self.subTest(parameter):
-                response = replica.api.send("GET", f"rows/k1{parameter}")
-                self.assertEqual((response.body, response.headers["X-Served-By"]), ({"key": "k1", "value": 1}, server.name))
-                (described,) = replica.api.call("POST", f"query{parameter}", {"query": DESCRIBE, "keys": ["k1"]})["results"]
-                self.assertEqual(described["node"], server.name)
-                self.assertEqual(len(replica.api.call("POST", f"scroll{parameter}", {})["rows"]), len(rows))
+
+        def servers(parameter: str) -> set[str]:
+            response = replica.api.send("GET", f"rows/k1{parameter}")
+            self.assertEqual(response.body, {"key": "k1", "value": 1})
+            (described,) = replica.api.call("POST", f"query{parameter}", {"query": DESCRIBE, "keys": ["k1"]})["results"]
+            self.assertEqual(len(replica.api.call("POST", f"scroll{parameter}", {})["rows"]), len(rows))
+            return {response.headers["X-Served-By"], described["node"]}
+
+        for parameter in ("", "?consistency=linearizable"):
+            self.assertEqual(servers(parameter), {primary.name}, parameter)
+        # The primary steps in if the local read takes over 150 ms, or the local index lags. One local read could be chance.
+        wait_for("a run of local reads", lambda: all(servers("?consistency=stale") == {replica.name} for _ in range(8)))
 
     def test_errors_of_the_program_get_422_and_change_nothing(self) -> None:
         pids = [sidecar.program_pid() for sidecar in self.cluster.sidecars.values()]
@@ -136,8 +141,9 @@ class Routes(SidecarTest):
         def indexes() -> int:
             return sum(len(list(sidecar.data_dir.rglob("*.index"))) for sidecar in self.cluster.sidecars.values())
 
-        wait_for("all indexes", lambda: all(api.is_ready() for api in self.apis))
-        before = indexes()
+        # A ready node may still be opening the index of a new copy.
+        before = sum(len(node.call("GET", "stats")["shards"]) for node in self.apis)
+        wait_for("an index for each copy", lambda: indexes() == before)
         self.cluster.client.drop_collection(name, grace_ms=0)
         self.assert_problem(api.send("POST", "query", {"query": {}}), 404, "no_collection")
         wait_for("the deletion of its 4 indexes", lambda: indexes() == before - 4)
