@@ -58,8 +58,13 @@ fn points(ids: std::ops::Range<usize>, tag: &str) -> Value {
     json!({"points": ids.map(point).collect::<Vec<_>>()})
 }
 
+/// Writes in small batches, since a request has only 10 s even on a busy machine.
 async fn fill(node: &DataNode, collection: &str, count: usize) {
-    post(node, collection, "vectors", points(0..count, collection)).await.ok::<Value>().unwrap();
+    const BATCH: usize = 500;
+    for first in (0..count).step_by(BATCH) {
+        let batch = points(first..count.min(first + BATCH), collection);
+        post(node, collection, "vectors", batch).await.ok::<Value>().unwrap();
+    }
 }
 
 pub(super) async fn count(node: &DataNode, collection: &str) -> Result<u64, String> {

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 #: Longer than any timeout of the tests. It is finite, so that an interrupted run leaves no process behind.
-_HANG_S = 60.0
+_HANG_S = 120.0
 _POLL_INTERVAL_S = 0.05
 
 _parser = argparse.ArgumentParser()

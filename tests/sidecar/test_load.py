@@ -25,7 +25,9 @@ class UnderLoad(SidecarTest):
     def setUp(self) -> None:
         self.client = self.cluster.client
         self.apis = [sidecar.api for sidecar in self.cluster.sidecars.values()]
-        self.apis[0].write(CONSTANT_ROWS)
+        # A request has only 10 s, even on a busy machine.
+        for part in range(6):
+            self.apis[0].write(dict(list(CONSTANT_ROWS.items())[part::6]))
         self.clients = [LoadClient(number, self.apis) for number in range(CLIENTS)]
         for client in self.clients:
             client.start()

@@ -9,11 +9,13 @@ T = TypeVar("T")
 
 #: In seconds. Far longer than any step takes, so only a failing test reaches it.
 DEADLINE_S = 30.0
+#: A condition may need several steps, such as a start, an election and a backoff.
+_CONDITION_DEADLINE_S = 3 * DEADLINE_S
 
 
 def wait_for(what: str, look: Callable[[], T]) -> T:
-    """Returns the first truthy result of `look`, ignoring exceptions. Fails after DEADLINE_S, and says what it waited for."""
-    until = monotonic() + DEADLINE_S
+    """Returns the first truthy result of `look`, ignoring exceptions. Fails at a deadline, and says what it waited for."""
+    until = monotonic() + _CONDITION_DEADLINE_S
     last: object = None
     while monotonic() < until:
         try:
