@@ -96,7 +96,12 @@ async fn stale_reads_prefer_the_local_copy_and_otherwise_spread() {
         servers.insert(cluster.served_by(outsider, "stale").await);
     }
     assert_eq!(servers, BTreeSet::from([primary, replica].map(str::to_owned)));
-    assert_eq!(cluster.served_by(replica, "stale").await, replica);
+    // The primary may win if a local read takes over 150 ms. A random choice would give it half of the reads.
+    let mut local = 0;
+    for _ in 0..20 {
+        local += usize::from(cluster.served_by(replica, "stale").await == replica);
+    }
+    assert!(local >= 17, "only {local} of 20 reads were local");
     assert_eq!(cluster.served_by(replica, "linearizable").await, primary);
     cluster.assert_stale_search(outsider).await;
 
