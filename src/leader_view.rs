@@ -7,21 +7,24 @@
 mod compat;
 mod fitness;
 mod indexes;
+mod loads;
 mod memory;
+mod progress;
 mod split_limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Phase, Report, SET_BACK};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Report, SET_BACK};
 use serde::{Deserialize, Serialize};
 
 use crate::liveness::Liveness;
-use crate::load::{LoadWatch, NodeLoad, ShardLoad, ShardRates};
+use crate::load::{LoadWatch, NodeLoad};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::node_report::NodeReport;
 pub(crate) use memory::MemoryRatios;
+pub use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
 pub(crate) use crate::liveness::Unreached;
@@ -81,10 +84,6 @@ pub struct LeaderView {
     pub heard_of: HeardOf,
 }
 
-/// The time constant of the copy rate's average: a report of this age has about a third of its weight. Nodes report every second,
-/// so one slow or fast report has at most a sixth of its unsmoothed effect on the ETA.
-const RATE_MS: u64 = 5_000;
-
 /// What a data node has reported in its heartbeats about its copies and its free space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastHeartbeat {
@@ -103,53 +102,6 @@ pub struct LastHeartbeat {
     pub complete: bool,
     /// The load averages of the shards of which it is the primary.
     pub load: NodeLoad,
-}
-
-/// The progress of a migration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Progress {
-    /// The phase that this progress refers to.
-    pub phase: Phase,
-    /// The row's log time when this leader last saw it. A change of the row also counts as progress.
-    pub updated_ms: u64,
-    /// The bytes copied so far, once reported.
-    pub bytes_done: Option<u64>,
-    /// The total bytes to copy, once reported.
-    pub bytes_total: Option<u64>,
-    /// The average copy rate, or 0 while it is unknown.
-    pub bytes_per_s: u64,
-    /// The boot clock time at which any of these fields last changed.
-    pub changed_boot_ms: u64,
-}
-
-impl Progress {
-    /// Returns the estimated remaining copy time, once the size and rate are known.
-    pub fn eta_ms(&self) -> Option<u64> {
-        let left = self.bytes_total?.saturating_sub(self.bytes_done?);
-        if left == 0 { Some(0) } else { left.saturating_mul(1_000).checked_div(self.bytes_per_s) }
-    }
-
-    /// Returns the time since the last progress.
-    pub fn idle_ms(&self, boot_ms: u64) -> u64 {
-        boot_ms.saturating_sub(self.changed_boot_ms)
-    }
-
-    /// Records the byte counts of a report that arrived at `boot_ms`.
-    fn observe_bytes(&mut self, bytes_done: u64, bytes_total: Option<u64>, boot_ms: u64) {
-        let known = self.bytes_done.unwrap_or(0);
-        // A lower count means that copying restarted, which says nothing about the rate.
-        if bytes_done > known {
-            let since_ms = boot_ms.saturating_sub(self.changed_boot_ms).max(1);
-            let now = (bytes_done - known).saturating_mul(1_000) / since_ms;
-            let weighted =
-                self.bytes_per_s.saturating_mul(RATE_MS).saturating_add(now.saturating_mul(since_ms));
-            let mean = weighted / RATE_MS.saturating_add(since_ms);
-            self.bytes_per_s = if self.bytes_per_s == 0 { now } else { mean };
-        }
-        self.bytes_done = Some(bytes_done);
-        self.bytes_total = bytes_total.or(self.bytes_total);
-        self.changed_boot_ms = boot_ms;
-    }
 }
 
 impl LastHeartbeat {
@@ -264,78 +216,6 @@ impl LeaderView {
         !last.complete
     }
 
-    /// Adds the rates in the node's last heartbeat to the averages of its primary shards. The averages of its former shards move
-    /// to their new primaries, once those have sent a heartbeat.
-    pub fn observe_load(&mut self, metadata: &Metadata, node: &NodeId, boot_ms: u64) {
-        let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
-        let span = reported.load.begin(boot_ms);
-        let primary = |shard: ShardId| metadata.shard(shard).and_then(|row| row.primary.as_ref());
-        let mut led = Vec::new();
-        for held in reported.held.values() {
-            let rates = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
-            let is_known = reported.load.shards.contains_key(&held.id);
-            if (is_known || !rates.is_zero()) && primary(held.id) == Some(node) {
-                led.push((rates, is_known));
-            }
-        }
-        let reported = &*reported;
-        let is_led = |shard: &ShardId| primary(*shard) == Some(node) && reported.held.contains_key(shard);
-        let left: Vec<ShardId> =
-            reported.load.shards.keys().filter(|shard| !is_led(shard)).copied().collect();
-        for shard in left {
-            self.transfer_load(node, primary(shard), shard);
-        }
-        for (rates, is_known) in led {
-            // After a failover, the old primary may never send another heartbeat.
-            let inherited =
-                || metadata.shard(rates.shard)?.copies().find_map(|copy| self.load_of(copy, rates.shard));
-            let inherited = if is_known { None } else { inherited().copied() };
-            let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
-            if let Some(load) = inherited {
-                reported.load.inherit(rates.shard, load);
-            }
-            reported.load.take_in(&rates, span);
-        }
-    }
-
-    fn load_of(&self, node: &NodeId, shard: ShardId) -> Option<&ShardLoad> {
-        self.nodes.get(node)?.load.shards.get(&shard)
-    }
-
-    /// Moves a shard's averages from `node` to its primary. Leaves them in place until that primary has sent a heartbeat.
-    fn transfer_load(&mut self, node: &NodeId, primary: Option<&NodeId>, shard: ShardId) {
-        let successor = primary.filter(|primary| *primary != node);
-        if successor.is_some_and(|successor| !self.nodes.contains_key(successor)) {
-            return;
-        }
-        let reported = self.nodes.get_mut(node).map(Arc::make_mut);
-        let load = reported.and_then(|reported| reported.load.shards.remove(&shard));
-        let successor = successor.and_then(|successor| self.nodes.get_mut(successor)).map(Arc::make_mut);
-        if let (Some(load), Some(successor)) = (load, successor) {
-            successor.load.inherit(shard, load);
-        }
-    }
-
-    /// Moves the averages of down nodes to the shards' new primaries, whose heartbeats keep updating them.
-    fn transfer_loads_of_down_nodes(&mut self, metadata: &Metadata) {
-        let is_left = |row: &&NodeRow| {
-            row.is_down() && self.nodes.get(&row.id).is_some_and(|reported| !reported.load.shards.is_empty())
-        };
-        let dead: Vec<NodeId> = metadata.nodes().filter(is_left).map(|row| row.id.clone()).collect();
-        for node in dead {
-            let shards = self
-                .nodes
-                .get(&node)
-                .map(|reported| reported.load.shards.keys().copied().collect::<Vec<_>>());
-            for shard in shards.unwrap_or_default() {
-                let primary = metadata.shard(shard).and_then(|row| row.primary.as_ref());
-                if primary != Some(&node) {
-                    self.transfer_load(&node, primary, shard);
-                }
-            }
-        }
-    }
-
     /// Records an accepted report: bytes copied, or a copy that was deleted or lost.
     pub fn observe_report(&mut self, node: &NodeId, report: &Report, boot_ms: u64) {
         // A rolled-back or salvaged copy is reported as lost again and again, but it exists, and an operator may force it.
@@ -366,21 +246,7 @@ impl LeaderView {
         }
         self.liveness.observe_reach(metadata, boot_ms);
         self.transfer_loads_of_down_nodes(metadata);
-        self.progress.retain(|id, _| metadata.migration(*id).is_some_and(|row| !row.phase.is_ended()));
-        for row in metadata.active_migrations() {
-            let fresh = |known: Option<&Progress>| Progress {
-                phase: row.phase,
-                updated_ms: row.updated_ms,
-                bytes_done: known.and_then(|known| known.bytes_done),
-                bytes_total: known.and_then(|known| known.bytes_total),
-                bytes_per_s: known.map_or(0, |known| known.bytes_per_s),
-                changed_boot_ms: boot_ms,
-            };
-            let known = self.progress.get(&row.id);
-            if known.is_none_or(|known| known.phase != row.phase || known.updated_ms != row.updated_ms) {
-                self.progress.insert(row.id, fresh(known));
-            }
-        }
+        self.observe_migrations(metadata, boot_ms);
     }
 
     /// Records the balancing state of a decision. `None` leaves a value unchanged.
@@ -460,53 +326,5 @@ mod tests {
             );
             assert_eq!(leader_view.held(&node, ShardId(1)).is_some(), is_known);
         }
-    }
-
-    fn copying() -> Progress {
-        Progress {
-            phase: Phase::Copying,
-            updated_ms: 0,
-            bytes_done: None,
-            bytes_total: None,
-            bytes_per_s: 0,
-            changed_boot_ms: 1_000,
-        }
-    }
-
-    #[test]
-    fn eta_falls_steadily_under_uneven_rates() {
-        const TOTAL: u64 = 20_000_000;
-        let (mut progress, mut done, mut last_ms) = (copying(), 0, u64::MAX);
-        for second in 1..=20_u64 {
-            // 1 MB/s on average, alternating between 1.5 and 0.5.
-            done += if second % 2 == 1 { 1_500_000 } else { 500_000 };
-            progress.observe_bytes(done, Some(TOTAL), 1_000 + 1_000 * second);
-            let eta_ms = progress.eta_ms().unwrap();
-            let fair_ms = (TOTAL - done) / 1_000;
-            // Using only the last report, the ETA would swing between 12 s and 36 s.
-            assert!(eta_ms <= last_ms.saturating_add(2_000), "second {second}: {last_ms} to {eta_ms}");
-            if second > 5 {
-                assert!(eta_ms * 10 >= fair_ms * 8 && eta_ms * 10 <= fair_ms * 12, "{eta_ms} of {fair_ms}");
-            }
-            last_ms = eta_ms;
-        }
-        assert_eq!(last_ms, 0);
-    }
-
-    #[test]
-    fn restarted_copy_keeps_its_rate() {
-        let mut progress = copying();
-        assert_eq!(progress.eta_ms(), None);
-        progress.observe_bytes(4_000_000, Some(10_000_000), 5_000);
-        assert_eq!(progress.eta_ms(), Some(6_000));
-        progress.observe_bytes(1_000_000, Some(10_000_000), 6_000);
-        assert_eq!(progress.eta_ms(), Some(9_000));
-    }
-
-    #[test]
-    fn empty_copy_has_zero_eta() {
-        let mut progress = copying();
-        progress.observe_bytes(0, Some(0), 1_000);
-        assert_eq!(progress.eta_ms(), Some(0));
     }
 }
