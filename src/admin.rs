@@ -24,6 +24,7 @@ mod output;
 mod probe;
 mod rebalance;
 mod repeated;
+mod route;
 mod security;
 mod settings;
 mod shards;
@@ -66,8 +67,8 @@ enum Group {
     Rebalance(Invocation<rebalance::Verb>),
     /// List the shards and data nodes whose load is far above the mean
     Hotspots(Target),
-    /// Look up the shard and the data nodes for each key
-    Route(Single<shards::Keys>),
+    /// Look up the shard and the data nodes for each key, or the shards of a partition
+    Route(Single<route::Lookup>),
     /// Manage control nodes (the Raft members): list, add, replace, remove
     Members(Invocation<members::Verb>),
     /// Transfer leadership to another control node

@@ -9,6 +9,7 @@ mod fitness;
 mod indexes;
 mod loads;
 mod memory;
+mod partitions;
 mod progress;
 mod split_limits;
 
@@ -24,6 +25,7 @@ use crate::load::{LoadWatch, NodeLoad};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::node_report::NodeReport;
 pub(crate) use memory::MemoryRatios;
+pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
 pub use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 

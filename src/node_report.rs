@@ -113,7 +113,7 @@ impl NodeReport {
             splits: beat
                 .splits
                 .as_mut()
-                .map(|splits| ReportedSplits::new(std::mem::take(splits), received_ms)),
+                .map(|splits| ReportedSplits::new(std::mem::take(splits), state, received_ms)),
             details: Details {
                 storage: Some(Arc::new(storage.bounded(state))),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),

@@ -176,6 +176,11 @@ fn show(target: &Target, json: &Value) -> Result<(), Failure> {
     let collection: Collection = typed(json)?;
     warnings::print(&collection);
     let mut below = Vec::from_iter(notes(&collection));
+    if let Some(separator) = collection.record.partition_separator {
+        below.push(format!(
+            "It is partitioned: an id's partition is the text before its first `{separator}`."
+        ));
+    }
     let reasons = collection.health.iter().flat_map(|health| &health.reasons);
     below.extend(reasons.flat_map(|reason| super::health::lines(target, reason)));
     if let Some(nodes) = collection.waiting_for.as_ref().filter(|nodes| !nodes.is_empty()) {

@@ -1,13 +1,10 @@
-//! The admin commands `shards` and `route`. `shards` lists shards, explains their placement, and forces a chosen copy to become
-//! primary. `route` looks up a key's shard, and the nodes that hold that shard.
+//! `shards`: lists shards, explains their placement, and forces a chosen copy to become primary.
 
 use http::Method;
-use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
-    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, Route,
-    RouteRequest, RouteResponse, ShardDetails,
+    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, ShardDetails,
 };
 
 use super::collections::catalog::{Catalog, all_shards};
@@ -17,7 +14,7 @@ use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
 use super::target::Target;
 use super::terminal::Consent;
-use super::{caveats, repeated, splits, verify};
+use super::{repeated, splits, verify};
 use crate::health::{must_stop, newest_copy};
 use crate::text::bytes;
 
@@ -247,42 +244,4 @@ fn explained(
         },
         table(&["NOT-ON", "ALLOWED", "WHY"], nodes.iter().filter(is_other).map(other).collect()),
     ])
-}
-
-#[derive(clap::Args)]
-pub(super) struct Keys {
-    /// The vector keys to look up
-    #[arg(required = true, value_name = "KEY")]
-    keys: Vec<String>,
-    /// The collection: its name, an alias or @ID [default: default]
-    #[arg(long, value_name = "NAME", value_parser = reference)]
-    collection: Option<String>,
-}
-
-impl Keys {
-    pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let request = RouteRequest { keys: self.keys };
-        let call = Call::write(Method::POST, "/v1/route", &request)?.unkeyed();
-        let call = self.collection.iter().fold(call, |call, name| call.query("collection", name));
-        let cluster = target.connect_for_data().await?;
-        let (json, RouteResponse { routes, .. }) = cluster.read(&call).await?;
-        if self.collection.is_none() && routes.iter().all(|route| route.primary.is_none()) {
-            caveats::note_unused_default(&cluster, "Name a collection with --collection.").await;
-        }
-        let row = |route: Route| {
-            let (id, address) = route.primary.map(|primary| (primary.id, primary.addr)).unzip();
-            let replicas = list(route.replicas.iter().map(|replica| &replica.id));
-            vec![
-                route.shard.to_string(),
-                maybe(id),
-                maybe(address),
-                replicas,
-                route.key,
-                route.epoch.to_string(),
-            ]
-        };
-        let (columns, rows) =
-            (&["SHARD", "PRIMARY", "ADDRESS", "REPLICAS", "KEY"], routes.into_iter().map(row).collect());
-        target.output.print(&json, &View { columns, wide_columns: &["EPOCH"], rows, ..View::default() })
-    }
 }

@@ -19,6 +19,7 @@ pub(crate) fn plan_creation(request: CreateCollectionRequest) -> Result<Collecti
     let split_auto = checked_split_auto(request.split_auto, request.split_bytes)?;
     Ok(CollectionCommand::Create(NewCollection {
         num_shards,
+        partition_separator: request.partition_separator,
         settings: SettingsChange { replication_factor, min_in_sync, splits, split_auto },
         config: config_text(&request.config),
         placement: rules(&request.placement),

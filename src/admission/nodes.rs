@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
 
 use super::Refusal;
 use crate::health::must_stop;
-use crate::metadata::collections::{CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS};
+use crate::metadata::collections::{CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS};
 use crate::metadata::{
     Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
     end_the_drain,
@@ -41,6 +41,9 @@ pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -
     }
     if (request.collections && !request.splits) || (request.named_only && !request.collections) {
         return Err(Refusal::invalid("field `named_only` requires `collections`, which requires `splits`"));
+    }
+    if request.partitions && !request.collections {
+        return Err(Refusal::invalid("field `partitions` requires `collections`"));
     }
     if request.named_only && state.command_version() < KNOWS_COLLECTIONS {
         return Err(Refusal::Conflict(
@@ -107,6 +110,10 @@ pub(crate) fn plan_registration(
         lease_over_of,
         if_match,
     };
+    if request.partitions && state.command_version() >= KNOWS_PARTITIONS {
+        let (named_only, kind) = (request.named_only, request.kind);
+        return Op::Collection(CollectionCommand::RegisterPartitions { register, named_only, kind });
+    }
     if let Some(kind) = request.kind.filter(|_| request.collections && state.command_version() >= KNOWS_KINDS)
     {
         return Op::Collection(CollectionCommand::RegisterKind {

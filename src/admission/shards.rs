@@ -40,6 +40,14 @@ pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow)
     }
 }
 
+/// Returns the refusal of a split that would have to guess which partition to spread.
+pub(crate) fn unreported_partitions(shard: ShardId) -> Refusal {
+    Refusal::Conflict(format!(
+        "the primary of shard {shard} has not reported whether one partition dominates it: retry once the primary is up and \
+         sends heartbeats"
+    ))
+}
+
 /// Returns the refusal of a forced primary without `accept_data_loss`. It says what would be lost, if the shard exists.
 pub(crate) fn unconfirmed_force(shard: Option<&ShardDetails>) -> Refusal {
     let mut detail = "forcing a primary loses every write that only other copies have: confirm with \

@@ -109,7 +109,7 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
             let (schema, description) = query(route, name, generator).unwrap_or_default();
             all.push(json!({
                 "name": name, "in": "query", "description": description, "schema": schema,
-                "required": name == "key", "allowEmptyValue": true,
+                "required": false, "allowEmptyValue": true,
             }));
         }
     }
@@ -178,7 +178,8 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         "from" | "since" => {
             (generator.subschema_for::<Revision>().into(), "Only what came after this revision")
         }
-        "key" => (text, "The key of a vector"),
+        "key" => (text, "The key of a vector. Required without `partition`"),
+        "partition" => (text, "A partition of the collection. Without `key`, the response lists its shards"),
         "kind" => {
             (text, "Comma-separated words, of which the event kind must contain one. `-word` excludes kinds")
         }

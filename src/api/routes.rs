@@ -21,7 +21,7 @@ use ruvector_cluster_protocol::wire::{
     AddMemberRequest, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, ClusterView, Collection,
     CreateCollectionRequest, CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, Forecast,
     FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
-    MigrateRequest, MigrationDetails, NodeHistory, PatchCollectionRequest, PatchNodeRequest,
+    MigrateRequest, MigrationDetails, NodeHistory, PartitionRoute, PatchCollectionRequest, PatchNodeRequest,
     PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest,
     RouteResponse, RuntimeSettings, ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest,
     UndropRequest, Verification, VerificationRequest, WatchResponse, WhatIfRequest,
@@ -76,8 +76,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/map",                       Routing,  Any,                  READ,    () => Or<FullShardMap, With<304, Empty>>, map::get;
     /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
-    /// Returns the shard and nodes for a key
-    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "collection", "consistency"]), () => KeyRoute, shards::route;
+    /// Returns the shard and nodes for a key, or the shards of a partition
+    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "partition", "collection", "consistency"]), () => Or<KeyRoute, PartitionRoute>, shards::route;
     /// Returns the shards and nodes for up to 10,000 keys
     POST   "/v1/route",                     Routing,  Any,                  Only(&["collection", "consistency"]), RouteRequest => RouteResponse, shards::route_many;
     /// Lists shards

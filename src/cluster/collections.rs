@@ -1,9 +1,10 @@
 //! The methods of an embedded `Cluster` for collections and their aliases. Each change waits until the data nodes have it.
 
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use ruvector_cluster_protocol::hashing::{Partition, PartitionError};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{
     AliasChange, Collection, CollectionState, CreateCollectionRequest, PatchCollectionRequest,
@@ -13,6 +14,8 @@ use tokio::time::Instant;
 use super::live::Live;
 use super::stable::POLL_INTERVAL;
 use super::{Cluster, ClusterError, Result, millis};
+use crate::metadata::Metadata;
+use crate::metadata::collections::CollectionRow;
 
 /// The long-poll timeout while waiting for a collection. The request is repeated until the deadline.
 const WAIT_MS: u64 = 1_000;
@@ -123,19 +126,37 @@ impl Cluster {
     /// a change that another process made, such as the switch of an alias.
     ///
     /// # Errors
-    /// [`ClusterError::Config`] if this node knows no such collection, or it is dropped.
+    /// [`ClusterError::Config`] if this node knows no such collection, or it is dropped. The same if the collection is
+    /// partitioned, and the key has no partition.
     pub fn get_shard_for_key_in(&self, collection: &str, key: &str) -> Result<ShardId> {
+        let (state, row) = self.local_collection(collection)?;
+        row.check_key(key).map_err(|error| invalid("key", error))?;
+        state.shard_of_key_in(row.id, key).ok_or(ClusterError::NotFounded)
+    }
+
+    /// Returns the shards of a partition, sorted by id. That is one shard, unless splits have spread the partition. Like
+    /// [`get_shard_for_key_in`](Self::get_shard_for_key_in), it uses this node's state.
+    ///
+    /// # Errors
+    /// [`ClusterError::Config`] if there is no such partitioned collection, or `partition` is empty or has its separator.
+    pub fn get_shards_for_partition(&self, collection: &str, partition: &str) -> Result<Vec<ShardId>> {
+        let (state, row) = self.local_collection(collection)?;
+        let partition = Partition::in_collection(partition, row.partition_separator)
+            .map_err(|error| invalid("partition", error))?;
+        Ok(state.shards_of_partition(&row, partition.hash()))
+    }
+
+    /// Returns this node's state, and a live collection in it.
+    fn local_collection(&self, name: &str) -> Result<(Arc<Metadata>, Arc<CollectionRow>)> {
         // Fails in the same way before bootstrap.
-        self.get_shard_for_key(key)?;
+        self.get_shard_for_key("")?;
         let routing = self.routing.read().unwrap_or_else(PoisonError::into_inner);
-        let shard = routing.as_ref().and_then(|state| {
-            let state = state.borrow();
-            let row = state.resolve_collection(collection).filter(|row| !row.is_dropped)?;
-            state.shard_of_key_in(row.id, key)
-        });
-        shard.ok_or_else(|| ClusterError::Config {
+        let state = routing.as_ref().map(|state| Arc::clone(&state.borrow()));
+        let row =
+            state.as_ref().and_then(|state| state.resolve_collection(name)).filter(|row| !row.is_dropped);
+        state.zip(row).ok_or_else(|| ClusterError::Config {
             field: "collection",
-            why: format!("there is no collection {collection:?}"),
+            why: format!("there is no collection {name:?}"),
         })
     }
 
@@ -168,6 +189,10 @@ impl Cluster {
         }
         Ok(last)
     }
+}
+
+fn invalid(field: &'static str, error: PartitionError) -> ClusterError {
+    ClusterError::Config { field, why: error.to_string() }
 }
 
 fn is_settled(collection: &Collection) -> bool {

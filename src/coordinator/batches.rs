@@ -21,7 +21,7 @@ pub(super) fn drop_stale_changes(op: Op, base: Revision, metadata: &Metadata) ->
     let is_unchanged = |shard: &ShardId| metadata.shard(*shard).is_some_and(|row| row.revision <= base);
     let mut changes = match op {
         Op::Command(Command::Coordinate { changes }) => changes,
-        Op::Split(SplitCommand::Queue { shard, .. }) => {
+        Op::Split(SplitCommand::Queue { shard, .. } | SplitCommand::QueuePartitioned { shard, .. }) => {
             let is_wanted = !metadata.paused()
                 && metadata.settings_revision() <= base
                 && metadata.named_collection_of(shard).is_none_or(|row| row.revision <= base);

@@ -9,18 +9,26 @@ use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_COLLECTIONS};
+use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_COLLECTIONS, KNOWS_PARTITIONS};
 use crate::metadata::{Metadata, ShardRow};
 use crate::node_report::{MAX_LISTED, NodeReport, ReportedCollections};
 
-/// The nodes that support collections, although the state doesn't say so.
+/// The nodes that support collections or partitions, although the state doesn't say so.
 #[derive(Debug, Default)]
 pub(super) struct PendingSupport(BTreeMap<NodeId, Incarnation>);
 
 impl PendingSupport {
     /// Records that an incarnation of `node` supports collections.
-    pub(super) fn observe(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
-        if state.supports_collections(node) {
+    pub(super) fn observe(
+        &mut self,
+        state: &Metadata,
+        node: &NodeId,
+        incarnation: Incarnation,
+        report: &ReportedCollections,
+    ) {
+        if state.supports_collections(node)
+            && (!report.supports_partitions || state.supports_partitions(node))
+        {
             self.0.remove(node);
         } else {
             self.0.insert(node.clone(), incarnation);
@@ -141,21 +149,31 @@ pub(super) fn due(
     if state.command_version() < KNOWS_COLLECTIONS {
         return Vec::new();
     }
-    let is_unrecorded = |(node, incarnation): &(&NodeId, &Incarnation)| {
-        state.node(node).is_some_and(|row| row.incarnation == **incarnation)
-            && !state.supports_collections(node)
-    };
-    let unrecorded = pending.0.iter().filter(is_unrecorded);
-    let enable = unrecorded.map(|(node, incarnation)| CollectionCommand::Enable {
-        node: node.clone(),
-        incarnation: *incarnation,
-    });
+    let enable =
+        pending.0.iter().filter_map(|(node, incarnation)| plan_support(state, view, node, *incarnation));
     let expired = state.named_collections().filter(|row| is_purge_due(state, view, row, now));
     expired
         .map(|row| CollectionCommand::Purge { id: row.id, if_revision: row.revision })
         .chain(enable)
         .chain(super::release::due(state, view))
         .collect()
+}
+
+/// Returns the command that records what an incarnation supports, unless the state has all that it can record.
+fn plan_support(
+    state: &Metadata,
+    view: &LeaderView,
+    node: &NodeId,
+    incarnation: Incarnation,
+) -> Option<CollectionCommand> {
+    let node = state.node(node).filter(|row| row.incarnation == incarnation)?.id.clone();
+    let report = view.report(&node).details.collections.as_ref();
+    if report.is_some_and(|report| report.supports_partitions) && state.command_version() >= KNOWS_PARTITIONS
+    {
+        return (!state.supports_partitions(&node))
+            .then_some(CollectionCommand::EnablePartitions { node, incarnation });
+    }
+    (!state.supports_collections(&node)).then_some(CollectionCommand::Enable { node, incarnation })
 }
 
 /// After a purge, nobody can tell whether the drop has settled. So a purge waits for that, but a dead primary delays it only for

@@ -113,8 +113,8 @@ impl<'a> Heartbeat<'a> {
         let previous = std::mem::replace(stored, report.clone());
         view.observe_indexes(state, node, (&previous, &report), self.received.boot_ms);
         observed.damage.observe(state, (node, incarnation), &previous, &report);
-        if report.details.collections.is_some() {
-            observed.collections.observe(state, node, incarnation);
+        if let Some(collections) = &report.details.collections {
+            observed.collections.observe(state, node, incarnation, collections);
         }
     }
 

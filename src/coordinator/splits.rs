@@ -4,6 +4,8 @@
 //! they were queued, and give way to migrations. The leader commits a cut once every copy is in sync and has built its halves, so
 //! that writes pause only briefly.
 
+mod new_split;
+
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +14,11 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
-use crate::leader_view::{LeaderView, MIN_KEYS, Now, SplitLimits};
+use crate::leader_view::{Divisibility, LeaderView, MIN_KEYS, Now, SplitLimits};
 use crate::metadata::{ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 use crate::text::{bytes, bytes_needed};
+pub(crate) use new_split::NewSplit;
 
 /// No split starts while one in this many live nodes is dividing. Keys are hashed, so all shards of a collection reach their limit
 /// together, and their splits would otherwise take CPU time and memory on every node.
@@ -258,14 +261,11 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             && view.node_without_memory(state, shard).is_none()
             && shard.copies().all(|node| shard.in_sync.contains(node))
             && node_without_space(view, shard).is_none();
-        if is_due && can_start && has_turn(shard, &busy, limit) {
+        let is_divisible = || view.divisibility(state, shard) == Divisibility::Divisible;
+        if is_due && can_start && has_turn(shard, &busy, limit) && is_divisible() {
             busy.extend(shard.copies());
-            commands.push(SplitCommand::Queue {
-                shard: shard.id,
-                if_epoch: Some(shard.epoch),
-                reason,
-                is_automatic: true,
-            });
+            let split = NewSplit { shard: shard.id, if_epoch: Some(shard.epoch), reason, is_automatic: true };
+            commands.extend(split.plan(state, view));
         }
     }
     // `apply` would reject the rest.

@@ -24,6 +24,7 @@ pub(crate) fn describe(
 ) -> Collection {
     let mut collection = Collection::default();
     collection.warnings = super::rules::rule_warnings(state, row);
+    collection.warnings.extend(nodes_without_partitions(state, row));
     collection.record = view::collections::record(state, row);
     collection.last_backup_at = view::collections::last_backup_at(state, row.id);
     let is_unused = row.id.is_default() && state.is_default_unused();
@@ -38,6 +39,23 @@ pub(crate) fn describe(
     collection.error = reports.errors(state, row.id).next().map(|(node, cause)| format!("{node}: {cause}"));
     collection.waiting_for = Some(unsettled_primaries(state, leader_view, row));
     collection
+}
+
+/// Warns of the nodes that can't serve a partitioned collection. Rules don't matter, since any node may receive its requests.
+fn nodes_without_partitions(state: &Metadata, row: &CollectionRow) -> Option<String> {
+    // A restored cluster learns the nodes' support only when they return.
+    if !row.is_partitioned() || row.is_dropped || state.is_suspended() {
+        return None;
+    }
+    let unable: Vec<&NodeId> =
+        state.nodes().map(|node| &node.id).filter(|node| !state.supports_partitions(node)).collect();
+    (!unable.is_empty()).then(|| {
+        format!(
+            "these data nodes have not declared support for partitions, so they hold no copies, and requests to them may \
+             fail: {}",
+            some(unable)
+        )
+    })
 }
 
 /// Whether the cluster has a collection besides `default`. If not, findings don't mention collections.

@@ -364,13 +364,12 @@ impl<'a> Shortage<'a> {
         let excluded = nodes.filter_map(|node| {
             Some((&node.id, collections.iter().find_map(|id| self.state.exclusion(*id, node))?))
         });
-        let is_unable = |why: &Exclusion| matches!(why, Exclusion::NamedOnly | Exclusion::Unsupported);
-        Some(match excluded.min_by_key(|(_, why)| is_unable(why))? {
+        Some(match excluded.min_by_key(|(_, why)| !why.is_by_rule())? {
             (node, Exclusion::NamedOnly) => format!(
                 "restart {node} with --dimensions; or delete the vectors of `default` if they are obsolete, since it needs no \
                  node while it is empty and was never split"
             ),
-            (node, Exclusion::Unsupported) => format!("upgrade {node}"),
+            (node, Exclusion::Unsupported | Exclusion::NoPartitions) => format!("upgrade {node}"),
             (node, _) => {
                 format!("make {node} eligible, for example with `nodes set --label` or `collections set`")
             }

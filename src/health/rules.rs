@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::wire::Intent;
 
-use crate::metadata::collections::{CollectionRow, Exclusion};
+use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow};
 use crate::text::{counted, some};
 
@@ -51,8 +51,7 @@ fn too_few_nodes(state: &Metadata, row: &CollectionRow) -> Option<String> {
     let exclusions = || state.nodes().filter(stays).map(|node| state.exclusion(row.id, node));
     let factor = row.settings.replication_factor as usize;
     let eligible = exclusions().filter(Option::is_none).take(factor).count();
-    let is_by_rule = |exclusion| matches!(exclusion, Exclusion::Requires { .. } | Exclusion::Excludes { .. });
-    (eligible < factor && exclusions().flatten().any(is_by_rule)).then(|| {
+    (eligible < factor && exclusions().flatten().any(|exclusion| exclusion.is_by_rule())).then(|| {
         format!(
             "the rules leave {} for a replication factor of {factor}, so any copy on another node stays there until it can be \
              replaced",

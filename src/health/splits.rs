@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use super::Remedy;
 use super::collections::{is_active, shard_label};
 use crate::coordinator::splits::{failed_splits, needs_all_nodes, node_without_space, unable_nodes};
-use crate::leader_view::{LeaderView, Now, SplitLimit, SplitLimits};
+use crate::leader_view::{Divisibility, LeaderView, MAX_FUTILE_CUTS, Now, SplitLimit, SplitLimits};
 use crate::metadata::{Metadata, ShardRow};
 use crate::placement::divisible_hot_shards;
 use crate::text::{bytes, some};
@@ -28,6 +28,7 @@ pub(crate) fn findings(state: &Metadata, view: &LeaderView, now: Now) -> impl It
     in_progress(state)
         .into_iter()
         .chain(blocked(state, view, &waiting, &hot))
+        .chain(futile(state, view, &waiting, &hot))
         .chain(failing(state, now))
         .chain(super::memory::blocked_splits(state, view, &waiting))
 }
@@ -114,6 +115,20 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
         finding(&others, short.into_keys().collect(), &why, "Free that space, or add data nodes. For details")
     };
     first.into_iter().chain(second).collect()
+}
+
+/// Reports the shards whose automatic splits have stopped, because they don't separate the partitions.
+fn futile(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[ShardId]) -> Option<Finding> {
+    let mut shards = waiting.to_vec();
+    shards.retain(|row| view.divisibility(state, row) == Divisibility::Futile);
+    let remedy = format!("shards split {}", shards.first()?.id);
+    let detail = format!(
+        "{}, but not splitting: {}; the last {MAX_FUTILE_CUTS} splits moved almost no keys",
+        cause(&SplitLimits::new(state, view), &shards, hot),
+        some(shards.iter().map(|row| shard_label(state, row.id)))
+    );
+    let advice = "No partition is large enough to be spread, and their hashes have kept them together. To try once more";
+    Some(Finding::new(Healthy, "splits_blocked", detail).remedy(advice, &remedy))
 }
 
 /// Says why `shards` should split. It has the size limit only if they all have the same.

@@ -77,11 +77,12 @@ impl SplitRule {
                     Self { early_bytes: split_bytes, early_shards: 0, bytes: split_bytes },
                 ));
             }
-            let allowances = by_placement.entry(row.placement.clone()).or_insert_with(|| {
-                let is_eligible =
-                    |node: &&NodeRow| node.capacity.0 > 0 && state.exclusion(row.id, node).is_none();
-                nodes.iter().copied().filter(is_eligible).map(|node| Allowance::of(view, node)).collect()
-            });
+            let allowances =
+                by_placement.entry((row.placement.clone(), row.is_partitioned())).or_insert_with(|| {
+                    let is_eligible =
+                        |node: &&NodeRow| node.capacity.0 > 0 && state.exclusion(row.id, node).is_none();
+                    nodes.iter().copied().filter(is_eligible).map(|node| Allowance::of(view, node)).collect()
+                });
             let limit = |allowance: Allowance| {
                 let in_memory = allowance.memory_bytes.map(|bytes| ratios.size_bytes(row.id, bytes));
                 let lowest = in_memory.into_iter().chain(allowance.stored_bytes).min();

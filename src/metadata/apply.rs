@@ -139,9 +139,11 @@ fn apply_unchecked(
     // Rows get their revisions only at the commit. Other operations return no stored rows.
     let result = match entry.op {
         Op::Command(_)
-        | Op::Collection(CollectionCommand::Register { .. } | CollectionCommand::RegisterKind { .. }) => {
-            result.map(|answer| as_stored(state, answer))
-        }
+        | Op::Collection(
+            CollectionCommand::Register { .. }
+            | CollectionCommand::RegisterKind { .. }
+            | CollectionCommand::RegisterPartitions { .. },
+        ) => result.map(|answer| as_stored(state, answer)),
         _ => result,
     };
     let outcome = Outcome { revision: state.head.revision, result };

@@ -60,8 +60,9 @@
 //! Invariants of splits:
 //!
 //! 16. Each key has one shard: a shard's cuts form a path from one of its collection's first shards to it, and both halves of each cut agree on that
-//!     path. Ids and epochs rise along it.
+//!     path. Ids and epochs rise along it. Each cut has its collection's separator.
 //! 17. A shard's cuts only grow. A cut changes no copy and no in-sync set, and both halves have a higher epoch than the cut.
+//!     A split spreads the partition that it was queued with.
 //!
 //! Invariants of collections:
 //!

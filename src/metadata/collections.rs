@@ -16,6 +16,7 @@ mod unused_default;
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::hashing::{PartitionError, Separator};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     CollectionState, DEFAULT_COLLECTION, ShardCounts, ShardStatus, StoredCollection,
@@ -42,6 +43,8 @@ pub(crate) const KNOWS_KINDS: u32 = 10;
 pub(crate) const RESTORES_PURGES: u32 = 10;
 /// The first command version that records the time of each collection's last backup.
 pub(crate) const RECORDS_BACKUPS: u32 = 10;
+/// The first command version with partitioned collections.
+pub(crate) const KNOWS_PARTITIONS: u32 = 10;
 /// The maximum number of named collections, including dropped ones.
 pub(crate) const MAX_COLLECTIONS: usize = 256;
 
@@ -56,6 +59,9 @@ pub(crate) struct CollectionRow {
     pub(crate) aliases: Vec<String>,
     /// The number of shards at its creation.
     pub(crate) num_shards: u32,
+    /// Set if keys are routed by their partition. It never changes, and `default` has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partition_separator: Option<Separator>,
     pub(crate) settings: CollectionSettings,
     /// A JSON object, as text, since it may have floats.
     pub(crate) config: String,
@@ -114,6 +120,15 @@ impl CollectionRow {
         }
     }
 
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.partition_separator.is_some()
+    }
+
+    /// Refuses a key without a partition, if the collection is partitioned.
+    pub(crate) fn check_key(&self, key: &str) -> Result<(), PartitionError> {
+        self.partition_separator.map_or(Ok(()), |separator| separator.partition_of(key).map(drop))
+    }
+
     /// Iterates over its name and its aliases. A dropped collection has none.
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         [&self.name].into_iter().chain(&self.aliases).filter(|_| !self.is_dropped)
@@ -139,6 +154,7 @@ impl Metadata {
             name: DEFAULT_COLLECTION.to_owned(),
             aliases: Vec::new(),
             num_shards: self.num_shards(),
+            partition_separator: None,
             settings: self.default_settings(),
             config: "{}".to_owned(),
             placement: Rules::default(),
@@ -205,6 +221,11 @@ impl Metadata {
     pub(crate) fn named_collection_of(&self, shard: ShardId) -> Option<&CollectionRow> {
         let id = Some(self.collection_of(shard)).filter(|id| !id.is_default())?;
         self.tables.collections.get(&id).map(|row| &**row)
+    }
+
+    /// Returns the separator of the shard's collection, if that is partitioned.
+    pub(crate) fn separator_of(&self, shard: ShardId) -> Option<Separator> {
+        self.named_collection_of(shard)?.partition_separator
     }
 
     /// Iterates in order of id over a collection's shards. For `default`, this scans all shards.

@@ -11,7 +11,7 @@
 
 use std::marker::PhantomData;
 
-use ruvector_cluster_protocol::hashing::Cut;
+use ruvector_cluster_protocol::hashing::{Cut, PartitionHash, Separator};
 use ruvector_cluster_protocol::ids::{
     Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths,
 };
@@ -108,9 +108,14 @@ pub(super) fn cuts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cut
         from: ShardId,
         into: ShardId,
         epoch: Epoch,
+        separator: Option<Separator>,
+        spread: Option<PartitionHash>,
     }
     let cuts = Vec::deserialize(deserializer)?.into_iter();
-    Ok(cuts.map(|Fields { from, into, epoch }| Cut::new(from, into, epoch)).collect())
+    let cut = |Fields { from, into, epoch, separator, spread }| {
+        Cut::new(from, into, epoch).partitioned(separator, spread)
+    };
+    Ok(cuts.map(cut).collect())
 }
 
 /// The result of a report.

@@ -8,7 +8,7 @@
 
 mod collections;
 
-use ruvector_cluster_protocol::ids::{NodeId, Revision, Thousandths};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId, Thousandths};
 use serde::{Deserialize, Serialize};
 
 pub(super) use collections::{CollectionMessage, CollectionReason};
@@ -22,6 +22,7 @@ use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 pub(super) enum Message {
     NodeStopped { node: NodeId },
     LabelsRestored { node: NodeId },
+    PartitionsEnabled { node: NodeId },
     SettingsChanged,
     VerificationStarted { id: Revision },
     VerificationDone { id: Revision, copies: u64, verified: u64, repaired: u64, left: UnresolvedRows },
@@ -40,6 +41,9 @@ impl Message {
             Self::NodeStopped { node } => ("node_down", format!("{node} stopped gracefully")),
             Self::LabelsRestored { node } => {
                 ("restore_labels_recovered", format!("the labels of {node} were edited after the backup"))
+            }
+            Self::PartitionsEnabled { node } => {
+                ("partitions_supported", format!("{node} supports partitions"))
             }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::VerificationStarted { id } => ("verification_started", format!("verification {id}")),
@@ -78,6 +82,8 @@ pub(super) enum Reason {
     TooManyLabels { labels: usize, limit: usize },
     OtherKind { kind: String, other: NodeId, its_kind: String },
     DurationOutOfRange { name: String, value_ms: u64, min_ms: u64, max_ms: u64 },
+    NodeNeedsPartitions { node: NodeId, name: String },
+    PartitionsUnreported { shard: ShardId },
     Collection(CollectionReason),
 }
 
@@ -119,6 +125,17 @@ impl Reason {
                 );
                 (Invalid, text)
             }
+            Self::NodeNeedsPartitions { node, name } => {
+                let text = format!(
+                    "{node} holds copies of the partitioned collection {name}, but does not declare support for partitions: run \
+                     its previous program until it is drained"
+                );
+                (Invalid, text)
+            }
+            Self::PartitionsUnreported { shard } => (
+                Conflict,
+                format!("shard {shard} has changed since its primary reported its partitions: retry"),
+            ),
             Self::Collection(reason) => reason.render(),
         }
     }

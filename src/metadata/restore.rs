@@ -217,6 +217,7 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         stores: backup.stores.emptied(),
         fenced: backup.fenced.emptied(),
         capable: backup.capable.emptied(),
+        partition_support: backup.partition_support.emptied(),
         kinds: backup.kinds.clone(),
         owned_labels: backup
             .owned_labels

@@ -9,8 +9,8 @@
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::collections::{
-    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_SPLIT_AUTO, NewCollection, RECORDS_BACKUPS,
-    RELEASES_DEFAULT, RESTORES_PURGES,
+    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection,
+    RECORDS_BACKUPS, RELEASES_DEFAULT, RESTORES_PURGES,
 };
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
@@ -57,6 +57,19 @@ impl Op {
                 }
             }
             Self::CoordinateStops(CoordinateStops { changes: _, stopped: _ }) => RECORDS_STOPS,
+            Self::Split(SplitCommand::QueuePartitioned {
+                shard: _,
+                if_epoch: _,
+                reason: _,
+                is_automatic: _,
+                cut_count: _,
+                spread: _,
+            }) => KNOWS_PARTITIONS,
+            Self::Split(SplitCommand::Restore(cuts))
+                if cuts.iter().any(|cut| cut.separator.is_some() || cut.spread.is_some()) =>
+            {
+                KNOWS_PARTITIONS
+            }
             Self::Split(
                 SplitCommand::Queue { shard: _, if_epoch: _, reason: _, is_automatic: _ }
                 | SplitCommand::Step { shard: _, into: _, step: _ }
@@ -68,34 +81,7 @@ impl Op {
                 | IntegrityChange::Finish { id: _, result: _ }
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
-            Self::Collection(CollectionCommand::RegisterKind { register: _, named_only: _, kind: _ }) => {
-                KNOWS_KINDS
-            }
-            Self::Collection(CollectionCommand::RestorePurges(_)) => RESTORES_PURGES,
-            Self::Collection(
-                CollectionCommand::Create(NewCollection { settings, .. })
-                | CollectionCommand::Update { settings, .. },
-            ) if settings.split_auto.is_some() => KNOWS_SPLIT_AUTO,
-            Self::Collection(CollectionCommand::Restore(rows))
-                if rows.iter().any(|row| row.settings.split_auto) =>
-            {
-                KNOWS_SPLIT_AUTO
-            }
-            Self::Collection(
-                CollectionCommand::Create(_)
-                | CollectionCommand::Update { collection: _, settings: _, placement: _, if_match: _ }
-                | CollectionCommand::SetAliases(_)
-                | CollectionCommand::Drop { collection: _, grace_ms: _, if_match: _ }
-                | CollectionCommand::Undrop { collection: _, name: _ }
-                | CollectionCommand::Purge { id: _, if_revision: _ }
-                | CollectionCommand::PurgeOrphan { id: _ }
-                | CollectionCommand::Restore(_)
-                | CollectionCommand::Register { register: _, named_only: _ }
-                | CollectionCommand::Enable { node: _, incarnation: _ }
-                | CollectionCommand::CreateToken { token: _, collections: _ },
-            ) => KNOWS_COLLECTIONS,
-            Self::Collection(CollectionCommand::ReleaseDefault(_)) => RELEASES_DEFAULT,
-            Self::Collection(CollectionCommand::RecordBackup { id: _, started_ms: _ }) => RECORDS_BACKUPS,
+            Self::Collection(command) => of_collection(command),
         }
     }
 }
@@ -144,6 +130,39 @@ impl Change {
 
 fn newest(versions: impl Iterator<Item = u32>) -> u32 {
     versions.max().unwrap_or(FIRST_VERSION)
+}
+
+fn of_collection(command: &CollectionCommand) -> u32 {
+    match command {
+        CollectionCommand::RegisterPartitions { register: _, named_only: _, kind: _ }
+        | CollectionCommand::EnablePartitions { node: _, incarnation: _ }
+        | CollectionCommand::Create(NewCollection { partition_separator: Some(_), .. }) => KNOWS_PARTITIONS,
+        CollectionCommand::Restore(rows) if rows.iter().any(|row| row.is_partitioned()) => KNOWS_PARTITIONS,
+        CollectionCommand::RegisterKind { register: _, named_only: _, kind: _ } => KNOWS_KINDS,
+        CollectionCommand::RestorePurges(_) => RESTORES_PURGES,
+        CollectionCommand::Create(NewCollection { settings, .. })
+        | CollectionCommand::Update { settings, .. }
+            if settings.split_auto.is_some() =>
+        {
+            KNOWS_SPLIT_AUTO
+        }
+        CollectionCommand::Restore(rows) if rows.iter().any(|row| row.settings.split_auto) => {
+            KNOWS_SPLIT_AUTO
+        }
+        CollectionCommand::Create(_)
+        | CollectionCommand::Update { collection: _, settings: _, placement: _, if_match: _ }
+        | CollectionCommand::SetAliases(_)
+        | CollectionCommand::Drop { collection: _, grace_ms: _, if_match: _ }
+        | CollectionCommand::Undrop { collection: _, name: _ }
+        | CollectionCommand::Purge { id: _, if_revision: _ }
+        | CollectionCommand::PurgeOrphan { id: _ }
+        | CollectionCommand::Restore(_)
+        | CollectionCommand::Register { register: _, named_only: _ }
+        | CollectionCommand::Enable { node: _, incarnation: _ }
+        | CollectionCommand::CreateToken { token: _, collections: _ } => KNOWS_COLLECTIONS,
+        CollectionCommand::ReleaseDefault(_) => RELEASES_DEFAULT,
+        CollectionCommand::RecordBackup { id: _, started_ms: _ } => RECORDS_BACKUPS,
+    }
 }
 
 fn of_register(register: &Register) -> u32 {

@@ -5,12 +5,15 @@
 
 use std::ops::Range;
 
-use ruvector_cluster_protocol::hashing::{Cut, Cuts, follow_cuts_in};
+use ruvector_cluster_protocol::hashing::{
+    Cut, Cuts, PartitionHash, follow_cuts_in, follow_partitioned_cuts, shards_of_partition,
+};
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Revision, ShardId};
 use ruvector_cluster_protocol::wire::SplitPhase;
 use serde::{Deserialize, Serialize};
 
 use super::Metadata;
+use super::collections::CollectionRow;
 
 /// The first command version with splits.
 pub(crate) const KNOWS_SPLITS: u32 = 7;
@@ -24,7 +27,7 @@ const DEFAULT_INTERVAL_MS: u64 = 600_000;
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum SplitCommand {
-    /// Queues a split, unless the shard has one.
+    /// Queues a split, unless the shard has one. A shard of a partitioned collection needs `QueuePartitioned`.
     Queue {
         /// The shard to split.
         shard: ShardId,
@@ -55,6 +58,21 @@ pub enum SplitCommand {
     },
     /// Adds the cuts that the backup of a suspended cluster lacks, oldest first.
     Restore(#[serde(deserialize_with = "super::logged::cuts")] Vec<Cut>),
+    /// Like `Queue`, for a shard of a partitioned collection.
+    QueuePartitioned {
+        /// The shard to split.
+        shard: ShardId,
+        /// The epoch that the shard must have.
+        if_epoch: Option<Epoch>,
+        /// Why it splits.
+        reason: String,
+        /// Whether the settings caused it, rather than an operator.
+        is_automatic: bool,
+        /// The number of cuts that the shard must have. Another cut would make `spread` outdated.
+        cut_count: usize,
+        /// The dominant partition, as the primary has reported it.
+        spread: Option<PartitionHash>,
+    },
 }
 
 /// A step of a split.
@@ -85,6 +103,9 @@ pub struct ActiveSplit {
     pub reason: String,
     /// Whether the settings caused it, rather than an operator.
     pub is_automatic: bool,
+    /// The partition that the cut divides by key. It never changes, since data nodes may have built halves for `into`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spread: Option<PartitionHash>,
 }
 
 /// A shard's splits.
@@ -143,6 +164,16 @@ impl Metadata {
         self.tables.splits.get(&shard).map(|row| row.cuts.clone()).unwrap_or_default()
     }
 
+    /// Returns the cut that created `shard`, if it was split off.
+    pub(crate) fn origin_of(&self, shard: ShardId) -> Option<Cut> {
+        self.tables.splits.get(&shard)?.cuts.iter().find(|cut| cut.into == shard).copied()
+    }
+
+    /// Whether the cut has its collection's separator, and spreads a partition only if there are partitions.
+    pub(super) fn fits_collection(&self, cut: &Cut) -> bool {
+        cut.separator == self.separator_of(cut.from) && (cut.separator.is_some() || cut.spread.is_none())
+    }
+
     /// Returns the shard's split in progress.
     pub fn split_of(&self, shard: ShardId) -> Option<&ActiveSplit> {
         self.tables.splits.get(&shard)?.active.as_ref()
@@ -160,12 +191,29 @@ impl Metadata {
 
     /// Returns the shard of `key`, or `None` if there is no such collection.
     pub(crate) fn shard_of_key_in(&self, collection: CollectionId, key: &str) -> Option<ShardId> {
-        let num_shards = match collection.is_default() {
-            true => self.founded()?.settings.num_shards,
-            false => self.tables.collections.get(&collection)?.num_shards,
+        let (num_shards, separator) = match collection.is_default() {
+            true => (self.founded()?.settings.num_shards, None),
+            false => self
+                .tables
+                .collections
+                .get(&collection)
+                .map(|row| (row.num_shards, row.partition_separator))?,
         };
-        let split_off = |shard, depth: usize| Some(self.tables.splits.get(&shard)?.cuts.get(depth)?.into);
-        Some(follow_cuts_in(collection, key, num_shards, split_off))
+        let cut_at = |shard, depth| self.cut_at(shard, depth);
+        Some(match separator {
+            Some(separator) => follow_partitioned_cuts(collection, key, num_shards, separator, cut_at),
+            None => follow_cuts_in(collection, key, num_shards, |shard, depth| Some(cut_at(shard, depth)?.0)),
+        })
+    }
+
+    /// Returns the shards that have the keys of a partition, sorted by id.
+    pub(crate) fn shards_of_partition(&self, row: &CollectionRow, partition: PartitionHash) -> Vec<ShardId> {
+        shards_of_partition(row.id, partition, row.num_shards, |shard, depth| self.cut_at(shard, depth))
+    }
+
+    /// Returns the new shard and the spread partition of the cut that divided `shard` when it had `depth` cuts.
+    fn cut_at(&self, shard: ShardId, depth: usize) -> Option<(ShardId, Option<PartitionHash>)> {
+        self.tables.splits.get(&shard)?.cuts.get(depth).map(|cut| (cut.into, cut.spread))
     }
 
     /// Returns the shards that now have the keys which `shard` had after `cut_count` cuts.

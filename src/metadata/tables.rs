@@ -86,6 +86,8 @@ tables! {
     purged: () => Arc<Vec<Purged>> = "purged";
     /// The incarnation of a node that supports collections.
     capable: NodeId => Incarnation = "capable";
+    /// The nodes whose incarnation in `capable` also supports partitions.
+    partition_support: NodeId => () = "partition_support";
     /// What a node stores in named collections, if it has declared that.
     kinds: NodeId => String = "kind";
     /// The keys of a node's labels that an operator has edited.

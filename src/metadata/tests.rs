@@ -12,6 +12,7 @@ mod labels;
 mod layouts;
 mod limits;
 mod messages;
+mod partitions;
 mod properties;
 mod recovery;
 mod replication_factor;

@@ -10,13 +10,11 @@ pub(crate) mod collections;
 mod compat;
 mod map;
 mod noted;
+mod routes;
 
 use chrono::DateTime;
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
-use ruvector_cluster_protocol::wire::{
-    Event, Migration, Node, NodeStatus, Route, RouteNode, Shard, ShardStatus, Time,
-};
+use ruvector_cluster_protocol::wire::{Event, Migration, Node, NodeStatus, Shard, ShardStatus, Time};
 use serde::{Deserialize, Serialize};
 
 pub use assignments::{Compacted, assignment};
@@ -25,6 +23,8 @@ pub(crate) use assignments::{changed_assignments, full_assignments};
 pub use compat::{assignments, assignments_since, with_splits};
 pub use map::map;
 pub use noted::Noted;
+pub use routes::route;
+pub(crate) use routes::{partition_route, route_in};
 
 use super::events::{ACTOR_FROM, Edit, StoredEvent};
 use super::holdings::Holdings;
@@ -188,27 +188,6 @@ pub fn event(row: &EventRow) -> Event {
         detail: reword_stored(&row.detail).into_owned(),
         actor: row.actor.split(ACTOR_FROM).next().unwrap_or_default().to_owned(),
     }
-}
-
-/// Returns the shard and nodes for a key of `default`, or `None` before bootstrap.
-pub fn route(state: &Metadata, key: &str) -> Option<Route> {
-    route_in(state, CollectionId::DEFAULT, key)
-}
-
-/// Returns the shard and nodes for a key, or `None` if there is no such collection.
-pub(crate) fn route_in(state: &Metadata, collection: CollectionId, key: &str) -> Option<Route> {
-    let founded = state.founded()?;
-    let row = state.shard(state.shard_of_key_in(collection, key)?)?;
-    let at = |id: &NodeId| state.node(id).map(|node| RouteNode { id: id.clone(), addr: node.addr.clone() });
-    Some(Route {
-        key: key.to_owned(),
-        shard: row.id,
-        epoch: row.epoch,
-        primary: row.primary.as_ref().and_then(at),
-        replicas: row.replicas.iter().filter_map(at).collect(),
-        generation: founded.generation,
-        revision: state.revision(),
-    })
 }
 
 fn committed_status(row: &NodeRow) -> NodeStatus {

@@ -16,6 +16,7 @@ const MAX_DETAIL_BYTES: usize = 256;
 /// A bounded [`CollectionsReport`].
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedCollections {
+    pub(crate) supports_partitions: bool,
     pub(crate) stored: Vec<StoredCollection>,
     pub(crate) errors: Vec<CollectionError>,
     pub(crate) notices: Vec<ConfigNotice>,
@@ -46,6 +47,7 @@ impl ReportedCollections {
             listed => Some(listed.iter().take(MAX_LISTED).copied().collect()),
         };
         Self {
+            supports_partitions: report.partitions,
             stored: report.stored.iter().take(MAX_LISTED).copied().collect(),
             errors,
             notices,

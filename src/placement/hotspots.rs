@@ -43,6 +43,7 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
     let steps = solution.steps.into_iter().filter(|step| step.why == Why::BalanceLoad).collect();
     let view = View {
         metadata,
+        leader_view,
         built: &built,
         loads: &loads,
         nodes: &nodes,
@@ -63,6 +64,7 @@ pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView
     let Some(nodes) = NodeLoads::of(&Layout::new(&built.problem), &loads) else { return Vec::new() };
     let view = View {
         metadata,
+        leader_view,
         built: &built,
         loads: &loads,
         nodes: &nodes,
@@ -90,6 +92,7 @@ fn waits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> String {
 
 struct View<'a> {
     metadata: &'a Metadata,
+    leader_view: &'a LeaderView,
     built: &'a Built,
     loads: &'a Loads,
     nodes: &'a NodeLoads,
@@ -215,7 +218,8 @@ impl View<'_> {
         let advice = if self.metadata.split_of(id).is_some() {
             "it is splitting".to_owned()
         } else if self.has_kept_its_load(id) {
-            format!("its last split did not divide the load, so one key is probably hot; {otherwise}")
+            let unit = if self.metadata.separator_of(id).is_some() { "key or partition" } else { "key" };
+            format!("its last split did not divide the load, so one {unit} is probably hot; {otherwise}")
         } else if self.metadata.split_policy_of(id).hot {
             format!("split_hot splits it if it has enough keys; `shards explain {id}` shows what delays that")
         } else if let Some(collection) = self.metadata.named_collection_of(id) {
@@ -233,6 +237,11 @@ impl View<'_> {
 
     /// Whether the shard has 9/10 of the load of both halves of its last cut. That load is probably on one key.
     fn has_kept_its_load(&self, id: ShardId) -> bool {
+        // Cuts that kept a partition whole say nothing about the load of its keys.
+        let row = self.metadata.shard(id);
+        if row.is_some_and(|row| self.leader_view.has_unspread_partition(self.metadata, row)) {
+            return false;
+        }
         let load = |id| {
             place_of(&self.built.shards, id).map_or(0, |place| u128::from(self.loads.of_copy(place, true)))
         };

@@ -76,7 +76,8 @@ export function collectionsView(model) {
         const { vectors, error, last_backup_at } = model.polled.get(record.id) ?? {};
         return [
           record.id,
-          [h("b", "", record.name), h("span", "muted", ` @${record.id}`)],
+          [h("b", "", record.name), h("span", "muted", ` @${record.id}`),
+            record.partition_separator && h("div", "muted small", `partitioned by “${record.partition_separator}”`)],
           record.aliases.join(", "),
           state(model, record, shards),
           number(shards.length),

@@ -98,7 +98,7 @@ export class Model {
     for (const shard of map.split_off ?? []) this.#setShard(shard.id, shard);
     this.collections.clear();
     this.collectionOf.clear();
-    for (const { record, shards, split_off } of map.collections ?? []) {
+    for (const { record, shards, split_off } of [...(map.collections ?? []), ...(map.partitioned ?? [])]) {
       this.collections.set(record.id, record);
       shards.forEach((shard, index) => this.#setNamedShard(record.id, record.id + index, shard));
       for (const shard of split_off ?? []) this.#setNamedShard(record.id, shard.id, shard);
@@ -117,8 +117,8 @@ export class Model {
   /** @param {Change} change */
   apply(change) {
     if (change.type === "shard") this.#setShard(change.id, change);
-    if (change.type === "collection") this.collections.set(change.id, change);
-    if (change.type === "collection_shard") this.#setNamedShard(change.collection, change.id, change);
+    if (change.type === "collection" || change.type === "partitioned_collection") this.collections.set(change.id, change);
+    if (change.type === "collection_shard" || change.type === "partitioned_shard") this.#setNamedShard(change.collection, change.id, change);
     if (change.type === "collection_removed") this.#removeCollection(change.id);
     if (change.type === "node_removed") this.nodes.delete(change.id);
     if (change.type === "node") {

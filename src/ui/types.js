@@ -30,7 +30,8 @@
  * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard
  *
  * @typedef {{id: number, name: string, aliases: string[], state: string, num_shards: number, replication_factor: number,
- *   placement: {require?: Record<string, string[]>, exclude?: Record<string, string[]>}, purge_at?: string}} CollectionRecord
+ *   placement: {require?: Record<string, string[]>, exclude?: Record<string, string[]>}, purge_at?: string,
+ *   partition_separator?: string}} CollectionRecord
  *
  * @typedef {CollectionRecord & {shards: number, vectors: number | null, error: string | null, last_backup_at?: string,
  *   health?: {status: string, reasons: Reason[]} | null}} Collection
@@ -38,13 +39,14 @@
  * @typedef {{shards: Shard[], split_off?: (Shard & {id: number})[]}} MapShards
  *
  * @typedef {MapShards & {cluster_id: string, revision: number, nodes: Record<string, MapNode>,
- *   collections?: (MapShards & {record: CollectionRecord})[]}} ClusterMap
+ *   collections?: (MapShards & {record: CollectionRecord})[], partitioned?: (MapShards & {record: CollectionRecord})[]}} ClusterMap
  *
  * @typedef {Shard & {id: number,
  *   split: {phase: string, into: number, reason: string, ready: string[] | null, waits_for: string | null}}} Splitting
  *
  * @typedef {({type: "shard", id: number} & Shard) | ({type: "node"} & DataNode) | {type: "node_removed", id: string}
- *   | ({type: "collection"} & CollectionRecord) | ({type: "collection_shard", collection: number, id: number} & Shard)
+ *   | ({type: "collection" | "partitioned_collection"} & CollectionRecord)
+ *   | ({type: "collection_shard" | "partitioned_shard", collection: number, id: number} & Shard)
  *   | {type: "collection_removed", id: number}} Change
  *
  * @typedef {{shard: number, kind: string, from: string | null, to: string | null, reason: string}} Move

@@ -1,6 +1,7 @@
 //! Data nodes that speak HTTP without the library, and make the mistakes of a first version.
 
 mod damage;
+mod partitions;
 mod splits;
 mod starts;
 

@@ -9,7 +9,7 @@ use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardId};
 use serde_json::json;
 
 use crate::embedded::{Layout, settled};
-use crate::support::{Api, ScriptedNode};
+use crate::support::{Api, DEADLINE, ScriptedNode, wait_for};
 
 /// Starts a cluster whose `default` has 16 shards, and a data node for named collections.
 async fn start(layout: &Layout) -> (Cluster, ScriptedNode) {
@@ -68,5 +68,26 @@ async fn refused_config_is_an_error_and_leaves_the_cluster_stable() {
     // The name is free again. The node still installs nothing, so this collection stays `creating`.
     cluster.client().unwrap().create_collection(&request("docs")).await.unwrap();
     cluster.wait_for_stable().await.unwrap();
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_is_routed_and_a_key_without_one_is_refused() {
+    let layout = Layout::new(1);
+    let (cluster, node) = start(&layout).await;
+    node.tell_collections(json!({"partitions": true}));
+    let mut docs = request("docs");
+    (docs.num_shards, docs.partition_separator) = (Some(4), "/".parse().ok());
+    wait_for("the node's support", DEADLINE, async || cluster.create_collection(&docs).await).await;
+    let shards = cluster.get_shards_for_partition("docs", "acme").unwrap();
+    for number in 0..20 {
+        assert_eq!(shards, [cluster.get_shard_for_key_in("docs", &format!("acme/{number}")).unwrap()]);
+    }
+    assert!(matches!(
+        cluster.get_shard_for_key_in("docs", "acme"),
+        Err(ClusterError::Config { field: "key", .. })
+    ));
+    let unpartitioned = cluster.get_shards_for_partition("default", "acme");
+    assert!(matches!(unpartitioned, Err(ClusterError::Config { field: "partition", .. })));
     cluster.stop().await.unwrap();
 }

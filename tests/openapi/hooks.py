@@ -17,6 +17,9 @@ def before_call(context, case, kwargs):
         for record in (case.body.get("collections") or {}).get("records", []):
             if record.get("purge_at") == "":
                 record["purge_at"] = "2030-01-01T00:00:00Z"
+    # OpenAPI can't say that one of two query parameters is required.
+    if (case.method.upper(), case.path) == ("GET", "/v1/route") and not {"key", "partition"} & set(case.query or {}):
+        case.query = {**(case.query or {}), "key": "k"}
     # The test needs this token.
     if case.path == "/v1/tokens/{id}" and case.path_parameters.get("id") == "admin":
         case.path_parameters["id"] = "other"

@@ -14,6 +14,7 @@ before(async () => {
   await cluster.startControls(1, { options: ["--failure-timeout", "1h"] });
   await cluster.ask("PUT", "nodes/d1", {
     addr: await freeAddress(), store_id: "d1", labels: { disk: MARKUP }, splits: true, collections: true, named_only: true,
+    partitions: true,
   });
 });
 after(() => cluster.stop());
@@ -93,4 +94,13 @@ test("the page shows which collections have a backup", async (t) => {
   await shows(page, "#collections", /apples .* ago/);
   await cluster.ask("POST", "collections/orders/backups", report);
   await shows(page, "#health", /Data backup \d.* ago/i);
+});
+
+test("the page shows a partitioned collection from its watch and from the map", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  await shows(page, "#collections", /apples/);
+  await cluster.ask("POST", "collections", { name: "tenants", num_shards: 3, replication_factor: 1, partition_separator: "<" });
+  for (const current of [page, await openPage(t, `${cluster.url()}/ui/`)]) {
+    await shows(current, "#collections", /tenants @\d+ partitioned by “<” creating 3 1/);
+  }
 });

@@ -5,6 +5,7 @@
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::wire::{
     Collection, CollectionConfig, CollectionRecord, CollectionState, CreateCollectionRequest,
 };
@@ -25,6 +26,7 @@ The data nodes interpret the config, and it can't be changed later. A setting th
 
 Examples:
   ruvector-cluster collections create docs --dimensions 384
+  ruvector-cluster collections create tenants --dimensions 384 --partition-separator /
   ruvector-cluster collections create images --dimensions 512 --replication-factor 2 --require disk=ssd,nvme")]
 pub(in crate::admin) struct Create {
     /// Its name: 1 to 64 characters of A-Z a-z 0-9 . _ -
@@ -48,6 +50,9 @@ pub(in crate::admin) struct Create {
     /// Its initial number of shards, from 1 to 1000 [default: one per eligible data node]
     #[arg(long, value_name = "N")]
     shards: Option<u32>,
+    /// Keep ids together that have the same text before this character, so that a tenant's search asks only its own shards
+    #[arg(long, value_name = "CHAR")]
+    partition_separator: Option<Separator>,
     #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
@@ -90,7 +95,7 @@ impl Create {
         let Settings { replication_factor, min_in_sync, split_bytes, split_hot } = self.settings;
         request.split_hot = split_hot;
         (request.replication_factor, request.min_in_sync) = (replication_factor, min_in_sync);
-        request.num_shards = self.shards;
+        (request.num_shards, request.partition_separator) = (self.shards, self.partition_separator);
         (request.split_bytes, request.split_auto) =
             split_bytes.map(|limit| limit.fields()).unwrap_or_default();
         request.placement = self.rules.into_placement();

@@ -105,9 +105,13 @@ pub(crate) fn shard(state: &Metadata, row: &ShardRow, soft_fields: ShardSoft) ->
     shard.collection = Some(state.collection_of(row.id)).filter(|id| !id.is_default());
     let cuts = state.cuts_of(row.id);
     shard.from = cuts.parent_of(row.id);
+    shard.spread = state.origin_of(row.id).and_then(|cut| cut.spread);
     shard.into = cuts.iter().filter(|cut| cut.from == row.id).map(|cut| cut.into).collect();
     shard.split = state.split_of(row.id).map(|split| {
-        Split::new(split.phase, split.into, split.reason.clone(), view::time(state.day_ms(split.since_ms)))
+        let since = view::time(state.day_ms(split.since_ms));
+        let mut shown = Split::new(split.phase, split.into, split.reason.clone(), since);
+        shown.spread = split.spread;
+        shown
     });
     shard
 }

@@ -1,10 +1,14 @@
 //! Endpoints for shards and key routing.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{ForcePrimaryRequest, RouteRequest, RouteResponse, ShardStatus};
+use ruvector_cluster_protocol::hashing::Partition;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{
+    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteRequest, RouteResponse, ShardStatus,
+};
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde::de::value::StrDeserializer;
@@ -18,6 +22,7 @@ use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
 use crate::health::must_stop;
+use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Answer, Command, Metadata, view};
 
 /// The maximum number of keys in one `POST /v1/route`.
@@ -35,7 +40,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let after = after.map(ShardId);
     // Released tools decide from a node's list whether it is safe to stop, so that list covers all collections.
     let is_all = params.given("collection").map_or(node.is_some(), |name| name == "*");
-    let collection = (!is_all).then(|| collection_in(&state, &params)).transpose()?;
+    let collection = (!is_all).then(|| collection_in(&state, &params)).transpose()?.map(|row| row.id);
     let is_default_unused = state.is_default_unused();
     let is_selected = |id: &ShardId| {
         let own = state.collection_of(*id);
@@ -63,10 +68,8 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
 }
 
 /// Resolves the query parameter `collection`, which defaults to `default`.
-fn collection_in(state: &Metadata, params: &Params) -> Result<CollectionId, HttpError> {
-    params
-        .given("collection")
-        .map_or(Ok(CollectionId::DEFAULT), |name| Ok(collections::resolve(state, name)?.id))
+fn collection_in(state: &Metadata, params: &Params) -> Result<Arc<CollectionRow>, HttpError> {
+    collections::resolve(state, params.given("collection").unwrap_or(DEFAULT_COLLECTION))
 }
 
 fn shards_of<'s>(
@@ -143,12 +146,30 @@ pub(crate) async fn force_primary(
     response::tagged(row.revision, response::ok(revision, &shard))
 }
 
-/// `GET /v1/route`.
+/// `GET /v1/route`. Its errors quote no key and no partition, which keeps tenants' names out of logs.
 pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
-    let key = params.text("key").ok_or_else(|| HttpError::malformed("query parameter `key` is missing"))?;
+    let invalid =
+        |name: &str, why: &dyn Display| HttpError::invalid(format!("query parameter `{name}`: {why}"));
     let state = app.read(&params).await?;
-    let route = view::route_in(&state, collection_in(&state, &params)?, key).ok_or_else(no_route)?;
-    response::ok(state.revision(), &route)
+    let collection = collection_in(&state, &params)?;
+    // An empty partition is refused, and doesn't count as absent.
+    let partition =
+        params.text("partition").map(|name| Partition::in_collection(name, collection.partition_separator));
+    match (params.text("key"), partition.transpose().map_err(|error| invalid("partition", &error))?) {
+        (None, None) => Err(HttpError::malformed("query parameter `key` is missing, and so is `partition`")),
+        (None, Some(partition)) => {
+            let route = view::partition_route(&state, &collection, &partition).ok_or_else(no_route)?;
+            response::ok(state.revision(), &route)
+        }
+        (Some(key), Some(partition)) if !partition.contains(key) => {
+            Err(invalid("key", &"it is not in the given partition"))
+        }
+        (Some(key), _) => {
+            collection.check_key(key).map_err(|error| invalid("key", &error))?;
+            let route = view::route_in(&state, collection.id, key).ok_or_else(no_route)?;
+            response::ok(state.revision(), &route)
+        }
+    }
 }
 
 fn no_route() -> HttpError {
@@ -173,7 +194,12 @@ pub(crate) async fn route_many(
     }
     let state = app.read(&params).await?;
     let collection = collection_in(&state, &params)?;
-    let routes = keys.iter().map(|key| view::route_in(&state, collection, key).ok_or_else(no_route));
+    let routes = keys.iter().enumerate().map(|(index, key)| {
+        collection
+            .check_key(key)
+            .map_err(|error| HttpError::invalid(format!("field `keys[{index}]`: {error}")))?;
+        view::route_in(&state, collection.id, key).ok_or_else(no_route)
+    });
     let routes = routes.collect::<Result<_, _>>()?;
     response::ok(state.revision(), &RouteResponse { revision: state.revision(), routes })
 }

@@ -1,21 +1,29 @@
 //! Endpoints that start and cancel the split of a shard.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 use ruvector_cluster_protocol::wire::SplitRequest;
+use tokio::time::Instant;
 
 use super::rows;
 use super::shards::no_shard;
-use crate::admission::shards::{check_split, needs_split_check};
+use crate::admission::shards::{check_split, needs_split_check, unreported_partitions};
 use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::shard_id;
 use crate::api::response::{self, HandlerResult};
+use crate::coordinator::splits::NewSplit;
 use crate::metadata::{Answer, Op, SplitCommand};
+
+/// After a cut, a handover or an election, the report arrives with a later heartbeat. This is three default intervals.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Heartbeats wake no waiter.
+const REPORT_POLL: Duration = Duration::from_millis(50);
 
 /// `POST /v1/shards/{id}/split`.
 pub(crate) async fn start(
@@ -24,21 +32,29 @@ pub(crate) async fn start(
     write: Write<SplitRequest>,
 ) -> HandlerResult {
     let (shard, state) = (shard_id(&id)?, app.linearizable_state().await?);
-    if needs_split_check(&state, shard) && App::recorded_outcome(&state, write.key.as_ref())?.is_none() {
-        let check = |view: &_| {
-            Ok(check_split(&state, view, state.shard(shard).ok_or_else(|| no_shard(&state, shard))?)?)
-        };
-        let checked: Option<Result<(), HttpError>> = app.coordinator.look(check);
-        checked.ok_or_else(HttpError::no_leader)??;
-    }
-    let command = SplitCommand::Queue {
-        shard,
-        if_epoch: write.body.if_epoch,
-        reason: "an operator requested it".to_owned(),
-        is_automatic: false,
-    };
+    let reason = "an operator requested it".to_owned();
+    let split = NewSplit { shard, if_epoch: write.body.if_epoch, reason, is_automatic: false };
+    let is_new =
+        needs_split_check(&state, shard) && App::recorded_outcome(&state, write.key.as_ref())?.is_none();
+    let command = if is_new { admit(&app, &split).await? } else { split.plain() };
     let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await?;
     accepted(&app, shard, outcome)
+}
+
+/// Checks a new split, and returns its command. Waits briefly for the primary's report of its partitions.
+async fn admit(app: &App, split: &NewSplit) -> Result<SplitCommand, HttpError> {
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    loop {
+        let state = app.published();
+        let row = state.shard(split.shard).ok_or_else(|| no_shard(&state, split.shard))?;
+        let planned =
+            app.coordinator.look(|view| check_split(&state, view, row).map(|()| split.plan(&state, view)));
+        match planned.ok_or_else(HttpError::no_leader)?? {
+            Some(command) => return Ok(command),
+            None if Instant::now() >= deadline => return Err(unreported_partitions(split.shard).into()),
+            None => tokio::time::sleep(REPORT_POLL).await,
+        }
+    }
 }
 
 /// `DELETE /v1/shards/{id}/split`.

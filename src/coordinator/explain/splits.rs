@@ -1,5 +1,7 @@
 //! Explains a shard's splits: the past ones, the one in progress, and why the settings start none.
 
+use std::collections::BTreeSet;
+
 use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::wire::SplitPhase;
 
@@ -7,7 +9,7 @@ use super::{Case, at};
 use crate::coordinator::splits::{
     describe_wait, failed_splits, needs_all_nodes, unable_nodes, waits_for, wanted_splits,
 };
-use crate::leader_view::{MIN_KEYS, SplitLimits};
+use crate::leader_view::{Divisibility, MAX_FUTILE_CUTS, MIN_KEYS, SplitLimits};
 use crate::metadata::ActiveSplit;
 use crate::text::{bytes, bytes_needed, some};
 
@@ -22,6 +24,8 @@ impl Case<'_> {
             [one] => sentences.push(format!("Shard {one} was split off from it.")),
             many => sentences.push(format!("Shards {} were split off from it.", some(many))),
         }
+        sentences.extend(self.spread_partitions());
+        sentences.extend(self.dominant_partition());
         sentences.extend(match self.metadata.split_of(id) {
             Some(split) => Some(self.split_in_progress(split)),
             None => self.automatic_split(),
@@ -30,6 +34,28 @@ impl Case<'_> {
             sentences.push(format!("Its last split was cancelled: {}.", last.detail));
         }
         sentences
+    }
+
+    fn spread_partitions(&self) -> Option<String> {
+        let (id, collection) = (self.row.id, self.metadata.named_collection_of(self.row.id)?);
+        let spread: BTreeSet<_> = self.metadata.cuts_of(id).iter().filter_map(|cut| cut.spread).collect();
+        // A later cut may have moved this shard's part of the partition away.
+        let present = spread.into_iter().filter_map(|hash| {
+            let shards = self.metadata.shards_of_partition(collection, hash);
+            shards.contains(&id).then(|| format!("{hash} (in {} shards)", shards.len()))
+        });
+        let present: Vec<String> = present.collect();
+        (!present.is_empty()).then(|| {
+            format!("It has a part of each partition that was spread for having over half of a shard's bytes: {}.", some(present))
+        })
+    }
+
+    /// The reason of a split in progress already says what it spreads.
+    fn dominant_partition(&self) -> Option<String> {
+        let hash = self.view.dominant_partition(self.metadata, self.row)?.partition?;
+        let sentence =
+            format!("The partition {hash} has more than half of its bytes, so a split would spread it.");
+        self.metadata.split_of(self.row.id).is_none().then_some(sentence)
     }
 
     fn split_in_progress(&self, split: &ActiveSplit) -> String {
@@ -82,6 +108,7 @@ impl Case<'_> {
             return Some("the cluster has used all its shard ids".to_owned());
         };
         let (unable, due_ms) = (unable_nodes(metadata, view), metadata.next_automatic_split_ms(row.id));
+        let divisibility = view.divisibility(metadata, row);
         Some(if metadata.cuts_of(row.id).len() >= MAX_CUTS {
             format!("it results from {MAX_CUTS} splits, which is the limit")
         } else if metadata.is_suspended() {
@@ -90,6 +117,14 @@ impl Case<'_> {
             "automatic splits are paused until `rebalance resume`".to_owned()
         } else if !unable.is_empty() && needs_all_nodes(metadata, row.id) {
             format!("these data nodes have not reported that they can split: {}", some(unable))
+        } else if divisibility == Divisibility::Unknown {
+            "it waits for heartbeats that show how its partitions can be divided".to_owned()
+        } else if divisibility == Divisibility::Futile {
+            format!(
+                "its last {MAX_FUTILE_CUTS} splits moved almost no keys, and no partition is large enough to be spread; \
+                 `shards split {}` tries again",
+                row.id
+            )
         } else if self.now_ms < due_ms {
             format!(
                 "its last split ended recently, so it waits until {} (split_interval_ms)",
@@ -102,6 +137,7 @@ impl Case<'_> {
                 phase: SplitPhase::Queued,
                 since_ms: self.now_ms,
                 reason: String::new(),
+                spread: None,
             };
             format!("it waits for {}", waits_for(metadata, view, row, &queued)?)
         })

@@ -2,6 +2,7 @@
 
 mod growth;
 mod lifecycle;
+mod partitions;
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,14 @@ impl World {
     fn create_with(&mut self, name: &str, shards: u32, factor: u32, placement: Rules) -> CollectionId {
         let settings = SettingsChange { replication_factor: Some(factor), ..SettingsChange::default() };
         let (name, config) = (name.to_owned(), "{}".to_owned());
-        let new = NewCollection { name, num_shards: Some(shards), settings, config, placement };
+        let new = NewCollection {
+            name,
+            num_shards: Some(shards),
+            partition_separator: None,
+            settings,
+            config,
+            placement,
+        };
         let Answer::Shard { shard } = self.apply(Op::Collection(CollectionCommand::Create(new))) else {
             panic!("a creation answers with the first shard")
         };

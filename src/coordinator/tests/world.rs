@@ -178,7 +178,7 @@ impl World {
         });
     }
 
-    fn register(&mut self, name: &str, rack: &str, op: impl FnOnce(Register) -> Op) {
+    pub(super) fn register(&mut self, name: &str, rack: &str, op: impl FnOnce(Register) -> Op) {
         let node = id(name);
         let answer = self.apply(op(Register {
             node: node.clone(),

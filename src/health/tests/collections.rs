@@ -75,6 +75,7 @@ impl Cluster {
         let new = NewCollection {
             name: name.to_owned(),
             num_shards: Some(1),
+            partition_separator: None,
             settings,
             config: "{}".to_owned(),
             placement,

@@ -3,6 +3,7 @@
 mod aliases;
 mod backups;
 mod kinds;
+mod partitions;
 mod purge;
 mod release;
 mod restore;
@@ -64,10 +65,18 @@ impl Tx<'_> {
             CollectionCommand::Restore(records) => self.restore_collections(records).map(done),
             CollectionCommand::RestorePurges(ids) => self.restore_purges(ids).map(done),
             CollectionCommand::RegisterKind { register, named_only, kind } => {
+                self.check_holds_no_partitions(&register.node)?;
                 self.register_kind(register, *named_only, kind)
             }
             CollectionCommand::Register { register, named_only } => {
+                self.check_holds_no_partitions(&register.node)?;
                 self.register_with_support(register, *named_only)
+            }
+            CollectionCommand::RegisterPartitions { register, named_only, kind } => {
+                self.register_with_partitions(register, *named_only, kind.as_deref())
+            }
+            CollectionCommand::EnablePartitions { node, incarnation } => {
+                self.enable_partitions(node, *incarnation).map(done)
             }
             CollectionCommand::Enable { node, incarnation } => {
                 self.enable_collections(node, *incarnation).map(done)
@@ -84,14 +93,12 @@ impl Tx<'_> {
         let unused = self.state.unused_shard_ids();
         let id = CollectionId(unused.start);
         check_rules(&new.placement)?;
-        let nodes = self.count_eligible(id, &new.placement);
-        let row = CollectionRow {
+        let mut row = CollectionRow {
             id,
             name: new.name.clone(),
             aliases: Vec::new(),
-            num_shards: new
-                .num_shards
-                .unwrap_or(u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, MAX_SHARDS)),
+            num_shards: 0,
+            partition_separator: new.partition_separator,
             settings: changed(self.inherited_settings(new.settings), new.settings),
             config: new.config.clone(),
             placement: new.placement.clone(),
@@ -103,8 +110,11 @@ impl Tx<'_> {
             created: self.revision,
             revision: self.revision,
         };
+        let nodes = self.count_eligible(&row);
+        row.num_shards =
+            new.num_shards.unwrap_or(u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, MAX_SHARDS));
         check_row(&row)?;
-        self.require_eligible(id, &row.placement)?;
+        self.require_eligible(&row)?;
         // The cluster's factor is inherited even if nodes are missing, as it applies to `default`.
         new.settings.replication_factor.map_or(Ok(()), |factor| check_enough_nodes(factor, nodes))?;
         self.check_writable(row.settings.min_in_sync, nodes)?;
@@ -161,7 +171,7 @@ impl Tx<'_> {
         }
         check_row(&new)?;
         if new.placement != old.placement && !new.placement.is_empty() {
-            self.require_eligible(id, placement)?;
+            self.require_eligible(&new)?;
         }
         let factor = new.settings.replication_factor;
         if factor > old.settings.replication_factor {
@@ -263,21 +273,22 @@ impl Tx<'_> {
         self.state.resolve_collection(name).map_or(Ok(()), |row| Err(taken(row).into()))
     }
 
-    /// Counts the nodes that keep copies, and that may hold the collection under `rules`.
-    fn count_eligible(&self, id: CollectionId, rules: &Rules) -> usize {
+    /// Counts the nodes that keep copies, and that may hold the collection.
+    fn count_eligible(&self, row: &CollectionRow) -> usize {
         let nodes = self.state.nodes().filter(|node| keeps_copies(node));
-        nodes.filter(|node| self.state.exclusion_under(id, rules, node).is_none()).count()
+        nodes.filter(|node| self.state.exclusion_from(row, node).is_none()).count()
     }
 
     /// Counts the nodes for a higher replication factor. That of an unused `default` matters only to new collections.
     pub(super) fn count_for_factor(&self, id: CollectionId, rules: &Rules) -> usize {
+        let nodes = self.state.nodes().filter(|node| keeps_copies(node));
         if id.is_default()
             && self.state.command_version() >= RELEASES_DEFAULT
             && self.state.is_default_unused()
         {
-            return self.state.nodes().filter(|node| keeps_copies(node)).count();
+            return nodes.count();
         }
-        self.count_eligible(id, rules)
+        nodes.filter(|node| self.state.exclusion_under(id, rules, node).is_none()).count()
     }
 
     fn check_writable(&self, min_in_sync: u32, nodes: usize) -> Result<(), Rejection> {
@@ -287,18 +298,15 @@ impl Tx<'_> {
         Ok(())
     }
 
-    fn require_eligible(&self, id: CollectionId, rules: &Rules) -> Result<(), Rejection> {
-        if self.count_eligible(id, rules) > 0 {
+    fn require_eligible(&self, row: &CollectionRow) -> Result<(), Rejection> {
+        if self.count_eligible(row) > 0 {
             return Ok(());
         }
+        let nodes = self.state.nodes().filter(|node| keeps_copies(node));
+        let excluded =
+            nodes.filter_map(|node| Some((node.id.clone(), self.state.exclusion_from(row, node)?)));
         // A node that only a rule excludes is the more useful example.
-        let node = self
-            .state
-            .nodes()
-            .filter(|node| keeps_copies(node))
-            .min_by_key(|node| self.state.exclusion_under(id, &Rules::default(), node).is_some());
-        let example =
-            node.and_then(|node| Some((node.id.clone(), self.state.exclusion_under(id, rules, node)?)));
+        let example = excluded.min_by_key(|(_, exclusion)| !exclusion.is_by_rule());
         Err(CollectionReason::NoEligibleNode { example }.into())
     }
 

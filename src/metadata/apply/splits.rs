@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::hashing::{Cut, MAX_CUTS};
+use ruvector_cluster_protocol::hashing::{Cut, MAX_CUTS, PartitionHash};
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, ShardId};
 use ruvector_cluster_protocol::wire::SplitPhase;
 
@@ -10,17 +10,30 @@ use super::tx::{About, Tx, cut as truncated};
 use super::{MAX_BATCH, bounded, reject};
 use crate::metadata::RejectionCode::{AlreadyMigrating, Conflict, Invalid, StalePhase, TooLate};
 use crate::metadata::events::Edit;
+use crate::metadata::messages::Reason;
 use crate::metadata::splits::{
     ActiveSplit, SplitCommand, SplitPolicy, SplitPolicyChange, SplitRow, SplitStep,
 };
 use crate::metadata::{Answer, Rejection, ShardRow};
+
+/// What the proposer knew about the partitions of a shard with `cut_count` cuts.
+#[derive(Clone, Copy)]
+struct Measured {
+    cut_count: usize,
+    spread: Option<PartitionHash>,
+}
 
 impl Tx<'_> {
     /// The answer to `Queue` names the new shard, so that a retry learns which split it requested.
     pub(super) fn run_split(&mut self, command: &SplitCommand) -> Result<Answer, Rejection> {
         match command {
             SplitCommand::Queue { shard, if_epoch, reason, is_automatic } => {
-                let into = self.queue_split(*shard, *if_epoch, reason, *is_automatic)?;
+                let into = self.queue_split(*shard, *if_epoch, reason, *is_automatic, None)?;
+                return Ok(Answer::Shard { shard: ShardRow::unassigned(into) });
+            }
+            SplitCommand::QueuePartitioned { shard, if_epoch, reason, is_automatic, cut_count, spread } => {
+                let measured = Measured { cut_count: *cut_count, spread: *spread };
+                let into = self.queue_split(*shard, *if_epoch, reason, *is_automatic, Some(measured))?;
                 return Ok(Answer::Shard { shard: ShardRow::unassigned(into) });
             }
             SplitCommand::Step { shard, into, step } => self.step_split(*shard, *into, *step)?,
@@ -46,6 +59,7 @@ impl Tx<'_> {
         if_epoch: Option<Epoch>,
         reason: &str,
         is_automatic: bool,
+        measured: Option<Measured>,
     ) -> Result<ShardId, Rejection> {
         self.require_serving()?;
         let shard = if_epoch.map_or_else(|| self.shard(id), |epoch| self.shard_at(id, epoch))?;
@@ -66,6 +80,11 @@ impl Tx<'_> {
         if self.state.active_splits().count() >= MAX_BATCH {
             return Err(reject(Conflict, format!("{MAX_BATCH} splits are in progress, which is the limit")));
         }
+        // A cut can't be undone, so a partitioned shard never splits on a guess.
+        let needed = self.state.separator_of(id).map(|_| self.state.cuts_of(id).len());
+        if measured.map(|measured| measured.cut_count) != needed {
+            return Err(Reason::PartitionsUnreported { shard: id }.into());
+        }
         let into = self
             .state
             .next_shard_id()
@@ -73,10 +92,11 @@ impl Tx<'_> {
         // The id is used up even if the split is cancelled, since data nodes may have halves under it.
         self.use_shard_id(self.state.collection_of(id), into);
         self.split_event("split_queued", id, reason);
-        let reason = truncated(reason.to_owned());
+        let (reason, since_ms) = (truncated(reason.to_owned()), self.now_ms());
+        let spread = measured.and_then(|measured| measured.spread);
         self.put_active(
             shard,
-            ActiveSplit { into, phase: SplitPhase::Queued, since_ms: self.now_ms(), reason, is_automatic },
+            ActiveSplit { into, phase: SplitPhase::Queued, since_ms, reason, is_automatic, spread },
         );
         Ok(into)
     }
@@ -119,13 +139,14 @@ impl Tx<'_> {
             return Err(reject(Conflict, format!("shard {id} is not initialized, or has lost its data")));
         }
         // The cut gets an epoch of its own, so every write is clearly before or after it.
-        let cut = Cut::new(id, split.into, Epoch(shard.epoch.0 + 1));
+        let cut = Cut::new(id, split.into, Epoch(shard.epoch.0 + 1))
+            .partitioned(self.state.separator_of(id), split.spread);
         self.add_cut(ShardRow { epoch: Epoch(cut.epoch.0 + 1), ..shard }, cut, &split.reason);
         Ok(())
     }
 
     /// Skips a cut that the state has, or that does not continue its shard's cuts. Also skips an impossible id, which would
-    /// let one data node use up the ids for splits.
+    /// let one data node use up the ids for splits, and a cut that routes differently from its collection.
     fn restore_cuts(&mut self, cuts: &[Cut]) -> Result<(), Rejection> {
         bounded(cuts.len(), MAX_BATCH, "cuts")?;
         if !self.state.is_suspended() {
@@ -136,7 +157,7 @@ impl Tx<'_> {
             let is_later = known.last().is_none_or(|last| last.epoch < cut.epoch && last.into < cut.into);
             let is_free =
                 self.state.shard(cut.into).is_none() && self.state.is_id_of_earlier_generation(cut.into);
-            let is_next = is_later && known.len() < MAX_CUTS && is_free;
+            let is_next = is_later && known.len() < MAX_CUTS && is_free && self.state.fits_collection(cut);
             if let Some(shard) = self.shard(cut.from).ok().filter(|_| is_next) {
                 self.use_shard_id(self.state.collection_of(cut.from), cut.into);
                 self.add_cut(shard, *cut, "the data nodes made this split after the backup");

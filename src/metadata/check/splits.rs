@@ -11,6 +11,7 @@ pub(super) fn check_cuts(state: &Metadata, row: &ShardRow, findings: &mut Findin
     let is_shared = cuts.iter().enumerate().all(|(n, cut)| {
         let halves = [cut.from, cut.into];
         halves.contains(&path[n + 1])
+            && state.fits_collection(cut)
             && halves
                 .iter()
                 .all(|half| state.shard(*half).is_some() && state.cuts_of(*half).starts_with(&cuts[..=n]))
@@ -27,6 +28,13 @@ pub(super) fn check_change(before: &Metadata, after: &Metadata, id: ShardId, fin
     let (Some(now), old, new) = (after.shard(id), before.cuts_of(id), after.cuts_of(id)) else { return };
     check_cuts(after, now, findings);
     findings.require(new.starts_with(&old), 17, || format!("shard {id}: {old:?} became {new:?}"));
+    if let Some(queued) = before.split_of(id) {
+        let active = after.split_of(id).filter(|split| split.into == queued.into).map(|split| split.spread);
+        let spread = active.or(after.origin_of(queued.into).map(|cut| cut.spread));
+        findings.require(spread.is_none_or(|spread| spread == queued.spread), 17, || {
+            format!("{queued:?} now spreads {spread:?}")
+        });
+    }
     if let Some(cut) = new.last().filter(|_| new != old && !after.is_suspended()) {
         let was = before.shard(cut.from);
         let is_same = |was: &ShardRow| {

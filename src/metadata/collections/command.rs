@@ -1,6 +1,7 @@
 //! The commands that change collections. A collection is given as the user named it, and is resolved when the command is
 //! applied, so that no other command can come between.
 
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +58,17 @@ pub(crate) enum CollectionCommand {
         named_only: bool,
         kind: String,
     },
+    /// Like `Register` or `RegisterKind`, for a node that also supports partitions.
+    RegisterPartitions {
+        register: Register,
+        named_only: bool,
+        kind: Option<String>,
+    },
+    /// Like `Enable`, for a node that also supports partitions.
+    EnablePartitions {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
     /// Records that a data node supports collections. It registered before the cluster did.
     Enable {
         node: NodeId,
@@ -82,6 +94,8 @@ pub(crate) struct NewCollection {
     pub(crate) name: String,
     /// Defaults to the number of eligible nodes.
     pub(crate) num_shards: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partition_separator: Option<Separator>,
     /// Changes the settings that the collection inherits from the cluster.
     pub(crate) settings: SettingsChange,
     pub(crate) config: String,

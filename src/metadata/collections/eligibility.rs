@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::CollectionRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::state::Metadata;
 
@@ -26,6 +28,8 @@ pub(crate) struct Rules {
 pub(crate) enum Exclusion {
     /// The node's build doesn't support collections.
     Unsupported,
+    /// The collection is partitioned, and the node has not declared that it supports that.
+    NoPartitions,
     /// The node holds only named collections.
     NamedOnly,
     /// The node lacks the label, or has another value.
@@ -39,10 +43,21 @@ pub(crate) enum Exclusion {
     },
 }
 
+impl Exclusion {
+    /// Whether a placement rule causes it. Otherwise the node can't serve the collection at all.
+    pub(crate) fn is_by_rule(&self) -> bool {
+        match self {
+            Self::Requires { .. } | Self::Excludes { .. } => true,
+            Self::Unsupported | Self::NoPartitions | Self::NamedOnly => false,
+        }
+    }
+}
+
 impl fmt::Display for Exclusion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unsupported => f.write_str("does not support collections"),
+            Self::NoPartitions => f.write_str("does not support partitions"),
             Self::NamedOnly => f.write_str("holds only named collections"),
             Self::Requires { label, values } => {
                 write!(f, "does not match the rule `require {}`", rule(label, values))
@@ -95,8 +110,19 @@ impl Metadata {
 
     /// Returns why `node` must not receive a copy of `collection`, whatever its liveness, intent and capacity.
     pub(crate) fn exclusion(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {
-        let rules = || self.tables.collections.get(&collection)?.placement.exclusion(self, node);
-        self.inability(collection, node).or_else(rules)
+        match self.tables.collections.get(&collection) {
+            Some(row) => self.exclusion_from(row, node),
+            None => self.inability(collection, None, node),
+        }
+    }
+
+    /// Like [`Metadata::exclusion`], for a row that may not be stored yet.
+    pub(in crate::metadata) fn exclusion_from(
+        &self,
+        row: &CollectionRow,
+        node: &NodeRow,
+    ) -> Option<Exclusion> {
+        self.inability(row.id, row.partition_separator, node).or_else(|| row.placement.exclusion(self, node))
     }
 
     /// Like [`Metadata::exclusion`], with rules that the collection is about to get.
@@ -106,12 +132,21 @@ impl Metadata {
         rules: &Rules,
         node: &NodeRow,
     ) -> Option<Exclusion> {
-        self.inability(id, node).or_else(|| rules.exclusion(self, node))
+        let separator = self.tables.collections.get(&id).and_then(|row| row.partition_separator);
+        self.inability(id, separator, node).or_else(|| rules.exclusion(self, node))
     }
 
-    fn inability(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {
+    fn inability(
+        &self,
+        collection: CollectionId,
+        separator: Option<Separator>,
+        node: &NodeRow,
+    ) -> Option<Exclusion> {
         if collection.is_default() && self.tables.named_only.contains(&node.id) {
             return Some(Exclusion::NamedOnly);
+        }
+        if separator.is_some() && !self.supports_partitions(&node.id) {
+            return Some(Exclusion::NoPartitions);
         }
         (self.needs_support(collection) && !self.supports_collections(&node.id))
             .then_some(Exclusion::Unsupported)
@@ -127,6 +162,11 @@ impl Metadata {
     pub(crate) fn supports_collections(&self, node: &NodeId) -> bool {
         let declared = self.tables.capable.get(node);
         declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
+    }
+
+    /// Whether the node's current incarnation supports partitioned collections.
+    pub(crate) fn supports_partitions(&self, node: &NodeId) -> bool {
+        self.tables.partition_support.contains(node) && self.supports_collections(node)
     }
 
     /// Whether labels can affect the placement of any collection.

@@ -37,11 +37,12 @@ pub(super) fn registration(name: &str, labels: &Value) -> Register {
     }
 }
 
-fn new(name: &str) -> NewCollection {
+pub(super) fn new(name: &str) -> NewCollection {
     let (settings, placement) = (SettingsChange::default(), Rules::default());
     NewCollection {
         name: name.to_owned(),
         num_shards: Some(2),
+        partition_separator: None,
         settings,
         config: r#"{"x":0.5}"#.to_owned(),
         placement,

@@ -44,7 +44,9 @@ fn run(script: &str) -> String {
 
 #[test]
 fn scripts_match_their_golden_output() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/metadata");
+    // Checkouts may share a target directory, and an update must go to the one that runs the test.
+    let root = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| env!("CARGO_MANIFEST_DIR").to_owned());
+    let folder = Path::new(&root).join("tests/golden/metadata");
     let mut paths: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "script"));

@@ -61,7 +61,9 @@ pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullA
         let dividing = row.active.as_ref().filter(|split| {
             split.phase == SplitPhase::Dividing && matches!(role, Role::Primary | Role::Replica)
         });
-        Some(AssignedSplits::new(shard, row.cuts.clone(), dividing.map(|split| split.into)))
+        let mut splits = AssignedSplits::new(shard, row.cuts.clone(), dividing.map(|split| split.into));
+        splits.spread = dividing.and_then(|split| split.spread);
+        Some(splits)
     };
     let mut full = FullAssignments::from(assigned);
     full.splits = full.assigned.assignments.iter().filter_map(splits).collect();

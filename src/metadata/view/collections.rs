@@ -27,7 +27,7 @@ pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord 
     (record.replication_factor, record.min_in_sync) = (replication_factor, min_in_sync);
     (record.split_bytes, record.split_hot, record.split_interval_ms) =
         (split_bytes, split_hot, split_interval_ms);
-    record.split_auto = split_auto;
+    (record.split_auto, record.partition_separator) = (split_auto, row.partition_separator);
     // The proposer has encoded it from an object.
     record.config = serde_json::from_str(&row.config).unwrap_or_default();
     record.placement.require = row.placement.require.clone();
@@ -52,6 +52,7 @@ pub(crate) fn row(record: &CollectionRecord) -> CollectionRow {
         name: record.name.clone(),
         aliases: record.aliases.clone(),
         num_shards: record.num_shards,
+        partition_separator: record.partition_separator,
         settings: CollectionSettings {
             replication_factor,
             min_in_sync,

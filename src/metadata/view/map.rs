@@ -4,7 +4,7 @@
 //! Invariant: the output parses as a [`FullShardMap`](ruvector_cluster_protocol::wire::FullShardMap), and has the field order of
 //! that type.
 
-use ruvector_cluster_protocol::hashing::{KEY_HASH, SHARD_HASH};
+use ruvector_cluster_protocol::hashing::{KEY_HASH, PartitionHash, SHARD_HASH};
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{CollectionRecord, NodeStatus};
@@ -19,6 +19,8 @@ pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
     let founded: &Founded = state.founded()?;
     let later = state.shards.from(&ShardId(state.num_shards()));
     let split_off = later.filter(|(_, entry)| entry.collection.is_default()).map(|(_, entry)| &*entry.row);
+    let stored = state.stored_collections().map(|row| Collection::of(state, row));
+    let (partitioned, collections) = stored.partition(|one| one.record.partition_separator.is_some());
     Some(Map {
         generation: founded.generation,
         revision: state.revision(),
@@ -30,7 +32,8 @@ pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
         nodes: Nodes(state),
         shards: Shards(state),
         split_off: split_off.map(|row| SplitOff::of(state, row)).collect(),
-        collections: state.stored_collections().map(|row| Collection::of(state, row)).collect(),
+        collections,
+        partitioned,
     })
 }
 
@@ -49,6 +52,9 @@ struct Map<'a> {
     split_off: Vec<SplitOff<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     collections: Vec<Collection<'a>>,
+    /// Released clients don't read this field. They would route these collections by the hash of the whole key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    partitioned: Vec<Collection<'a>>,
 }
 
 #[derive(Serialize)]
@@ -75,13 +81,17 @@ impl<'a> Collection<'a> {
 struct SplitOff<'a> {
     id: ShardId,
     from: Option<ShardId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spread: Option<PartitionHash>,
     #[serde(flatten)]
     shard: Shard<'a>,
 }
 
 impl<'a> SplitOff<'a> {
     fn of(state: &Metadata, row: &'a ShardRow) -> Self {
-        Self { id: row.id, from: state.cuts_of(row.id).parent_of(row.id), shard: Shard::of(row) }
+        let origin = state.origin_of(row.id);
+        let (from, spread) = (origin.map(|cut| cut.from), origin.and_then(|cut| cut.spread));
+        Self { id: row.id, from, spread, shard: Shard::of(row) }
     }
 }
 

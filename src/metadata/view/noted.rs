@@ -38,17 +38,25 @@ impl Noted {
         let kind = match changed {
             Modified::Shard(id) => {
                 let (entry, status) = (state.shards.get(id)?, *state.statuses.get(id)?);
-                let (collection, from) = (entry.collection, state.cuts_of(*id).parent_of(*id));
+                let (collection, origin) = (entry.collection, state.origin_of(*id));
+                let (from, spread) = (origin.map(|cut| cut.from), origin.and_then(|cut| cut.spread));
                 if collection == CollectionId::DEFAULT {
                     Kind::Shard(Arc::clone(&entry.row), status, from)
                 } else {
                     let shard = shard_in(&entry.row, status, ShardSoft::default());
-                    Kind::Collection(Box::new(CollectionChange::CollectionShard { collection, shard, from }))
+                    Kind::Collection(Box::new(match state.separator_of(*id) {
+                        Some(_) => CollectionChange::PartitionedShard { collection, shard, from, spread },
+                        None => CollectionChange::CollectionShard { collection, shard, from },
+                    }))
                 }
             }
             Modified::Collection(id) => {
                 let record = collections::record(state, state.tables.collections.get(id)?);
-                Kind::Collection(Box::new(CollectionChange::Collection(record)))
+                // As in the map, released clients must not learn of a partitioned collection.
+                Kind::Collection(Box::new(match record.partition_separator {
+                    Some(_) => CollectionChange::PartitionedCollection(record),
+                    None => CollectionChange::Collection(record),
+                }))
             }
             Modified::CollectionRemoved(id) => {
                 Kind::Collection(Box::new(CollectionChange::CollectionRemoved { id: *id }))

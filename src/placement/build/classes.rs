@@ -32,6 +32,7 @@ impl Source<'_> {
                 !other.id.is_default()
                     && other.settings.replication_factor == row.settings.replication_factor
                     && other.placement == row.placement
+                    && other.is_partitioned() == row.is_partitioned()
                     && needs_waiver[*earlier] == needs_waiver[place]
             };
             if let Some(earlier) = (0..place).find(is_alike) {

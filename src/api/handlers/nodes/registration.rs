@@ -33,6 +33,7 @@ struct LaterFields {
     splits: Option<bool>,
     collections: Option<bool>,
     named_only: Option<bool>,
+    partitions: Option<bool>,
     kind: Option<String>,
 }
 
@@ -42,7 +43,7 @@ impl Extract for Registration {
             Write::<RegisterRequest>::extract(request)?;
         let mut body = FullRegistration::from(body);
         let is_later = |field: &String| {
-            matches!(field.as_str(), "splits" | "seen" | "collections" | "named_only" | "kind")
+            matches!(field.as_str(), "splits" | "seen" | "collections" | "named_only" | "partitions" | "kind")
         };
         if ignored.iter().any(is_later) {
             ignored.retain(|field| !is_later(field));
@@ -50,6 +51,7 @@ impl Extract for Registration {
             (body.seen, body.splits) = (later.seen, later.splits.unwrap_or_default());
             body.collections = later.collections.unwrap_or_default();
             body.named_only = later.named_only.unwrap_or_default();
+            body.partitions = later.partitions.unwrap_or_default();
             body.kind = later.kind;
         }
         Ok(Self(Write { caller, key, if_match, existence, body, ignored }))

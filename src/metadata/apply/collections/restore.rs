@@ -3,7 +3,8 @@
 //! The newest record of a collection wins, and so does the newest claim to a name. Rows keep their original revisions, so merging
 //! again, or with more records, gives the same result as merging all at once.
 //!
-//! A data node may be faulty. So a record never sets the time of a purge, lowers a replication factor, or changes a config.
+//! A data node may be faulty. So a record never sets the time of a purge, lowers a replication factor, or changes a config
+//! or a separator.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

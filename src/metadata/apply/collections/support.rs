@@ -14,6 +14,7 @@ impl Tx<'_> {
         &mut self,
         request: &Register,
     ) -> Result<Answer, Rejection> {
+        self.check_holds_no_partitions(&request.node)?;
         let state = &*self.state;
         let roles = state.roles_of(&request.node).take_while(|_| state.has_collections());
         let needy = roles.map(|(shard, _)| state.collection_of(shard)).find(|id| state.needs_support(*id));
@@ -70,6 +71,7 @@ impl Tx<'_> {
 
     pub(in crate::metadata::apply) fn forget_support(&mut self, node: &NodeId) {
         self.rows.extend(self.state.tables.capable.delete(node));
+        self.rows.extend(self.state.tables.partition_support.delete(node));
         self.rows.extend(self.state.tables.kinds.delete(node));
         self.rows.extend(self.state.tables.named_only.delete(node));
     }

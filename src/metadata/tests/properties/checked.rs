@@ -142,7 +142,11 @@ fn is_idempotent(op: &Op) -> bool {
     match op {
         // Each starts another incarnation or verification.
         Op::Command(Command::Register(_))
-        | Op::Collection(CollectionCommand::Register { .. } | CollectionCommand::RegisterKind { .. })
+        | Op::Collection(
+            CollectionCommand::Register { .. }
+            | CollectionCommand::RegisterKind { .. }
+            | CollectionCommand::RegisterPartitions { .. },
+        )
         | Op::Integrity(IntegrityChange::Verify { .. }) => false,
         // A second drop restarts the grace period.
         Op::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,

@@ -1,26 +1,21 @@
 //! Generates the commands for collections.
 
-use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
 
 use super::commands::{incarnation_of, register};
 use super::kinds::CollectionKind;
 use super::operations::Generator;
-use crate::metadata::SplitPolicyChange;
 use crate::metadata::collections::{
-    AliasEdit, CollectionCommand, CollectionRow, KNOWS_SPLIT_AUTO, NewCollection, Rules, SettingsChange,
+    AliasEdit, CollectionCommand, CollectionRow, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection, Rules,
+    SettingsChange,
 };
+use crate::metadata::{Metadata, Register, SplitPolicyChange};
 
 impl Generator<'_> {
     pub(super) fn collection(&mut self, kind: CollectionKind) -> CollectionCommand {
         let state = self.state;
         match kind {
-            CollectionKind::Create => CollectionCommand::Create(NewCollection {
-                name: self.name(),
-                num_shards: self.dice.of([Some(1), Some(1), Some(2), None]).flatten(),
-                settings: self.settings_change(),
-                config: r#"{"dimensions":2}"#.to_owned(),
-                placement: self.rules().unwrap_or_default(),
-            }),
+            CollectionKind::Create => CollectionCommand::Create(self.new_collection()),
             CollectionKind::Update => {
                 let row = self.collection_where(|_| true);
                 CollectionCommand::Update {
@@ -66,18 +61,50 @@ impl Generator<'_> {
                 kind: format!("kind{}", self.dice.below(2)),
             },
             CollectionKind::Register => {
-                let mut register = register(state, self.dice);
-                register.labels.extend(self.dice.maybe([("disk".to_owned(), "ssd".to_owned())]));
-                CollectionCommand::Register { register, named_only: self.dice.one_in(6) }
+                CollectionCommand::Register { register: self.labelled(), named_only: self.dice.one_in(6) }
             }
+            CollectionKind::RegisterPartitions => self.register_partitions(),
             CollectionKind::Enable => {
-                let node = self.node_where(|row| !state.supports_collections(&row.id));
-                CollectionCommand::Enable { incarnation: incarnation_of(state, &node), node }
+                let (node, incarnation) = self.node_without(Metadata::supports_collections);
+                CollectionCommand::Enable { node, incarnation }
+            }
+            CollectionKind::EnablePartitions => {
+                let (node, incarnation) = self.node_without(Metadata::supports_partitions);
+                CollectionCommand::EnablePartitions { node, incarnation }
             }
             CollectionKind::CreateToken => {
                 CollectionCommand::CreateToken { token: self.token(), collections: vec![self.name()] }
             }
         }
+    }
+
+    fn new_collection(&mut self) -> NewCollection {
+        let is_partitioned = self.version >= KNOWS_PARTITIONS && self.dice.one_in(2);
+        NewCollection {
+            name: self.name(),
+            num_shards: self.dice.of([Some(1), Some(1), Some(2), None]).flatten(),
+            partition_separator: is_partitioned.then(|| "/".parse().unwrap()),
+            settings: self.settings_change(),
+            config: r#"{"dimensions":2}"#.to_owned(),
+            placement: self.rules().unwrap_or_default(),
+        }
+    }
+
+    fn labelled(&mut self) -> Register {
+        let mut register = register(self.state, self.dice);
+        register.labels.extend(self.dice.maybe([("disk".to_owned(), "ssd".to_owned())]));
+        register
+    }
+
+    fn register_partitions(&mut self) -> CollectionCommand {
+        let (register, kind) = (self.labelled(), self.dice.maybe(["kind0".to_owned()]));
+        CollectionCommand::RegisterPartitions { register, named_only: self.dice.one_in(6), kind }
+    }
+
+    fn node_without(&mut self, support: fn(&Metadata, &NodeId) -> bool) -> (NodeId, Incarnation) {
+        let state = self.state;
+        let node = self.node_where(|row| !support(state, &row.id));
+        (node.clone(), incarnation_of(state, &node))
     }
 
     fn release(&mut self) -> CollectionCommand {

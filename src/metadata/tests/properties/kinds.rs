@@ -109,6 +109,7 @@ kinds! { RecoveryKind of RecoveryCommand:
 
 kinds! { SplitKind of SplitCommand:
     Queue, 7 = SplitCommand::Queue { .. },
+    QueuePartitioned, 10 = SplitCommand::QueuePartitioned { .. },
     Start, 7 = SplitCommand::Step { step: SplitStep::Start, .. },
     Requeue, 7 = SplitCommand::Step { step: SplitStep::Requeue, .. },
     Cut, 7 = SplitCommand::Step { step: SplitStep::Cut, .. },
@@ -135,6 +136,8 @@ kinds! { CollectionKind of CollectionCommand:
     Restore, 9 = CollectionCommand::Restore(_),
     RestorePurges, 10 = CollectionCommand::RestorePurges(_),
     RegisterKind, 10 = CollectionCommand::RegisterKind { .. },
+    RegisterPartitions, 10 = CollectionCommand::RegisterPartitions { .. },
+    EnablePartitions, 10 = CollectionCommand::EnablePartitions { .. },
     Register, 9 = CollectionCommand::Register { .. },
     Enable, 9 = CollectionCommand::Enable { .. },
     CreateToken, 9 = CollectionCommand::CreateToken { .. },

@@ -1,6 +1,6 @@
 //! Generates an operation of each kind. Its arguments usually fit the state, and are sometimes stale or invalid.
 
-use ruvector_cluster_protocol::hashing::Cut;
+use ruvector_cluster_protocol::hashing::{Cut, PartitionHash};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::security::{Digest, Role};
 use ruvector_cluster_protocol::wire::{
@@ -372,6 +372,18 @@ impl Generator<'_> {
                 reason,
                 is_automatic: self.dice.one_in(2),
             },
+            SplitKind::QueuePartitioned => {
+                let state = self.state;
+                let row = self.shard_where(|row| row.was_opened() && state.separator_of(row.id).is_some());
+                SplitCommand::QueuePartitioned {
+                    shard: row.id,
+                    if_epoch: None,
+                    reason,
+                    is_automatic: self.dice.one_in(2),
+                    cut_count: state.cuts_of(row.id).len() + usize::from(self.dice.one_in(8)),
+                    spread: self.dice.of([None, Some("a"), Some("b")]).flatten().map(PartitionHash::of),
+                }
+            }
             SplitKind::Start => SplitCommand::Step { shard, into, step: SplitStep::Start },
             SplitKind::Requeue => SplitCommand::Step { shard, into, step: SplitStep::Requeue },
             SplitKind::Cut => SplitCommand::Step { shard, into, step: SplitStep::Cut },
@@ -380,7 +392,10 @@ impl Generator<'_> {
                 // The backup may be older than the shard's first assignment.
                 let (from, into) = (self.dice.shard(self.state), ShardId(self.id_since_backup()));
                 let last = self.state.cuts_of(from).last().map_or(1, |cut| cut.epoch.0);
-                SplitCommand::Restore(vec![Cut::new(from, into, Epoch(last + self.dice.number(4)))])
+                let cut = Cut::new(from, into, Epoch(last + self.dice.number(4)));
+                let separator = self.state.separator_of(from).filter(|_| !self.dice.one_in(4));
+                let spread = separator.and_then(|_| self.dice.maybe([PartitionHash::of("a")]));
+                SplitCommand::Restore(vec![cut.partitioned(separator, spread)])
             }
         }
     }

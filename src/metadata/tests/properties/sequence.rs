@@ -8,7 +8,7 @@ use super::commands;
 use super::dice::Dice;
 use super::kinds::{ChangeKind, CollectionKind, CommandKind, Kind, SplitKind};
 use super::operations::Generator;
-use crate::metadata::collections::KNOWS_COLLECTIONS;
+use crate::metadata::collections::{KNOWS_COLLECTIONS, KNOWS_PARTITIONS};
 use crate::metadata::*;
 
 /// The number of choices in the longest sequence. An entry takes about ten.
@@ -91,7 +91,10 @@ impl Generator<'_> {
 
     fn registration(&mut self) -> Op {
         if self.version >= KNOWS_COLLECTIONS && !self.dice.one_in(5) {
-            return Op::Collection(self.collection(CollectionKind::Register));
+            let has_partitions = self.version >= KNOWS_PARTITIONS && !self.dice.one_in(4);
+            let kind =
+                if has_partitions { CollectionKind::RegisterPartitions } else { CollectionKind::Register };
+            return Op::Collection(self.collection(kind));
         }
         self.command(CommandKind::Register).into()
     }
@@ -111,6 +114,9 @@ impl Generator<'_> {
             Some(_) => return Op::Split(self.split(SplitKind::Cut)),
             None if state.named_collections().next().is_none() && self.dice.one_in(2) => {
                 return Op::Collection(self.collection(CollectionKind::Create));
+            }
+            None if state.separator_of(row.id).is_some() && self.dice.one_in(2) => {
+                return Op::Split(self.split(SplitKind::QueuePartitioned));
             }
             None => Change::Migrate(NewMigration {
                 shard: row.id,

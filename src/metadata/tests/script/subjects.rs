@@ -1,11 +1,13 @@
 //! Parses the commands for splits and collections.
 //!
-//! `split SHARD queue [epoch=1] [automatic]` and `split SHARD start|requeue|cut|cancel [into=2]`.
+//! `split SHARD queue [epoch=1] [automatic]` and `split SHARD start|requeue|cut|cancel [into=2]`. With `cuts=0 [spread=NAME]`,
+//! `queue` is for a partitioned collection.
 //!
-//! After `collection`: `register a [named_only]`, `enable a`, `create NAME [shards=2] [rf=1]`,
+//! After `collection`: `register a [named_only] [partitions]`, `enable a`, `create NAME [shards=2] [rf=1] [separator=/]`,
 //! `update NAME [rf=2] [split_bytes=0] [match=R]`, `alias ALIAS [from=NAME] [to=NAME]`, `drop NAME GRACE_MS`,
 //! `undrop @ID [name=NAME]`, `backup ID STARTED_MS` and `purge ID [match=R]`.
 
+use ruvector_cluster_protocol::hashing::PartitionHash;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Revision, ShardId};
 
 use super::{Runner, Words, node};
@@ -21,7 +23,19 @@ impl Runner {
         match words.plain[2] {
             "queue" => {
                 let if_epoch = words.named("epoch").map(Epoch);
-                SplitCommand::Queue { shard, if_epoch, reason, is_automatic: words.has("automatic") }
+                let is_automatic = words.has("automatic");
+                let spread = words.named.get("spread").map(|name| PartitionHash::of(name));
+                match words.named("cuts").map(|count| count as usize) {
+                    Some(cut_count) => SplitCommand::QueuePartitioned {
+                        shard,
+                        if_epoch,
+                        reason,
+                        is_automatic,
+                        cut_count,
+                        spread,
+                    },
+                    None => SplitCommand::Queue { shard, if_epoch, reason, is_automatic },
+                }
             }
             "start" => step(SplitStep::Start),
             "requeue" => step(SplitStep::Requeue),
@@ -42,6 +56,11 @@ impl Runner {
             splits: SplitPolicyChange { bytes: words.named("split_bytes"), hot: None, interval_ms: None },
         };
         match words.plain[0] {
+            "register" if words.has("partitions") => CollectionCommand::RegisterPartitions {
+                register: self.register(&words),
+                named_only: words.has("named_only"),
+                kind: None,
+            },
             "register" => CollectionCommand::Register {
                 register: self.register(&words),
                 named_only: words.has("named_only"),
@@ -52,6 +71,7 @@ impl Runner {
             "create" => CollectionCommand::Create(NewCollection {
                 name,
                 num_shards: words.named("shards").map(|count| count as u32),
+                partition_separator: text("separator").map(|text| text.parse().unwrap()),
                 settings,
                 config: "{}".to_owned(),
                 placement: Rules::default(),
