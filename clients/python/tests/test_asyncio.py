@@ -13,7 +13,7 @@ import unittest
 from typing import Any, Callable
 from unittest import mock
 
-from ruvector_cluster import AsyncClient, AsyncVectors, Client, ClientClosed, Compacted, NotFound, Vectors
+from ruvector_cluster import AsyncClient, AsyncRows, AsyncVectors, Client, ClientClosed, Compacted, NotFound, Rows, Vectors
 from support.forking import Child
 from support.scripted import SILENCE, Asked, Reply, Script, problem
 from support.waiting import DEADLINE_S, wait_for
@@ -33,15 +33,16 @@ def public(kind: type) -> set[str]:
 
 class Mirrored(Scripted):
     def test_both_clients_have_the_same_calls_and_signatures(self) -> None:
-        for blocking, mirror in [(Client, AsyncClient), (Vectors, AsyncVectors)]:
+        for blocking, mirror in [(Client, AsyncClient), (Vectors, AsyncVectors), (Rows, AsyncRows)]:
             self.assertEqual(public(blocking), public(mirror))
             for name in public(blocking):
                 method, expected = getattr(mirror, name), inspect.signature(getattr(blocking, name))
                 signature = re.sub(r"(Iterable\[\w+\]), Async\1", r"\1", str(inspect.signature(method)))
                 signature = re.sub(r"Union\[(Iterable\[\w+\])\]", r"\1", signature)
-                self.assertEqual(signature.replace("AsyncWatch", "Watch").replace("AsyncVectors", "Vectors"), str(expected), name)
+                self.assertEqual(re.sub("Async(?=Watch|Vectors|Rows)", "", signature), str(expected), name)
                 self.assertEqual(method.__name__, name)
-                is_plain = name in ("follow", "freshness", "watch", "vectors_in") or expected.return_annotation.startswith("Iterator")
+                is_plain = name in ("follow", "freshness", "watch", "vectors_in", "rows_in", "partition")
+                is_plain |= expected.return_annotation.startswith("Iterator")
                 self.assertEqual(inspect.iscoroutinefunction(method), not is_plain, name)
         self.assertEqual(inspect.signature(AsyncClient), inspect.signature(Client))
 

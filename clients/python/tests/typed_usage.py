@@ -70,6 +70,9 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(client.collections(dropped=True), AsyncIterator[Collection])
         assert_type(await client.vectors_in("live").resolve(), CollectionRecord)
         assert_type(await client.vectors_in("live").search([1], 1), tuple[Hit, ...])
+        assert_type(await client.vectors_in("live").partition("acme").count(), int)
+        assert_type(await client.rows_in("live").partition(7).put_many({"7/a": 1}), int)
+        client.vectors_in("live").partition(None)  # type: ignore[arg-type]
         await client.undrop_collection("docs")  # type: ignore[arg-type]
         async for event in watch:
             assert_type(event, WatchEvent)

@@ -6,7 +6,7 @@ asyncio. All documented errors derive from `ClusterError`. `hashing` maps a key 
 
 from . import hashing
 from .access import Access
-from .aio import AsyncClient, AsyncVectors, AsyncWatch
+from .aio import AsyncClient, AsyncRows, AsyncVectors, AsyncWatch
 from .changes import (
     Bookmark,
     Change,
@@ -18,6 +18,8 @@ from .changes import (
     NodeChanged,
     NodeRemoved,
     OtherChange,
+    PartitionedRecordChanged,
+    PartitionedShardChanged,
     PolicyChanged,
     ShardChanged,
     Snapshot,
@@ -112,6 +114,7 @@ from .model import (
     Plan,
     Point,
     Policy,
+    QueryResult,
     Reason,
     ResumeReport,
     Route,
@@ -132,6 +135,7 @@ from .model import (
     WithoutQuorum,
 )
 from .paths import Consistency
+from .sidecar_rows import Rows
 from .vectors import Vectors
 from .watch import Watch
 
@@ -140,6 +144,7 @@ __all__ = [
     "AffectedShards",
     "AliasChange",
     "AsyncClient",
+    "AsyncRows",
     "AsyncVectors",
     "AsyncWatch",
     "AwaitedReport",
@@ -223,6 +228,8 @@ __all__ = [
     "OtherCluster",
     "OutcomeUnknown",
     "Page",
+    "PartitionedRecordChanged",
+    "PartitionedShardChanged",
     "PendingMigration",
     "Placement",
     "Plan",
@@ -230,10 +237,12 @@ __all__ = [
     "Policy",
     "PolicyChanged",
     "PreconditionFailed",
+    "QueryResult",
     "Reason",
     "Refused",
     "ResumeReport",
     "Route",
+    "Rows",
     "Search",
     "SearchResult",
     "Settings",

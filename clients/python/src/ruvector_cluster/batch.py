@@ -63,7 +63,7 @@ class Operation:
 
     @property
     def is_load(self) -> bool:
-        return self.field == "points"
+        return self.field in ("points", "rows")
 
     @property
     def is_write(self) -> bool:
@@ -152,6 +152,7 @@ class Batch:
         """
         try:
             row = self._operation.encode(item)
+            self._caller.check_id(row.id)
         except ConfigError as error:
             self._bad_item = error, self._name_item(error, self._read, item)
             raise
@@ -274,6 +275,8 @@ class Batch:
             cancellation.check()
             try:
                 self._operation.check(item)
+                if self._caller.partition is not None:
+                    self._caller.check_id(id_text(self._operation.id_of(item)))
             except ConfigError as error:
                 self._attach(error, index, self._name_item(error, index, item))
                 raise

@@ -61,6 +61,20 @@ class CollectionShardChanged:
 
 
 @dataclass(frozen=True)
+class PartitionedRecordChanged:
+    """Like `CollectionRecordChanged`, for a partitioned collection. Code that doesn't know this type thus can't misroute its keys."""
+
+    record: CollectionRecord
+
+
+@dataclass(frozen=True)
+class PartitionedShardChanged:
+    """Like `CollectionShardChanged`, for a partitioned collection. A split-off shard may have `spread`."""
+
+    shard: Shard
+
+
+@dataclass(frozen=True)
 class CollectionRemoved:
     """A collection was purged, with all its shards."""
 
@@ -83,6 +97,8 @@ Change = Union[
     PolicyChanged,
     CollectionRecordChanged,
     CollectionShardChanged,
+    PartitionedRecordChanged,
+    PartitionedShardChanged,
     CollectionRemoved,
     OtherChange,
 ]
@@ -189,6 +205,10 @@ def _change(data: Any) -> Change:
         return CollectionRecordChanged(decode(CollectionRecord, fields))
     if kind == "collection_shard":
         return CollectionShardChanged(decode(Shard, fields))
+    if kind == "partitioned_collection":
+        return PartitionedRecordChanged(decode(CollectionRecord, fields))
+    if kind == "partitioned_shard":
+        return PartitionedShardChanged(decode(Shard, fields))
     if kind == "collection_removed":
         return CollectionRemoved(decode(_Purged, fields).id)
     return OtherChange(kind, fields)

@@ -21,8 +21,10 @@ from .ids import PointId, id_text
 from .model import Route
 from .model.collections import DEFAULT_COLLECTION
 from .origin import parse_seeds
+from .partitions import partition_name
 from .paths import Consistency, collection_name, consistency_of, number
 from .router import Router
+from .sidecar_rows import Rows
 from .vectors import Vectors
 from .watch import Watch
 
@@ -79,6 +81,10 @@ class Client(CollectionCalls):
         """Returns the vector operations on the collection with this name, alias or `@ID`. Does no I/O, and needs no closing."""
         return Vectors(self._caller, self._data_caller, self._router, collection_name(collection))
 
+    def rows_in(self, collection: str) -> Rows:
+        """Like `vectors_in`, for clusters whose data nodes run `ruvector-sidecar`."""
+        return Rows(self._caller, self._data_caller, self._router, collection_name(collection))
+
     def route(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> Route:
         """Returns the shard and the nodes for `key` from the cached map. Does no I/O while the map is fresh.
 
@@ -92,7 +98,7 @@ class Client(CollectionCalls):
         `collection` is a name, an alias or an `@ID`. If the cached map lacks it, the map is reloaded with a linearizable read.
 
         Raises NoCollection, Unavailable, UnknownHash, BadAnswer and ClientClosed, and UnicodeEncodeError if the key can't be encoded
-        as UTF-8.
+        as UTF-8. In a partitioned collection, a key without a partition raises ConfigError.
         """
         return self.routes([key], collection=collection)[0]
 
@@ -100,10 +106,17 @@ class Client(CollectionCalls):
         """Like `route`, for several keys. The routes are in key order, and all come from one revision of the map."""
         return self._router.routes(list(map(id_text, keys)), collection_name(collection))
 
+    def partition_routes(self, partition: PointId, *, collection: str) -> list[Route]:
+        """Like `route`, for each shard that may have keys of `partition`. Each `key` is the partition with its separator.
+
+        Also raises Invalid if the collection has no partitions.
+        """
+        return self._router.partition_routes(partition_name(partition), collection_name(collection))
+
     def shard_of(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> int:
         """Returns the shard of `key`, which changes only in a split. Keeps the map fresh as `route` does.
 
-        Raises as `route` does, but no ClusterError once a map with the collection has been loaded.
+        Raises as `route` does, but no ClusterError other than ConfigError once a map with the collection has been loaded.
         """
         try:
             return self.route(key, collection=collection).shard

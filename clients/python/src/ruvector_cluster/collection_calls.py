@@ -56,6 +56,7 @@ class CollectionCalls(Reads, Writes):
         config: Optional[Mapping[str, Any]] = None,
         *,
         num_shards: Optional[int] = None,
+        partition_separator: Optional[str] = None,
         replication_factor: Optional[int] = None,
         min_in_sync: Optional[int] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
@@ -70,13 +71,14 @@ class CollectionCalls(Reads, Writes):
 
         By default it has one shard for each eligible data node, and the cluster's settings, which `set_settings` describes.
         With `split_auto`, the size limit of its shards grows with it. That is the default unless it or the cluster sets `split_bytes`.
+        With a `partition_separator` such as "/", each id starts with its partition and that character: see `Vectors.partition`.
 
         Raises Conflict if the name is taken, and Invalid if no node satisfies `placement`. Raises CollectionFailed if a data node
         rejects `config`, and WaitExpired after `wait_ms`. The collection exists in these two cases.
         """
         number("wait_ms", wait_ms)
         body = _settings(replication_factor, min_in_sync, split_bytes, split_auto, split_hot, split_interval_ms, placement)
-        body.update(name=name, config=config, num_shards=num_shards)
+        body.update(name=name, config=config, num_shards=num_shards, partition_separator=partition_separator)
         created = self._write("POST", "/v1/collections", body, idempotency_key).read(Collection)
         if not wait_ms:
             return created

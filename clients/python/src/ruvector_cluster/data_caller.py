@@ -1,4 +1,4 @@
-"""Sends requests to `vector-node`: first to the key's primary, and if that fails to other nodes, which forward them.
+"""Sends requests to data nodes: first to the key's primary, and if that fails to other nodes, which forward them.
 
 A stale read goes to a random in-sync copy instead. A node that has recently failed to respond is tried last. Once the client has a
 map, a request waits at most 50 ms for a control node.
@@ -8,6 +8,7 @@ and no retry. A response with a newer epoch, and any failure, makes the router r
 cluster id, since another node may have taken over the address.
 
 The map only chooses the node. A collection's name is sent as the caller gave it, and the data nodes resolve and fence it.
+A request for a partitioned collection goes only to nodes that hold one of its shards, since any other may be too old to know it.
 
 `GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request. Before
 a bound request, the collection's own `info` shows which collection the node resolves the name to.
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, replace
-from typing import Callable, Optional, Union
+from typing import Callable, Iterator, Optional, Union
 
 from . import cancellation
 from .caller import Backoff, Caller, Success, success_of
@@ -27,13 +28,14 @@ from .errors import CollectionChanged, DataOutcomeUnknown, DataUnavailable, Data
 from .exchange import Answer, ExchangeFailed, Pool, Request
 from .forks import register
 from .judge import Elsewhere, code_of, judge, problem_of
+from .key_spaces import KeySpace
 from .model import NodeAddr, Route
 from .model.collections import DEFAULT_COLLECTION
 from .node_versions import NodeVersions
 from .origin import Origin, parse_origin
 from .paths import collection_path
 from .revisions import number_in
-from .router import Router
+from .router import Router, no_collection
 from .unresponsive import Unresponsive
 
 #: Nodes to try before checking the map again. It matches the usual replication factor.
@@ -79,6 +81,10 @@ class DataCall:
     collection: str = DEFAULT_COLLECTION
     #: Whether a slow request to a named collection must not be retried in another one than it may have changed.
     is_bound: bool = False
+    #: A partition with its separator. Without a `key`, the request goes to one of that partition's shards.
+    prefix: str = ""
+    #: Whether only `ruvector-sidecar` can serve the request.
+    needs_sidecar: bool = False
 
     @property
     def is_named(self) -> bool:
@@ -188,19 +194,39 @@ class DataCaller:
         if call.node is not None:
             named = held.node(call.node)
             return None if named in tried else named
-        if route is None and held.has_named_collections():
+        space = self._key_space(call)
+        if route is None and space is not None and held.has_named_collections():
             # A small collection is on few nodes, and any other node would have to forward the request, or may be unable to.
-            route = next(iter(held.routes([str(self._caller.chance.random())], call.collection) or ()), None)
+            any_key = f"{call.prefix}{self._caller.chance.random()}"
+            route = next(iter(held.unchecked_routes([any_key], f"@{space.id}") or ()), None)
         if route is not None and call.is_stale:
             serving = held.in_sync(route.shard)
         elif route is not None and route.primary is not None:
             serving = [route.primary]
-        serving = [node for node in serving if node not in tried]
-        nodes = [node for node in serving if node not in self._unresponsive]
-        if not nodes:
-            others = [node for node in held.alive_nodes() if node not in tried]
-            nodes = [node for node in others if node not in self._unresponsive] or serving or others
-        return self._caller.chance.choice(nodes) if nodes else None
+        unresponsive = list[NodeAddr]()
+        for group in self._candidates(serving, route, space):
+            untried = [node for node in group if node not in tried]
+            if responsive := [node for node in untried if node not in self._unresponsive]:
+                return self._caller.chance.choice(responsive)
+            unresponsive = unresponsive or untried
+        return self._caller.chance.choice(unresponsive) if unresponsive else None
+
+    def _key_space(self, call: DataCall) -> Optional[KeySpace]:
+        """Raises NoCollection or CollectionChanged if the call has a partition that no longer fits its collection's name."""
+        space = self._router.held.key_space(call.collection)
+        if call.prefix and (space is None or space.separator != call.prefix[-1]):
+            raise no_collection(call.collection) if space is None else partitions_changed(call.collection)
+        return space
+
+    def _candidates(self, serving: list[NodeAddr], route: Optional[Route], space: Optional[KeySpace]) -> Iterator[list[NodeAddr]]:
+        """Yields groups of nodes in order of preference. Later groups cost more to find."""
+        yield serving
+        if space is None or space.separator is None:
+            yield self._router.held.alive_nodes()
+            return
+        if route is not None:
+            yield self._router.held.holders([route.shard])
+        yield self._router.held.holders(space.shards())
 
     def _attempt(
         self, node: NodeAddr, call: DataCall, route: Optional[Route], bound: Optional[int], timeout_s: float, until: float
@@ -261,8 +287,10 @@ class DataCaller:
         problem = problem_of(response)
         if isinstance(problem, NoCollection) and call.node is None and self._router.held.is_default_elsewhere(call.collection, node.id):
             return Elsewhere(str(problem))
-        if isinstance(problem, (NoCollection, Unsupported)) or problem.code == "damaged":
+        if isinstance(problem, (NoCollection, Unsupported)) or problem.code in ("damaged", "program_failed"):
             return problem
+        if response.status == 404 and call.needs_sidecar:
+            return Unsupported(501, "unsupported", f"data node {node.id} is not a sidecar: call `vectors_in`", title="unsupported")
         if response.status == 404 and (call.needs_search_api or call.is_named):
             return _too_old(node, call)
         return judge(response)
@@ -299,6 +327,11 @@ class DataCaller:
 
 def collection_changed(name: str, old: Optional[int], new: Optional[int]) -> CollectionChanged:
     detail = f"the name {name!r:.80} moved from collection @{old} to @{new} during the call"
+    return CollectionChanged(409, "collection_changed", detail, title="collection changed")
+
+
+def partitions_changed(name: str) -> CollectionChanged:
+    detail = f"the name {name!r:.80} moved to a collection without partitions, or with another separator"
     return CollectionChanged(409, "collection_changed", detail, title="collection changed")
 
 

@@ -13,13 +13,16 @@ from collections.abc import Mapping as AbstractMapping
 from collections.abc import Sequence as AbstractSequence
 from datetime import datetime, timezone
 from functools import lru_cache
-from typing import Any, Callable, Hashable, Literal, Mapping, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Any, Callable, Hashable, Literal, Mapping, NewType, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 T = TypeVar("T")
 Decoder = Callable[[Any], Any]
 
 #: The type of the field that holds unknown fields.
 Extra = Mapping[str, Any]
+
+#: A hash of 64 bits, as 16 hexadecimal digits.
+HexHash = NewType("HexHash", str)
 
 
 def extra_field() -> Any:
@@ -152,6 +155,12 @@ def _text(value: Any) -> str:
     return value
 
 
+def _hex_hash(value: Any) -> str:
+    if not isinstance(value, str) or not re.fullmatch("[0-9a-f]{16}", value):
+        raise BadShape(f"16 hexadecimal digits were expected, not {_shown(value)}")
+    return value
+
+
 def _integer(value: Any) -> int:
     # A bool is an int in Python, but not in JSON.
     if not isinstance(value, int) or isinstance(value, bool):
@@ -187,7 +196,7 @@ def _time(value: Any) -> datetime:
     return second.replace(microsecond=microsecond, tzinfo=timezone.utc)
 
 
-_PLAIN: Mapping[Any, Decoder] = {str: _text, int: _integer, float: _number, bool: _truth, datetime: _time}
+_PLAIN: Mapping[Any, Decoder] = {str: _text, int: _integer, float: _number, bool: _truth, datetime: _time, HexHash: _hex_hash}
 
 
 def _shown(value: Any) -> str:

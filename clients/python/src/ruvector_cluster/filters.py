@@ -26,7 +26,7 @@ def filter_members(filter: Optional[Filter]) -> list[bytes]:
     encoded = checked_json("filter", filter, _plain_part)
     if b'"$id"' in encoded:
         # The decoded copy has only plain values.
-        encoded = checked_json("filter", _with_text_ids(json.loads(encoded)))
+        encoded = checked_json("filter", _with_text_ids(json.loads(encoded), ""))
     return [b'"filter":' + encoded]
 
 
@@ -36,6 +36,12 @@ def selector_members(filter: Filter, instead: str) -> list[bytes]:
     if not filter:
         raise ConfigError(f"filter is {filter!r}, which matches every point: give a condition, or call `{instead}`")
     return members
+
+
+def with_id_prefix(filter: Filter, prefix: str) -> Filter:
+    """Returns a copy in which `prefix` precedes each id in a condition on `$id`. Raises ConfigError."""
+    prefixed: Filter = _with_text_ids(json.loads(checked_json("filter", filter, _plain_part)), prefix)
+    return prefixed
 
 
 def _plain_part(given: Any) -> Any:
@@ -70,24 +76,25 @@ def _widened(items: Any) -> list[float]:
     return [exact for exact, short in pairs if isinstance(exact, float) and math.isfinite(exact) and exact != short]
 
 
-def _with_text_ids(filter: Any) -> Any:
-    """Converts the integers in conditions on `$id` to strings."""
+def _with_text_ids(filter: Any, prefix: str) -> Any:
+    """Converts the integers in conditions on `$id` to strings, and puts `prefix` before each id."""
     if isinstance(filter, list):
-        return list(map(_with_text_ids, filter))
+        return [_with_text_ids(part, prefix) for part in filter]
     if isinstance(filter, dict):
         for key, value in filter.items():
             if key == "$id":
-                filter[key] = _id_condition(value)
+                filter[key] = _id_condition(value, prefix)
             elif key in ("$and", "$or", "$not"):
-                filter[key] = _with_text_ids(value)
+                filter[key] = _with_text_ids(value, prefix)
     return filter
 
 
-def _id_condition(condition: Any) -> Any:
+def _id_condition(condition: Any, prefix: str) -> Any:
     if isinstance(condition, list):
-        return list(map(id_text, condition))
+        return [_id_condition(id, prefix) for id in condition]
     if not isinstance(condition, dict):
-        return id_text(condition)
+        id = id_text(condition)
+        return prefix + id if isinstance(id, str) else id
     for operator in _RANGE_OPERATORS:
         # A delete of the ids below 20 would also remove 100.
         if type(condition.get(operator)) is int:
@@ -95,4 +102,4 @@ def _id_condition(condition: Any) -> Any:
                 f"the filter compares $id with the integer {condition[operator]} by {operator}, but ids sort as strings, '10' before "
                 "'9': give a string, or store the number in the metadata"
             )
-    return {operator: _id_condition(value) for operator, value in condition.items()}
+    return {operator: _id_condition(value, prefix) for operator, value in condition.items()}

@@ -1,4 +1,5 @@
 """Maps a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash, then one bit for each cut.
+In a partitioned collection, the hash is that of the key's partition, except at a cut that spreads this partition.
 
 docs/reference/hashing.md in the repository is the specification. All clients and nodes must compute the same shard for a key, so the
 results must never change. The functions are pure.
@@ -101,6 +102,8 @@ def shard_of_key(key: str, num_shards: int, cuts: Optional[Mapping[int, Sequence
     Without `cuts`, the result is the key's shard before any split: an integer from 0 to `num_shards` - 1. For a named collection, pass
     its id as `collection`, which is added to that integer, and its own `num_shards` and `MapCollection.cuts`.
 
+    A partitioned collection needs `shard_of_partitioned_key` instead.
+
     Raises UnicodeEncodeError as `hash_of_key` does, and ValueError if `num_shards` is below 1.
     """
     bits = hash_of_key(key)
@@ -114,3 +117,46 @@ def shard_of_key(key: str, num_shards: int, cuts: Optional[Mapping[int, Sequence
         else:
             break
     return shard
+
+
+def shard_of_partitioned_key(
+    key: str, num_shards: int, cuts: Mapping[int, Sequence[int]], spreads: Mapping[int, int], *, collection: int, separator: str
+) -> int:
+    """Returns the shard of `key` in a partitioned collection. `cuts` and `spreads` are those of its `MapCollection`.
+
+    It does not validate the key: one without `separator` counts as a partition's name. Raises as `shard_of_key` does.
+    """
+    partition = hash_of_key(key.partition(separator)[0])
+    shard, depth = collection + jump_hash(partition, num_shards), 0
+    # Few partitions are spread, so the key's own hash is computed on demand.
+    own: Optional[int] = None
+    while True:
+        for into in cuts.get(shard, ()):
+            bits = partition
+            if spreads.get(into) == partition:
+                bits = own = hash_of_key(key) if own is None else own
+            moves, depth = (bits >> depth) & 1, depth + 1
+            if moves:
+                shard = into
+                break
+        else:
+            return shard
+
+
+def shards_of_partition(
+    partition: str, num_shards: int, cuts: Mapping[int, Sequence[int]], spreads: Mapping[int, int], *, collection: int
+) -> list[int]:
+    """Returns the shards that may have keys of `partition`, in ascending order. Otherwise like `shard_of_partitioned_key`."""
+    hash_ = hash_of_key(partition)
+    shards, pending = [], [(collection + jump_hash(hash_, num_shards), 0)]
+    while pending:
+        shard, first_depth = pending.pop()
+        for depth, into in enumerate(cuts.get(shard, ()), first_depth):
+            if spreads.get(into) == hash_:
+                pending.append((into, depth + 1))
+            elif (hash_ >> depth) & 1:
+                pending.append((into, depth + 1))
+                break
+        else:
+            shards.append(shard)
+    return sorted(shards)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from dataclasses import dataclass, replace
-from typing import Iterable, Optional, Sequence
+from typing import Callable, Iterable, Optional, Sequence
 
 from .changes import (
     Bookmark,
@@ -18,6 +18,8 @@ from .changes import (
     CollectionShardChanged,
     NodeChanged,
     NodeRemoved,
+    PartitionedRecordChanged,
+    PartitionedShardChanged,
     ShardChanged,
     Snapshot,
     WatchEvent,
@@ -28,6 +30,7 @@ from .identity import is_later_restore
 from .key_spaces import KeySpace, by_name
 from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, Shard, ShardMap, SplitOffShard
 from .model.collections import DEFAULT_COLLECTION
+from .partitions import check_has_partition, not_partitioned, prefix_of
 
 _UNASSIGNED = MapShard(0, None, (), ())
 
@@ -109,13 +112,13 @@ class HeldMap:
             )
         _check_shards(said_by, 0, whole.num_shards, whole.shards, whole.split_off)
         rows, spaces = whole.shards_by_id(), {0: KeySpace(0, whole.num_shards, whole.cuts())}
-        for collection in whole.collections:
+        for collection in (*whole.collections, *whole.partitioned):
             record = collection.record
             if record.id == 0:
                 spaces[0] = replace(spaces[0], record=record)
             else:
                 _check_shards(said_by, record.id, record.num_shards, collection.shards, collection.split_off)
-                spaces[record.id] = KeySpace(record.id, record.num_shards, collection.cuts(), record)
+                spaces[record.id] = KeySpace(record.id, record.num_shards, collection.cuts(), record, collection.spreads())
                 rows.update(collection.shards_by_id())
         version = (whole.generation, whole.revision)
         with self._lock:
@@ -148,9 +151,9 @@ class HeldMap:
     def _apply(self, event: Changes) -> None:
         spaces = self._spaces
         for change in event.changes:
-            if isinstance(change, (ShardChanged, CollectionShardChanged)):
+            if isinstance(change, (ShardChanged, CollectionShardChanged, PartitionedShardChanged)):
                 self._put_shard(change.shard)
-            elif isinstance(change, CollectionRecordChanged):
+            elif isinstance(change, (CollectionRecordChanged, PartitionedRecordChanged)):
                 self._put_record(change.record)
             elif isinstance(change, CollectionRemoved):
                 self._remove_collection(change.id)
@@ -168,7 +171,7 @@ class HeldMap:
         if shard.id not in self._rows:
             if shard.from_ is None or shard.collection not in self._spaces:
                 return
-            self._put_space(self._spaces[shard.collection].with_cut(shard.from_, shard.id))
+            self._put_space(self._spaces[shard.collection].with_cut(shard.from_, shard.id, shard.spread))
         self._rows[shard.id] = MapShard(shard.epoch, shard.primary, shard.replicas, shard.in_sync)
 
     def _put_record(self, record: CollectionRecord) -> None:
@@ -202,23 +205,53 @@ class HeldMap:
         return bool(holders) and node not in holders
 
     def routes(self, keys: Iterable[str], collection: str = DEFAULT_COLLECTION) -> Optional[list[Route]]:
-        """Returns the routes of `keys` from one revision, or None if there is no map, or it lacks the collection."""
-        keys, key_space = list(keys), self.key_space(collection)
-        shards = [] if key_space is None else key_space.shards_of(keys)
+        """Returns the routes of `keys` from one revision, or None if there is no map, or it lacks the collection.
+
+        Raises ConfigError if the collection is partitioned, and a key has no partition.
+        """
+        listed = list(keys)
+
+        def locate(space: KeySpace) -> list[tuple[str, int]]:
+            if (separator := space.separator) is not None:
+                for key in listed:
+                    check_has_partition(key, separator)
+            return list(zip(listed, space.shards_of(listed)))
+
+        return self._routes(collection, locate)
+
+    def unchecked_routes(self, keys: list[str], collection: str) -> Optional[list[Route]]:
+        """Like `routes`, but accepts any key. The name may have moved to another kind of collection, so the data nodes decide."""
+        return self._routes(collection, lambda space: list(zip(keys, space.shards_of(keys))))
+
+    def partition_routes(self, partition: str, collection: str) -> Optional[list[Route]]:
+        """Like `routes`, for each shard of a partition. Raises ConfigError, and Invalid if the collection has no partitions."""
+
+        def locate(space: KeySpace) -> list[tuple[str, int]]:
+            if space.separator is None:
+                raise not_partitioned(collection)
+            prefix = prefix_of(partition, space.separator)
+            return [(prefix, shard) for shard in space.shards_of_partition(partition)]
+
+        return self._routes(collection, locate)
+
+    def _routes(self, collection: str, locate: Callable[[KeySpace], list[tuple[str, int]]]) -> Optional[list[Route]]:
+        """`locate` returns the key and the shard of each route."""
+        key_space = self.key_space(collection)
+        located = [] if key_space is None else locate(key_space)
         with self._lock:
             current = self.key_space(collection)
             if self._version is None or current is None:
                 return None
             if key_space is not current and key_space != current:
                 # A cut or a switch arrived meanwhile. That is rare, so the keys may be hashed again under the lock.
-                shards = current.shards_of(keys)
+                located = locate(current)
             generation, revision = self._version
-            rows = {shard: self._rows[shard] for shard in shards}
+            rows = {shard: self._rows[shard] for _, shard in located}
             names = {name for row in rows.values() for name in (row.primary, *row.replicas) if name is not None}
             nodes = {name: NodeAddr(name, self._nodes[name].addr) for name in names if name in self._nodes}
         # Outside the lock, which an event loop may be waiting for.
         routes = []
-        for key, shard in zip(keys, shards):
+        for key, shard in located:
             row = rows[shard]
             primary = None if row.primary is None else nodes.get(row.primary)
             replicas = tuple(nodes[name] for name in row.replicas if name in nodes)
@@ -233,6 +266,13 @@ class HeldMap:
                 return []
             nodes = ((name, self._nodes.get(name)) for name in self._rows[shard].in_sync)
             return [NodeAddr(name, node.addr) for name, node in nodes if node is not None and node.status != "down"]
+
+    def holders(self, shards: Iterable[int]) -> list[NodeAddr]:
+        """The data nodes that have a full copy of any of `shards`, and are not down."""
+        with self._lock:
+            rows = list(map(self._rows.get, shards))
+        names = {name for row in rows if row is not None for name in (row.primary, *row.replicas)}
+        return [node for node in self.alive_nodes() if node.id in names]
 
     def node(self, name: str) -> Optional[NodeAddr]:
         """The data node with this id, even if it is down."""

@@ -22,3 +22,8 @@ def id_text(given: Any) -> Any:
         # The `str` of a subclass, such as an enumeration, may be a name.
         return str(int(value))
     return value if isinstance(value, str) else given
+
+
+def is_one_id(ids: object) -> bool:
+    """Returns whether to treat it as one id, valid or not. Iterating over bytes or a DataFrame would yield ids that nobody meant."""
+    return isinstance(ids, (str, bytes, bytearray, int, float, UUID, type(None))) or getattr(ids, "ndim", 1) != 1

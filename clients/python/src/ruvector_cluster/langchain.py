@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import warnings
 from contextlib import suppress
-from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, Union
+from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, Optional, Sequence, Union
 from uuid import uuid4
 
 try:
@@ -17,7 +17,7 @@ try:
     from langchain_core.documents import Document
     from langchain_core.embeddings import Embeddings
     from langchain_core.runnables.config import run_in_executor
-    from langchain_core.vectorstores import VectorStore
+    from langchain_core.vectorstores import VectorStore, VectorStoreRetriever
     from langchain_core.vectorstores.utils import maximal_marginal_relevance
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(f"{error}: install the extra `langchain`, or run `pip install langchain-core numpy`") from error
@@ -25,11 +25,14 @@ except ModuleNotFoundError as error:
 from .aio import AsyncClient
 from .client import Client
 from .errors import ConfigError, Conflict, NoCollection
-from .ids import PointId
+from .filters import with_id_prefix
+from .ids import PointId, is_one_id
 from .model import Filter, Hit, Point
 from .model.collections import DEFAULT_COLLECTION
+from .partitions import prefix_of
 from .paths import number
 from .rows import checked_id
+from .writes import Marker
 
 __all__ = ["RuvectorStore"]
 
@@ -46,6 +49,9 @@ _THRESHOLD_SEARCH = "similarity_score_threshold"
 #: The other names that data nodes accept for a metric.
 _METRIC_ALIASES = {"l2": "euclidean", "euclid": "euclidean", "ip": "dot"}
 
+#: The separator of a partitioned collection that `from_texts` creates.
+_SEPARATOR = "/"
+
 #: How long `from_texts` waits for a collection that another process is creating.
 _CREATION_WAIT_MS = 60_000
 
@@ -56,6 +62,9 @@ class RuvectorStore(VectorStore):
     The caller closes `client`. `text_key` is the metadata field that holds a document's text. `relevance_score_fn` replaces the
     conversion of a score to a relevance between 0 and 1.
 
+    `partition` binds the store to one tenant of a partitioned collection, and must not be None or "". The document `doc-1` is then the
+    point `acme/doc-1`: the store adds and removes that prefix, also in conditions on `$id`, so tenants may use the same ids.
+
     Searches take `filter`, `max_score`, `exact`, `ef` and `consistency`, as `Vectors.search` does. Methods raise as those of `Vectors`.
     """
 
@@ -65,10 +74,12 @@ class RuvectorStore(VectorStore):
         embedding: Embeddings,
         *,
         collection: str = DEFAULT_COLLECTION,
+        partition: Union[PointId, Literal[Marker.OMITTED]] = Marker.OMITTED,
         text_key: str = "page_content",
         relevance_score_fn: Optional[Callable[[float], float]] = None,
     ) -> None:
-        self._vectors = _blocking(client).vectors_in(collection)
+        vectors = _blocking(client).vectors_in(collection)
+        self._vectors = vectors if partition is Marker.OMITTED else vectors.partition(partition)
         self._embedding = embedding
         self._text_key = text_key
         self._relevance_score_fn = relevance_score_fn
@@ -90,7 +101,7 @@ class RuvectorStore(VectorStore):
         """Returns a store with these texts added. `client` is required, and further arguments go to the constructor.
 
         If the named `collection` does not exist, it is created with the embedding's dimensions and with `metric`, by default cosine.
-        If it exists, a `metric` other than its own raises ConfigError.
+        With a `partition`, it gets the separator "/". If it exists, a `metric` other than its own raises ConfigError.
         """
         if client is None:
             raise ConfigError("client is missing: give client=Client(address)")
@@ -99,9 +110,14 @@ class RuvectorStore(VectorStore):
             store._vectors.resolve()
         except NoCollection:
             config = {"dimensions": len(embedding.embed_query("dimensions")), "metric": "cosine" if metric is None else metric}
+            separator = None
+            if store._vectors._partition is not None:
+                # A name that doesn't fit must not leave a collection behind.
+                prefix_of(store._vectors._partition, _SEPARATOR)
+                separator = _SEPARATOR
             # Another process may have been faster.
             with suppress(Conflict):
-                _blocking(client).create_collection(collection, config)
+                _blocking(client).create_collection(collection, config, partition_separator=separator)
             _blocking(client).collection(collection, wait_ms=_CREATION_WAIT_MS)
         if metric is not None:
             actual = store._vectors.info().metric
@@ -143,20 +159,20 @@ class RuvectorStore(VectorStore):
             raise ConfigError("batch_size is 0: give a positive integer")
         point_ids = [checked_id(uuid4() if id is None else id) for id in ([None] * len(texts) if ids is None else ids)]
         fields = [self._fields(text, metadata) for text, metadata in zip(texts, metadatas or [{}] * len(texts))]
-        self._vectors.put_many(map(Point, point_ids, self._embed(texts, batch_size), fields))
+        self._vectors.put_many(map(Point, self._whole_ids(point_ids), self._embed(texts, batch_size), fields))
         return point_ids
 
     def get_by_ids(self, ids: Sequence[PointId], /) -> list[Document]:
         """Returns the documents that exist, in the order of `ids`."""
-        return self._documents(list(self._vectors.get_many(ids, with_vector=False).values()))
+        return self._documents(list(self._vectors.get_many(self._whole_ids(ids), with_vector=False).values()))
 
     def delete(self, ids: Optional[Sequence[PointId]] = None, *, filter: Optional[Filter] = None, **kwargs: Any) -> bool:
         """Deletes the documents with these `ids`, or those that match `filter`. Unlike some stores, it requires one of the two."""
         _refuse_unknown(kwargs)
         if ids is not None and filter is None:
-            self._vectors.delete_many(ids)
+            self._vectors.delete_many(self._whole_ids(ids))
         elif ids is None and filter is not None:
-            self._vectors.delete_where(filter)
+            self._vectors.delete_where(self._whole_filter(filter))
         else:
             raise ConfigError("give either `ids` or `filter`; to delete all documents, call `Vectors.delete_all`")
         return True
@@ -207,6 +223,22 @@ class RuvectorStore(VectorStore):
         chosen = maximal_marginal_relevance(numpy.array(embedding), [list(hit.vector or ()) for hit in hits], lambda_mult, k)
         return self._documents([hits[index] for index in chosen])
 
+    def as_retriever(self, **kwargs: Any) -> VectorStoreRetriever:
+        """Returns a retriever for the store's documents."""
+        # The base class ignores unknown arguments, and would search all tenants.
+        if "partition" in kwargs:
+            raise TypeError("a retriever takes no `partition`: give it to RuvectorStore")
+        return super().as_retriever(**kwargs)
+
+    def _whole_ids(self, ids: Sequence[PointId]) -> Sequence[PointId]:
+        """Converts the ids of documents to those of points. `Vectors` refuses what is not a list."""
+        prefix = self._vectors._binding().prefix()
+        return [prefix + checked_id(id) for id in ids] if prefix and not is_one_id(ids) else ids
+
+    def _whole_filter(self, filter: Filter) -> Filter:
+        prefix = self._vectors._binding().prefix()
+        return with_id_prefix(filter, prefix) if prefix else filter
+
     def _select_relevance_score_fn(self) -> Callable[[float], float]:
         if self._relevance_score_fn is not None:
             return self._relevance_score_fn
@@ -244,6 +276,7 @@ class RuvectorStore(VectorStore):
             )
         # Other stores fetch this many hits and filter them afterwards. Here the filter applies first.
         kwargs.pop("fetch_k", None)
+        filter = None if filter is None else self._whole_filter(filter)
         return self._vectors.search(embedding, k, filter=filter, with_metadata=True, **kwargs)
 
     def _documents(self, points: Sequence[Union[Point, Hit]]) -> list[Document]:
@@ -267,7 +300,9 @@ class RuvectorStore(VectorStore):
         """Another program may have written the point, so its text may be missing or not a string."""
         fields = dict(point.metadata or {})
         text = fields.pop(self._text_key, None)
-        return Document(id=point.id, page_content="" if text is None else str(text), metadata=fields)
+        partition = self._vectors._partition
+        id = point.id if partition is None else point.id[len(partition) + 1 :]
+        return Document(id=id, page_content="" if text is None else str(text), metadata=fields)
 
 
 def _blocking(client: Union[Client, AsyncClient]) -> Client:

@@ -95,6 +95,8 @@ class Lookups:
         ]
 
     def get_many(self, ids: list[str], fields: list[str]) -> Iterator[Point]:
+        for id in ids:
+            self._caller.check_id(id)
         start, size = 0, _IDS_PER_REQUEST
         while request := ids[start : start + size]:
             try:

@@ -30,6 +30,7 @@ from .forks import notice_fork, register
 from .held import Freshness, HeldMap
 from .model import Route, ShardMap
 from .model.collections import DEFAULT_COLLECTION
+from .partitions import not_partitioned
 from .watch import SILENCE_S, Watch
 
 #: A map that is further behind is reloaded in full, since one long poll returns at most this many revisions.
@@ -106,10 +107,36 @@ class Router:
     def cached_routes(self, keys: list[str], collection: str = DEFAULT_COLLECTION) -> list[Route]:
         """Like `routes`, but waits for a control node only if there is no map yet. Returns no routes if the map lacks the collection."""
         self._prepare(in_background=True)
-        found = self.held.routes(keys, collection)
+        found = self.held.unchecked_routes(keys, collection)
         if found is None:
             self.doubt()
         return found or []
+
+    def partition_routes(self, partition: str, collection: str) -> list[Route]:
+        """Returns a route for each shard of a partition. Raises as `routes` and `separator` do."""
+        self._prepare(in_background=self._is_cut_off())
+        self.separator(collection)
+        found = self.held.partition_routes(partition, collection)
+        if found is None:
+            raise no_collection(collection)
+        return found
+
+    def separator(self, collection: str) -> str:
+        """Returns the separator of a partitioned collection.
+
+        If the cached map shows none, it is reloaded linearizably. That raises as `refresh` does, NoCollection or Invalid.
+        """
+        self.wait_for_reload()
+        self._prepare(in_background=True)
+        space = self.held.key_space(collection)
+        if space is None or space.separator is None:
+            self.refresh()
+            space = self.held.key_space(collection)
+        if space is None:
+            raise no_collection(collection)
+        if space.separator is None:
+            raise not_partitioned(collection)
+        return space.separator
 
     def _prepare(self, *, in_background: bool) -> None:
         self._resume()

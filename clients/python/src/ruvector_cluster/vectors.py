@@ -1,40 +1,38 @@
 """The methods for `vector-node`'s HTTP API.
 
 `rows`, `records`, `filters`, `queries` and `updates` encode the arguments, `batch` streams writes, `lookups` reads across shards,
-`binding` keeps a call in one collection, and `data_caller` sends requests.
+`binding` keeps a call in one collection and partition, and `data_caller` sends requests.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, Union, cast
-from uuid import UUID
+from typing import Any, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, Union, cast
 
 from .arrays import Matrix, RowMetadata, points_of
-from .batch import DELETE, PUT, Batch, Operation, is_container, put_of
+from .batch import DELETE, PUT, is_container, put_of
 from .batch import MAX_BATCH_BYTES as MAX_BATCH_BYTES
 from .batch import MAX_BATCH_ROWS as MAX_BATCH_ROWS
-from .binding import Binding, in_one_collection
-from .caller import Call, Caller, bound
-from .data_caller import DataCall, DataCaller
+from .binding import in_one_collection
+from .caller import Call
+from .data_caller import DataCall
 from .errors import ConfigError
 from .filters import filter_members, selector_members
-from .ids import PointId
+from .handle import Handle
+from .ids import PointId, is_one_id
 from .lookups import Lookups, read_call
 from .model import Collection, CollectionRecord, Filter, Hit, NodeInfo, Page, Point, Search, SearchResult, UpdateResult
-from .model.collections import DEFAULT_COLLECTION
 from .paths import Consistency, collection_path, encoded, number
 from .queries import fields_of, members_of, object_json, queries_of, query_of
 from .records import Columns, Frame, PolarsFrame, Record, is_frame
-from .router import Router
-from .rows import checked_id, point_row
+from .rows import checked_id, id_row, point_row
 from .updates import UPDATE_FEATURE, UPDATE_PATH, Fields, Replacement, Update, change_members
 from .writes import Marker
 
 _MAX_PAGE_SIZE = 10_000
 
 
-class Vectors:
+class Vectors(Handle):
     """The vectors of one collection, for clusters whose data nodes run `vector-node`: `Client.vectors` or `Client.vectors_in`.
 
     Calls are retried across migrations, splits and failovers. All methods may raise Refused, Unavailable, BadAnswer, UnknownHash,
@@ -47,11 +45,14 @@ class Vectors:
     call of several requests, the call starts again in the new collection, or raises CollectionChanged if it can't.
     """
 
-    def __init__(self, control: Caller, caller: DataCaller, router: Router, collection: str) -> None:
-        self._control = control
-        self._caller = caller
-        self._router = router
-        self._collection = collection
+    def partition(self, name: PointId) -> Vectors:
+        """Returns the same calls for only one partition, such as a tenant. Does no I/O. None and "" raise ConfigError.
+
+        Its calls ask only that partition's shards, and never read or change another's points. Ids stay whole, as in `acme/doc-1`.
+        They raise ConfigError for an id outside the partition or a name with the separator, and Invalid if the collection has no
+        partitions. If an alias moves to such a collection meanwhile, they may raise CollectionChanged instead.
+        """
+        return self._narrowed(name)
 
     def resolve(self) -> CollectionRecord:
         """Returns the collection that this name or alias refers to, with its `name` and `config`.
@@ -121,7 +122,7 @@ class Vectors:
         self, ids: Iterable[PointId], *, with_metadata: bool = True, with_vector: bool = True, consistency: Consistency = "linearizable"
     ) -> dict[str, Point]:
         """Reads any number of points, and returns them by id, in the order of `ids`. Ids that don't exist are left out."""
-        if _is_one_id(ids):
+        if is_one_id(ids):
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `get`")
         distinct = list(dict.fromkeys(map(checked_id, ids)))
         fields = fields_of(with_metadata=with_metadata, with_vector=with_vector)
@@ -131,11 +132,13 @@ class Vectors:
     def delete(self, id: PointId) -> None:
         """Deletes a vector. A missing vector is not an error."""
         id = checked_id(id)
-        self._binding().call(DataCall("DELETE", _path(id), id, is_write=True))
+        # Only the route for batches lets the node check the partition too.
+        call = DataCall("DELETE", _path(id), id, is_write=True) if self._partition is None else DELETE.call([id_row(id)])
+        self._binding().call(call)
 
     def delete_many(self, ids: Iterable[PointId]) -> int:
         """Deletes any number of vectors, and returns how many ids were given. Streams and fails as `put_many`."""
-        if _is_one_id(ids):
+        if is_one_id(ids):
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
         return self._run_batch(DELETE, lambda: ids, is_repeatable=is_container(ids))
 
@@ -151,7 +154,7 @@ class Vectors:
         return self._delete_matching(selector_members(filter, "delete_all"), deadline, dry_run=dry_run)
 
     def delete_all(self, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
-        """Deletes every point in the collection, and returns their number. Runs and fails as `delete_where`."""
+        """Deletes every point in the collection or partition, and returns their number. Runs and fails as `delete_where`."""
         return self._delete_matching(members_of({"all": True}), deadline, dry_run=dry_run)
 
     def update(
@@ -174,7 +177,7 @@ class Vectors:
         if isinstance(ids, Mapping) and not all(isinstance(value, Point) for value in ids.values()):
             raise ConfigError(f"ids is {ids!r:.60}: give a list of ids, or call `update_where` with a filter")
         members = change_members(set, unset, replace, dry_run=dry_run)
-        items = [ids] if _is_one_id(ids) else cast("Iterable[PointId]", ids)
+        items = [ids] if is_one_id(ids) else cast("Iterable[PointId]", ids)
 
         def run() -> UpdateResult:
             update = Update.of(members, dry_run=dry_run)
@@ -205,7 +208,7 @@ class Vectors:
         deadline: float = 3_600.0,
         dry_run: bool = False,
     ) -> int:
-        """Like `update_where`, for every point in the collection."""
+        """Like `update_where`, for every point in the collection or partition."""
         members = [*members_of({"all": True}), *change_members(set, unset, replace, dry_run=dry_run)]
         return self._update_matching(members, deadline, dry_run=dry_run)
 
@@ -314,31 +317,8 @@ class Vectors:
         call = DataCall("POST", UPDATE_PATH, None, object_json(members), is_write=not dry_run, feature=UPDATE_FEATURE)
         return self._change_matching(call, "updated", deadline)
 
-    def _change_matching(self, call: DataCall, verb: str, deadline: float) -> int:
-        is_named = self._collection != DEFAULT_COLLECTION
-        call = replace(call, needs_search_api=True, is_slow=True, deadline_s=bound("deadline", deadline), is_bound=is_named)
-        changed: int = self._binding().call(call).read_part(verb, int)
-        return changed
-
-    def _run_batch(self, operation: Operation, items: Callable[[], Iterable[Any]], *, is_repeatable: bool) -> int:
-        def run() -> int:
-            return self._batch(operation).run(items())
-
-        return in_one_collection(self._control, run) if is_repeatable else run()
-
-    def _batch(self, operation: Operation) -> Batch:
-        return Batch(operation, self._binding(), self._router)
-
     def _lookups(self, consistency: str) -> Lookups:
         return Lookups(self._binding(), consistency)
-
-    def _binding(self) -> Binding:
-        return Binding(self._caller, self._collection)
-
-
-def _is_one_id(ids: object) -> bool:
-    """Returns whether to treat it as one id, valid or not. Iterating over bytes or a DataFrame would yield ids that nobody meant."""
-    return isinstance(ids, (str, bytes, bytearray, int, float, UUID, type(None))) or getattr(ids, "ndim", 1) != 1
 
 
 def _scroll_members(filter: Optional[Filter], fields: list[str], page_size: int) -> list[bytes]:

@@ -22,6 +22,7 @@ from .layout import Layout, describe
 from .messages import Messages
 from .options import COLUMN_TYPE, ID_COLUMN, SKIP_COLUMN, Options
 from .parquet import ParquetFile
+from .partitioning import with_partitions
 from .parts import find_parts
 
 #: How many texts of the column `metadata` decide whether it holds JSON.
@@ -52,11 +53,15 @@ class Dataset:
         self._has_json_metadata = holds_objects(islice(self._metadata_texts(), _SAMPLE_CELLS))
         self._report_columns()
 
-    def blocks(self) -> Iterator[list[Union[Point, Bad]]]:
-        """Yields all rows, in order."""
+    def blocks(self, separator: Optional[str] = None) -> Iterator[list[Union[Point, Bad]]]:
+        """Yields all rows, in order. With the `separator` of a partitioned collection, each point's id has a partition."""
         for file, layout, start in zip(self._files, self._layouts, self._starts):
-            for columns in file.blocks([name for name in (layout.id, layout.vector, *layout.fields) if name is not None]):
+            names = dict.fromkeys((layout.id, layout.vector, layout.partition, *layout.fields))
+            for columns in file.blocks([name for name in names if name is not None]):
                 block = list(self._points(file, layout, columns, start))
+                if separator is not None:
+                    cells = None if layout.partition is None else cells_of(columns[layout.partition])
+                    block = with_partitions(block, cells, self._options, separator)
                 start += len(block)
                 yield block
 

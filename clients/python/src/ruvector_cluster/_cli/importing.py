@@ -13,6 +13,7 @@ from ..errors import ClusterError, ConfigError, Unsupported
 from ..floats import shortened
 from ..model import Point
 from ..model.collections import DEFAULT_COLLECTION
+from ..partitions import not_partitioned, partition_name, prefix_of
 from ..rows import check_point, checked_json
 from ..scalars import plain_cell
 from ..vectors import Vectors
@@ -20,11 +21,13 @@ from .arrow import Bad
 from .bad_rows import REMEDY, BadRows
 from .dataset import Dataset
 from .messages import Messages, counted, show_progress
-from .options import FIRST_ID, ID_COLUMN, ID_PREFIX, Options
+from .options import FIRST_ID, ID_COLUMN, ID_PREFIX, PARTITION, PARTITION_COLUMN, Options
 from .tally import Tally
 
 #: What a dry run prints.
 _SHOWN_POINTS, _SHOWN_COMPONENTS = 3, 4
+#: A dry run has no cluster to ask for the separator.
+_ASSUMED_SEPARATOR = "/"
 #: How many numbered rows are compared with the stored points of their ids.
 _COMPARED_ROWS = 100
 
@@ -37,7 +40,7 @@ def run_import(options: Options) -> str:
         run = _Import(options, dataset, bad_rows, tally)
         try:
             if options.dry_run:
-                run.preview()
+                run.preview(messages)
             else:
                 run.write()
         finally:
@@ -55,8 +58,12 @@ class _Import:
         # What the vectors must be like. Without a collection, the first one decides.
         self._dimensions: Optional[int] = None
         self._metric: Optional[str] = None
+        self._separator: Optional[str] = None
 
-    def preview(self) -> None:
+    def preview(self, messages: Messages) -> None:
+        if self._options.adds_partitions:
+            messages.say(f"note: a dry run assumes that the collection's separator is {_ASSUMED_SEPARATOR!r}")
+            self._use_separator(_ASSUMED_SEPARATOR)
         for block in self._valid_blocks():
             for point in islice(block.values(), max(0, _SHOWN_POINTS - self._tally.points)):
                 show_progress("")
@@ -66,10 +73,12 @@ class _Import:
     def write(self) -> None:
         options = self._options
         with Client(options.url, access=options.access) as client:
-            vectors = client.vectors_in(options.collection)
+            vectors, separator = client.vectors_in(options.collection), None
             if options.collection != DEFAULT_COLLECTION:
                 # The import stays in one collection, even if an alias is switched meanwhile.
-                vectors = client.vectors_in(vectors.resolve().reference)
+                record = vectors.resolve()
+                vectors, separator = client.vectors_in(record.reference), record.partition_separator
+            self._use_separator(separator)
             if not self._dataset.has_ids and not options.numbers_rows:
                 with suppress(Unsupported):
                     self._refuse_taken_numbers(vectors)
@@ -81,9 +90,19 @@ class _Import:
             except ClusterError as error:
                 raise ClusterError(self._in_rows(error)) from error
 
+    def _use_separator(self, separator: Optional[str]) -> None:
+        if separator is None and self._options.adds_partitions:
+            raise not_partitioned(self._options.collection)
+        if separator is not None and self._options.partition is not None:
+            prefix_of(partition_name(self._options.partition), separator)
+        self._separator = separator
+
     def _refuse_taken_numbers(self, vectors: Vectors) -> None:
         """Keeps a file without ids from replacing the points of another. The same file may be imported again."""
-        points = list(islice((row for rows in self._dataset.blocks() for row in rows if isinstance(row, Point)), _COMPARED_ROWS))
+        if self._separator is not None and not self._options.adds_partitions:
+            raise ConfigError(f"the ids are row numbers, but the collection is partitioned: pass {PARTITION} or {PARTITION_COLUMN}")
+        blocks = self._dataset.blocks(self._separator)
+        points = list(islice((row for rows in blocks for row in rows if isinstance(row, Point)), _COMPARED_ROWS))
         stored = vectors.get_many([point.id for point in points], with_metadata=False)
         for point in points:
             if point.id in stored and array("f", stored[point.id].vector) != array("f", point.vector):
@@ -119,7 +138,7 @@ class _Import:
     def _blocks(self) -> Iterator[dict[int, Point]]:
         """Yields the rows that could be converted, by position."""
         start = 0
-        for rows in self._dataset.blocks():
+        for rows in self._dataset.blocks(self._separator):
             block = {}
             for position, row in enumerate(rows, start):
                 if isinstance(row, Bad):

@@ -8,8 +8,8 @@ from typing import Any, Mapping, Optional
 
 from ..errors import ConfigError
 from ..tables import ID_NAMES, METADATA, VECTOR_NAMES, find_name
-from .arrow import is_id_type, is_vector_type, metadata_type
-from .options import COLUMN_TYPE, FIRST_ID, ID_COLUMN, ID_PREFIX, SKIP_COLUMN, VECTOR_COLUMN, Options
+from .arrow import is_id_type, is_vector_type, metadata_type, pa
+from .options import COLUMN_TYPE, FIRST_ID, ID_COLUMN, ID_PREFIX, PARTITION_COLUMN, SKIP_COLUMN, VECTOR_COLUMN, Options
 
 
 class Layout:
@@ -24,6 +24,8 @@ class Layout:
         self.vector = self._vector_column(options.vector_column)
         #: None if the rows are numbered.
         self.id = self._id_column(options)
+        #: The column with each row's partition, which may be skipped as metadata. None if that is a key of `metadata`.
+        self.partition = None if options.partition_column is None else self._partition_column(options.partition_column, types)
         declared = {name if name == "*" else find_name(types, [name]): kind for name, kind in options.column_type}
         if self.vector in declared or (self.id is not None and declared.get(self.id, "text") != "text"):
             raise self._error(f"{COLUMN_TYPE} is for metadata, not for the ids or the vectors")
@@ -63,6 +65,15 @@ class Layout:
         if not is_id_type(self._types[name]):
             allowed = "an id is a string, an integer or a UUID"
             raise self._error(f"column {name!r} has the type {self._types[name]}, but {allowed}: convert it, or see {ID_COLUMN}")
+        return name
+
+    def _partition_column(self, given: str, types: Mapping[str, Any]) -> Optional[str]:
+        name = find_name(types, [given])
+        if name is None and METADATA not in self._types:
+            raise self._error(f"it has no column {given!r} for {PARTITION_COLUMN}; {describe(types)}")
+        # pandas stores integers as floats if one is missing.
+        if name is not None and not is_id_type(types[name]) and not pa.types.is_float64(types[name]):
+            raise self._error(f"column {name!r} has the type {types[name]}, but a partition is a string, an integer or a UUID")
         return name
 
     def _is_metadata(self, name: str) -> bool:

@@ -13,6 +13,7 @@ from .column_types import TYPES
 #: The flags that messages name.
 ID_COLUMN, VECTOR_COLUMN, ID_PREFIX, FIRST_ID = "--id-column", "--vector-column", "--id-prefix", "--first-id"
 COLUMN_TYPE, SKIP_COLUMN, BAD_ROWS = "--column-type", "--skip-column", "--bad-rows"
+PARTITION, PARTITION_COLUMN = "--partition", "--partition-column"
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,8 @@ class Options:
     vector_column: Optional[str]
     id_prefix: Optional[str]
     first_id: Optional[int]
+    partition: Optional[str]
+    partition_column: Optional[str]
     column_type: list[tuple[str, str]]
     skip_column: list[str]
     bad_rows: Optional[str]
@@ -36,6 +39,11 @@ class Options:
     def numbers_rows(self) -> bool:
         """Whether the user has asked for row numbers as the ids of a file without a column `id`."""
         return self.id_prefix is not None or self.first_id is not None
+
+    @property
+    def adds_partitions(self) -> bool:
+        """Whether the import puts a partition before each id."""
+        return self.partition is not None or self.partition_column is not None
 
 
 def parse_options() -> Options:
@@ -52,6 +60,9 @@ def parse_options() -> Options:
     add(VECTOR_COLUMN, metavar="NAME", help=f"default: {', '.join(VECTOR_NAMES)}, or the only column with lists of floats")
     add(ID_PREFIX, metavar="TEXT", help="precedes every id")
     add(FIRST_ID, metavar="NUMBER", type=_row_number, help="for files without ids: the number of the first row (default: 0)")
+    add_either = command.add_mutually_exclusive_group().add_argument
+    add_either(PARTITION, metavar="NAME", help="puts this partition and the collection's separator before each id that lacks them")
+    add_either(PARTITION_COLUMN, metavar="NAME", help="the same, with each row's partition from this column or key of `metadata`")
     types = f"one of {', '.join(TYPES)}; the name * means all other columns but `metadata`; may be repeated"
     add(COLUMN_TYPE, metavar="NAME=TYPE", type=_declaration, action="append", default=[], help=types)
     add(SKIP_COLUMN, metavar="NAME", action="append", default=[], help="leaves out a column; may be repeated")

@@ -3,7 +3,7 @@
 Invariant: after the constructor, the event loop's thread never blocks on a socket, a file or another thread's call.
 """
 
-from .client import AsyncClient, AsyncVectors
+from .client import AsyncClient, AsyncRows, AsyncVectors
 from .watch import AsyncWatch
 
-__all__ = ["AsyncClient", "AsyncVectors", "AsyncWatch"]
+__all__ = ["AsyncClient", "AsyncRows", "AsyncVectors", "AsyncWatch"]

@@ -17,6 +17,7 @@ from ..model import Route
 from ..model.collections import DEFAULT_COLLECTION
 from ..paths import Consistency
 from ..records import Columns, Frame, PolarsFrame, Record
+from ..sidecar_rows import Rows
 from ..vectors import Vectors
 from .mirror import Mirror, awaited, paged
 from .watch import AsyncWatch
@@ -54,6 +55,10 @@ class AsyncVectors(Mirror):
     info = awaited(Vectors.info)
     scroll = paged(Vectors.scroll)
 
+    def partition(self, name: PointId) -> AsyncVectors:
+        """As `Vectors.partition`."""
+        return AsyncVectors(self._blocking.partition(name), self._calls, self._waits)
+
     async def put_many(
         self,
         points: Union[Iterable[Record], AsyncIterable[Record], Frame, PolarsFrame],
@@ -73,7 +78,7 @@ class AsyncVectors(Mirror):
         return await self._stream(DELETE, ids)
 
     async def _stream(self, operation: Operation, items: AsyncIterable[Any]) -> int:
-        batch, count = self._blocking._batch(operation), 0
+        batch, count = await self._calls.run(lambda: self._blocking._batch(operation)), 0
         try:
             async for item in items:
                 count += 1
@@ -90,11 +95,30 @@ class AsyncVectors(Mirror):
             batch.abandon()
 
 
+class AsyncRows(Mirror):
+    """The asyncio form of `Rows`, from `AsyncClient.rows_in`."""
+
+    _blocking: Rows
+
+    put = awaited(Rows.put)
+    put_many = awaited(Rows.put_many)
+    get = awaited(Rows.get)
+    delete = awaited(Rows.delete)
+    delete_many = awaited(Rows.delete_many)
+    delete_all = awaited(Rows.delete_all)
+    query = awaited(Rows.query)
+    scroll = paged(Rows.scroll)
+
+    def partition(self, name: PointId) -> AsyncRows:
+        """As `Rows.partition`."""
+        return AsyncRows(self._blocking.partition(name), self._calls, self._waits)
+
+
 class AsyncClient(Mirror):
     """The asyncio form of `Client`, with the same arguments and errors. Tasks may share it. Close it after use.
 
-    Iterate over lists and `watch` with `async for`. `follow`, `freshness` and `vectors_in` are synchronous, and all other methods are
-    coroutines. A cancelled call closes its connection and is not retried. A cancelled write may have taken effect.
+    Iterate over lists and `watch` with `async for`. `follow`, `freshness`, `vectors_in` and `rows_in` are synchronous, and all other
+    methods are coroutines. A cancelled call closes its connection and is not retried. A cancelled write may have taken effect.
 
     The constructor reads the access file, and needs no running event loop.
     """
@@ -137,6 +161,7 @@ class AsyncClient(Mirror):
     what_if = awaited(Client.what_if)
     snapshot = awaited(Client.snapshot)
     routes = awaited(Client.routes)
+    partition_routes = awaited(Client.partition_routes)
     refresh = awaited(Client.refresh)
 
     create_collection = awaited(Client.create_collection)
@@ -172,6 +197,10 @@ class AsyncClient(Mirror):
     def vectors_in(self, collection: str) -> AsyncVectors:
         """As `Client.vectors_in`."""
         return AsyncVectors(self._client.vectors_in(collection), self._calls, self._waits)
+
+    def rows_in(self, collection: str) -> AsyncRows:
+        """As `Client.rows_in`."""
+        return AsyncRows(self._client.rows_in(collection), self._calls, self._waits)
 
     async def route(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> Route:
         """Like `Client.route`. If the cached map is fresh, returns without using a thread or suspending."""

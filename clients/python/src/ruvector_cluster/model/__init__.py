@@ -27,7 +27,7 @@ from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingM
 from .forecasts import AffectedShards, Forecast, NewNodes, NodeForecast, NodeUsage
 from .nodes import BlockedCopy, Drain, Node, StartProgress
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
-from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult, UpdateResult
+from .points import Filter, Hit, NodeInfo, Page, Point, QueryResult, Search, SearchResult, UpdateResult
 from .shards import (
     AwaitedReport,
     Candidate,
@@ -100,6 +100,7 @@ __all__ = [
     "Plan",
     "Point",
     "Policy",
+    "QueryResult",
     "Reason",
     "ResumeReport",
     "Route",

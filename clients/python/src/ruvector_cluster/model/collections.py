@@ -52,11 +52,17 @@ class CollectionRecord:
     purge_at: Optional[datetime]
     extra: Extra = extra_field()
 
-    # Not a field, since that would shift the positional arguments of `Collection`.
+    # These are not fields, since that would shift the positional arguments of `Collection`.
     @property
     def split_auto(self) -> bool:
         """Whether `split_bytes` applies only until each eligible node has a shard. Shards then grow to a tenth of a node."""
         return self.extra.get("split_auto") is True
+
+    @property
+    def partition_separator(self) -> Optional[str]:
+        """The character that ends the partition in each id, or None if the collection has no partitions. It never changes."""
+        separator: Optional[str] = self.extra.get("partition_separator")
+        return separator
 
     @property
     def reference(self) -> str:

@@ -1,4 +1,4 @@
-"""The points, searches and search results of `vector-node`."""
+"""The points, searches and search results of `vector-node`, and the query results of a sidecar."""
 
 from __future__ import annotations
 
@@ -71,6 +71,17 @@ class SearchResult:
     hits: tuple[Hit, ...]
     shards_searched: int
     #: The shards that a partial search left out. They may have nearer points.
+    shards_missing: tuple[int, ...] = ()
+    extra: Extra = extra_field()
+
+
+@dataclass(frozen=True)
+class QueryResult:
+    """What the programs of the sidecars returned for one query."""
+
+    #: Each shard's result, in any order. With `top`, the merged hits instead, lowest score first.
+    results: tuple[Any, ...] = field(hash=False)
+    #: The shards that a partial query left out.
     shards_missing: tuple[int, ...] = ()
     extra: Extra = extra_field()
 

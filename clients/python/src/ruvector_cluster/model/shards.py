@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Mapping, Optional
 
-from ..decode import Extra, extra_field
+from ..decode import Extra, HexHash, extra_field
 from .collections import CollectionRecord
 from .enums import MigrationKind, MigrationPhase, NodeStatus, Open, ShardStatus, SplitPhase, open_dataclass
 
@@ -45,6 +45,8 @@ class Split:
     #: What the split waits for, as text. Not replicated.
     waits_for: Optional[str]
     extra: Extra = extra_field()
+    #: The hash of the partition that the split spreads over both halves.
+    spread: Optional[HexHash] = None
 
 
 @open_dataclass
@@ -84,6 +86,8 @@ class Shard:
     unreported: tuple[str, ...] = field(default=(), compare=False)
     #: The id of its collection, which is 0 for `default`.
     collection: int = 0
+    #: The hash of the partition that was spread when this shard was split off.
+    spread: Optional[HexHash] = None
 
     @property
     def must_stop(self) -> tuple[str, ...]:
@@ -140,6 +144,8 @@ class SplitOffShard(MapShard):
 
     id: int
     from_: int
+    #: The hash of the partition that this cut has spread over both shards.
+    spread: Optional[HexHash] = None
 
 
 @dataclass(frozen=True)
@@ -160,6 +166,10 @@ class MapCollection:
         """Returns the ids that were split off from each shard, oldest first, for `hashing.shard_of_key`."""
         return _cuts(self.split_off)
 
+    def spreads(self) -> dict[int, int]:
+        """Returns the hash of the partition that each cut has spread, by its new shard, for `hashing.shard_of_partitioned_key`."""
+        return {shard.id: int(shard.spread, 16) for shard in self.split_off if shard.spread is not None}
+
 
 @dataclass(frozen=True)
 class ShardMap:
@@ -178,8 +188,10 @@ class ShardMap:
     extra: Extra = extra_field()
     #: The shards that were split off, in order of id. Their ids may have gaps.
     split_off: tuple[SplitOffShard, ...] = ()
-    #: The named collections, in order of id. It also has `default`, once that has had an alias or placement rules.
+    #: The named collections without partitions, in order of id. It also has `default`, once that has had an alias or placement rules.
     collections: tuple[MapCollection, ...] = ()
+    #: The partitioned collections, in order of id. They are listed apart, since their keys are routed by another rule.
+    partitioned: tuple[MapCollection, ...] = ()
 
     def shards_by_id(self) -> dict[int, MapShard]:
         """Returns all shards of `default`, including the split-off ones."""
