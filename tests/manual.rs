@@ -205,6 +205,11 @@ async fn backup_guide_runs() {
 }
 
 #[tokio::test]
+async fn tenant_guide_runs() {
+    run("docs/operating/tenants.md").await;
+}
+
+#[tokio::test]
 async fn sidecar_guide_runs() {
     if skip::if_missing(&["python3"]) {
         return;

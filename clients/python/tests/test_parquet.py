@@ -59,6 +59,28 @@ class Import(SharedCluster):
     def save(self, **columns: Any) -> None:
         pq.write_table(pa.table(columns), self.path, row_group_size=700)
 
+    def test_partitions(self) -> None:
+        def ids(*more: str) -> list[str]:
+            return [point.id for point in self.imported(*more)]
+
+        def refused(why: str, *more: str) -> None:
+            status, output = self.command(*more)
+            self.assertTrue(status != 0 and why in output, output)
+
+        self.save(id=["a", "x:b", "c"], vector=[[1.0, 0.0]] * 3, org=[7.0, 8.0, None], metadata=[{"team": team} for team in "xxy"])
+        refused("has no partitions", "--partition", "x")
+        self.assertIn("id 'x/a'", self.command("--partition", "x", "--dry-run")[1])
+        self.name = self.new_collection(partition_separator=":")
+        self.vectors = self.client.vectors_in(self.name)
+        refused("row 0: the id 'a' has no partition")
+        refused("partition is ''", "--partition", "")
+        refused("separator", "--partition", "x:y")
+        refused("row 2, column 'org': the partition is missing", "--partition-column", "org")
+        self.assertEqual(ids("--partition", "x"), ["x:a", "x:b", "x:c"])
+        self.assertEqual(ids("--partition", "x", "--skip-column", "id"), ["x:0", "x:1", "x:2"])
+        self.assertEqual(ids("--partition-column", "team"), ["x:a", "x:b", "y:c"])
+        self.assertEqual(ids("--partition-column", "org", "--skip-column", "org", "--bad-rows", f"{self.path}.bad"), ["7:a", "8:x:b"])
+
     def test_a_frame_of_pandas_with_missing_cells(self) -> None:
         columns = {"id": [7, 8], "embedding": list(np.eye(2, dtype=np.float32)), "price": [1.5, np.nan]}
         columns["kind"] = pd.Categorical(["a", None])

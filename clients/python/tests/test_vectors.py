@@ -156,7 +156,8 @@ class Real(Scripted):
             self.assertIn("127.0.0.1:7001", code)
             with contextlib.redirect_stdout(printed):
                 exec(code.replace("127.0.0.1:7001", self.cluster.seeds[0]), {})
-            self.assertIn("page_content='Raft" if "langchain" in code else "Hit(id='a'", printed.getvalue())
+            hit = "Hit(id='acme/a'" if "partition" in code else "Hit(id='a'"
+            self.assertIn("page_content='Raft" if "langchain" in code else hit, printed.getvalue())
 
 
 class OneCopy(VectorCluster):

@@ -18,6 +18,7 @@ Caveat: data nodes store no idempotency keys. An attempt that timed out may stil
 
 from __future__ import annotations
 
+import json
 import time
 from dataclasses import dataclass, replace
 from typing import Callable, Iterator, Optional, Union
@@ -252,7 +253,7 @@ class DataCaller:
 
     def _probe(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Refused, Elsewhere]:
         """Returns the probe's response if the request may follow it."""
-        probed = self._exchange(node, origin, replace(_PROBE, collection=call.collection) if call.is_bound else _PROBE, timeout_s, until)
+        probed = self._exchange(node, origin, _resolving_probe(call) if call.is_bound else _PROBE, timeout_s, until)
         if isinstance(probed, Elsewhere):
             return replace(probed, may_be_done=False)
         if call.is_bound and probed.status != 200:
@@ -323,6 +324,15 @@ class DataCaller:
 
     def close(self) -> None:
         self._pool.close()
+
+
+def _resolving_probe(call: DataCall) -> DataCall:
+    """Returns a cheap read whose response names the call's collection."""
+    if not call.prefix:
+        return replace(_PROBE, collection=call.collection)
+    # For `info`, a node confirms an alias with an arbitrary shard. A partition must not depend on that one being up.
+    body = json.dumps({"partition": call.prefix[:-1], "limit": 1}).encode()
+    return DataCall("POST", "/v1/scroll", None, body, collection=call.collection)
 
 
 def collection_changed(name: str, old: Optional[int], new: Optional[int]) -> CollectionChanged:

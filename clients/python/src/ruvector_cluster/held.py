@@ -30,7 +30,7 @@ from .identity import is_later_restore
 from .key_spaces import KeySpace, by_name
 from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, Shard, ShardMap, SplitOffShard
 from .model.collections import DEFAULT_COLLECTION
-from .partitions import check_has_partition, not_partitioned, prefix_of
+from .partitions import check_has_partition, not_partitioned, partition_name, prefix_of
 
 _UNASSIGNED = MapShard(0, None, (), ())
 
@@ -225,12 +225,13 @@ class HeldMap:
 
     def partition_routes(self, partition: str, collection: str) -> Optional[list[Route]]:
         """Like `routes`, for each shard of a partition. Raises ConfigError, and Invalid if the collection has no partitions."""
+        name = partition_name(partition)
 
         def locate(space: KeySpace) -> list[tuple[str, int]]:
             if space.separator is None:
                 raise not_partitioned(collection)
-            prefix = prefix_of(partition, space.separator)
-            return [(prefix, shard) for shard in space.shards_of_partition(partition)]
+            prefix = prefix_of(name, space.separator)
+            return [(prefix, shard) for shard in space.shards_of_partition(name)]
 
         return self._routes(collection, locate)
 

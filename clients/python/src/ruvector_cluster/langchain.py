@@ -120,8 +120,8 @@ class RuvectorStore(VectorStore):
                 _blocking(client).create_collection(collection, config, partition_separator=separator)
             _blocking(client).collection(collection, wait_ms=_CREATION_WAIT_MS)
         if metric is not None:
-            actual = store._vectors.info().metric
-            if _METRIC_ALIASES.get(metric.lower(), metric.lower()) != actual:
+            actual = store._metric()
+            if _canonical(metric) != actual:
                 raise ConfigError(
                     f"metric is {metric!r}, but the collection {collection!r} exists with the metric {actual!r}: "
                     "leave out `metric`, or name a new `collection`"
@@ -239,11 +239,17 @@ class RuvectorStore(VectorStore):
         prefix = self._vectors._binding().prefix()
         return with_id_prefix(filter, prefix) if prefix else filter
 
+    def _metric(self) -> str:
+        """It is not cached, since an alias may move to a collection with another metric."""
+        if self._vectors._partition is None:
+            return self._vectors.info().metric
+        # `info` would make a tenant depend on another tenant's shard.
+        return _canonical(self._vectors.resolve().config.get("metric") or "euclidean")
+
     def _select_relevance_score_fn(self) -> Callable[[float], float]:
         if self._relevance_score_fn is not None:
             return self._relevance_score_fn
-        # It is not cached, since an alias may move to a collection with another metric.
-        metric = self._vectors.info().metric
+        metric = self._metric()
         if metric not in _SIMILARITY:
             raise ConfigError(f"this client knows no relevance for the metric {metric!r}: give `relevance_score_fn`")
         return lambda score: min(1.0, max(0.0, _SIMILARITY[metric](score)))
@@ -303,6 +309,10 @@ class RuvectorStore(VectorStore):
         partition = self._vectors._partition
         id = point.id if partition is None else point.id[len(partition) + 1 :]
         return Document(id=id, page_content="" if text is None else str(text), metadata=fields)
+
+
+def _canonical(metric: str) -> str:
+    return _METRIC_ALIASES.get(metric.lower(), metric.lower())
 
 
 def _blocking(client: Union[Client, AsyncClient]) -> Client:

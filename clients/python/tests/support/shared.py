@@ -6,7 +6,7 @@ import atexit
 import itertools
 import unittest
 from functools import lru_cache
-from typing import Any
+from typing import Any, Optional
 
 from ruvector_cluster import Client
 
@@ -33,8 +33,9 @@ class SharedCluster(unittest.TestCase):
     def new_name(self) -> str:
         return f"c{next(_NUMBERS)}"
 
-    def new_collection(self, dimensions: int = 2, **config: Any) -> str:
+    def new_collection(self, dimensions: int = 2, partition_separator: Optional[str] = None, **config: Any) -> str:
         """Creates a collection, which is dropped after the test, and returns its name."""
-        name = self.client.create_collection(self.new_name(), {"dimensions": dimensions, **config}, num_shards=2).name
+        config["dimensions"] = dimensions
+        name = self.client.create_collection(self.new_name(), config, num_shards=2, partition_separator=partition_separator).name
         self.addCleanup(self.client.drop_collection, name, grace_ms=0, wait_ms=0)
         return name
