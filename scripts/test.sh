@@ -53,7 +53,7 @@ share() {
     [ "$tier" = ci ] || return 0
     for ((at = $1; at < ${#names[@]}; at++)); do left_out[${names[(seed + at) % ${#names[@]}]}]=yes; done
 }
-share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link","a stalled disk","a broken collection"} \
+share 2 chaos "chaos with "{data,TLS,collections,sidecars,tenants,"a broken link","a stalled disk","a broken collection"} \
     "chaos without control nodes" "damaged files"
 share 1 simulation migrations model
 share 1 demo openapi dashboard deploy "default rustls" ruvector S3
@@ -133,6 +133,7 @@ tool_steps() {
     check "chaos with collections" scripts/chaos.sh --built "$built" --seed "$((seed + 5))" --vector-nodes --collections \
         --seconds 15
     check "chaos with sidecars" scripts/chaos.sh --built "$built" --seed "$((seed + 6))" --sidecars --seconds 15
+    check "chaos with tenants" scripts/chaos.sh --built "$built" --seed "$((seed + 9))" --vector-nodes --partitions --seconds 1
     check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
         --without-quorum serve --only outage,outage-kill-data --seconds 1
     check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12
@@ -173,10 +174,10 @@ stalled_disks() {
         scripts/chaos.sh --built "$built" --seed "$((seed + 8))" --vector-nodes --only disks-slow --seconds 1
 }
 
-# The seed's last digit has chosen this check, so its other digits choose the case.
+# The seed's remainder has chosen this check, so its quotient chooses the case.
 broken_collections() {
-    scripts/chaos.sh --built "$built" --seed "$((seed / 10))" --vector-nodes --broken-collection --seconds 1 &&
-        scripts/chaos.sh --built "$built" --seed "$((seed / 10))" --sidecars --broken-collection --seconds 1
+    scripts/chaos.sh --built "$built" --seed "$((seed / 11))" --vector-nodes --broken-collection --seconds 1 &&
+        scripts/chaos.sh --built "$built" --seed "$((seed / 11))" --sidecars --broken-collection --seconds 1
 }
 
 other_checks() {
