@@ -139,6 +139,17 @@ class DataNodes(Scripted):
         self.publish(8, live=8)
         self.assertEqual(self.acme.count(), 1)
 
+    def test_older_node_does_not_hide_a_collection_that_was_just_created(self) -> None:
+        def create(node: str, asked: Asked) -> Any:
+            self.publish(9, live=4)
+            self.user._caller.revisions.note(9)
+            return node == "old" and problem(404, "no_collection")
+
+        self.map, self.refuse = map_at(8, nodes={"old": self.nodes["old"]}), create
+        self.user.refresh()
+        self.user.vectors_in("docs").put("acme/1", [1])
+        self.assertEqual([node for node, _ in self.requests], ["old", "d1"])
+
     def test_delete_of_a_tenant_is_not_retried_in_another_collection(self) -> None:
         def switch(node: str, asked: Asked) -> Any:
             if asked.target.endswith("/delete"):

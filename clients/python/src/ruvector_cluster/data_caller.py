@@ -1,7 +1,7 @@
 """Sends requests to data nodes: first to the key's primary, and if that fails to other nodes, which forward them.
 
 A stale read goes to a random in-sync copy instead. A node that has recently failed to respond is tried last. Once the client has a
-map, a request waits at most 50 ms for a control node.
+map, a request waits at most 50 ms for a control node, unless that map lacks its collection or its partitions.
 
 Requests carry no epoch. A node that has lost the shard then forwards the request instead of rejecting it, so a stale map costs one hop
 and no retry. A response with a newer epoch, and any failure, makes the router reload the map. Requests do carry the node id and the
@@ -20,12 +20,13 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Callable, Iterator, Optional, Union
 
 from . import cancellation
 from .caller import Backoff, Caller, Success, success_of
-from .errors import CollectionChanged, DataOutcomeUnknown, DataUnavailable, DataUntrusted, NoCollection, Refused, Unsupported
+from .errors import ClusterError, CollectionChanged, DataOutcomeUnknown, DataUnavailable, DataUntrusted, NoCollection, Refused, Unsupported
 from .exchange import Answer, ExchangeFailed, Pool, Request
 from .forks import register
 from .judge import Elsewhere, code_of, judge, problem_of
@@ -286,7 +287,7 @@ class DataCaller:
 
     def _failure(self, node: NodeAddr, call: DataCall, response: Answer) -> Union[Refused, Elsewhere]:
         problem = problem_of(response)
-        if isinstance(problem, NoCollection) and call.node is None and self._router.held.is_default_elsewhere(call.collection, node.id):
+        if isinstance(problem, NoCollection) and call.node is None and self._is_elsewhere(call.collection, node):
             return Elsewhere(str(problem))
         if isinstance(problem, (NoCollection, Unsupported)) or problem.code in ("damaged", "program_failed"):
             return problem
@@ -295,6 +296,18 @@ class DataCaller:
         if response.status == 404 and (call.needs_search_api or call.is_named):
             return _too_old(node, call)
         return judge(response)
+
+    def _is_elsewhere(self, collection: str, node: NodeAddr) -> bool:
+        """Returns whether the collection exists on other nodes, although `node` doesn't know it."""
+        held = self._router.held
+        if held.key_space(collection) is None:
+            # The request may have overtaken the map with a new collection. Without that map, the node's error stands.
+            with suppress(ClusterError):
+                self._router.routes([])
+        space = held.key_space(collection)
+        if space is not None and space.separator is not None:
+            return node not in held.holders(space.shards())
+        return held.is_default_elsewhere(collection, node.id)
 
     def _exchange_either_body(
         self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float
