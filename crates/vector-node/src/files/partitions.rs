@@ -111,8 +111,9 @@ pub(super) fn of_fields(entries: &[(String, &RawValue)], column: &str) -> anyhow
 
 /// Parses a string or an integer. Null gives the empty name.
 pub(super) fn of_json(json: &str) -> anyhow::Result<String> {
-    // pandas turns a column of integers into floats if one is missing.
-    let integer = json.strip_suffix(".0").unwrap_or(json);
+    // pandas turns a column of integers into floats if one is missing. A longer float may be rounded to another tenant.
+    let integer =
+        json.strip_suffix(".0").filter(|digits| digits.len() <= f64::DIGITS as usize).unwrap_or(json);
     if json == NULL {
         Ok(String::new())
     } else if integer.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
@@ -170,6 +171,7 @@ mod tests {
             (r#""org":7"#, r#"7/1{"org":7}"#),
             (r#""org":7.0"#, r#"7/1{"org":7.0}"#),
             (r#""metadata":{"org":"a"}"#, r#"a/1{"org":"a"}"#),
+            (r#""org":9007199254740992.0"#, "line 1"),
             (r#""org":null"#, "line 1"),
             (r#""org":["a"]"#, "line 1"),
             (r#""team":"a""#, "line 1"),
