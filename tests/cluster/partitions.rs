@@ -76,14 +76,14 @@ async fn wait_for_spread(cluster: &ControlCluster) -> u64 {
     cuts[0]["id"].as_u64().unwrap()
 }
 
-/// Waits until `shards explain` names the dominant tenant by its hash.
-async fn wait_for_explanation(cluster: &ControlCluster, shard: u64, words: &[&str]) {
+/// Waits until `shards explain` names the dominant tenant by its hash, and gives the `reason`.
+async fn wait_for_explanation(cluster: &ControlCluster, shard: u64, reason: &str) {
     wait_for("the explanation", DEADLINE, async || {
         let mut command = Command::new(program("ruvector-cluster"));
         command.args(["shards", "explain", &shard.to_string(), "--url", &cluster.addr(0)]);
         let output = String::from_utf8(command.output().await.unwrap().stdout).unwrap();
         let text = Vec::from_iter(output.split_whitespace()).join(" ");
-        let is_complete = text.contains(&dominant_hash()) && words.iter().all(|word| text.contains(word));
+        let is_complete = text.contains(&dominant_hash()) && text.contains(reason);
         if is_complete { Ok(()) } else { Err(output) }
     })
     .await;
@@ -129,10 +129,10 @@ async fn dominant_tenant_is_spread_by_itself_and_stays_so_after_restores_of_the_
 
     nodes[0].process().arm("hold.split.advance");
     lower_split_limit(&cluster).await;
-    wait_for_explanation(&cluster, id, &["spread"]).await;
+    wait_for_explanation(&cluster, id, "spreads the partition").await;
     nodes[0].process().disarm("hold.split.advance");
     let half = wait_for_spread(&cluster).await;
-    wait_for_explanation(&cluster, half, &["spread"]).await;
+    wait_for_explanation(&cluster, half, "was spread for having over half").await;
     assert_tenants(&cluster, &nodes[0].api(), &rows).await;
 
     for (turn, backup) in [before_cut, before_collection].iter().enumerate() {

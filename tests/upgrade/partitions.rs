@@ -4,11 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
+use ruvector_cluster_protocol::hashing::hash_of_key;
 use serde_json::{Value, json};
 
 use crate::support::kind::{Kind, post};
 use crate::support::process::{Process, program};
-use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
 use crate::upgrade::clients::{built_clients, wait_for_rounds};
 use crate::upgrade::splits::{assert_exits_with, split};
 
@@ -22,8 +23,23 @@ fn keys() -> Vec<String> {
     (0..20).map(|n| format!("t{}/{n}", n % 4)).collect()
 }
 
-async fn change(cluster: &ControlCluster, path: &str, body: Value) -> Value {
-    cluster.any().post_as(path, &body).await.unwrap()
+/// Repeats a change until it succeeds. It takes effect once.
+async fn change(cluster: &ControlCluster, method: &str, path: &str, body: Value) -> Value {
+    let key = hash_of_key(&format!("{path} {body}")).to_string();
+    wait_for(path, DEADLINE, async || {
+        cluster.any().send(method, path, &[("idempotency-key", &key)], Some(&body)).await?.ok::<Value>()
+    })
+    .await
+}
+
+/// Waits until a request fails with an error that is not retryable, and returns that error. The request must never succeed.
+async fn refusal(node: &Api, path: &str, body: &Value) -> Value {
+    wait_for(path, DEADLINE, async || {
+        let response = node.post(path, body).await?;
+        assert!(response.status >= 400, "{path} {body}: {response:?}");
+        if response.body["retryable"] == false { Ok(response.body) } else { Err(format!("{response:?}")) }
+    })
+    .await
 }
 
 async fn wait_until_settled(cluster: &ControlCluster, name: &str) {
@@ -45,12 +61,13 @@ async fn start(kind: Kind, release: &Path) -> (ControlCluster, DataNode, DataNod
     cluster.wait_for_healthy(2).await;
     change(
         &cluster,
+        "POST",
         "/v1/collections",
         json!({"name": "plain", "num_shards": 2, "config": {"dimensions": 4}}),
     )
     .await;
     wait_until_settled(&cluster, "plain").await;
-    change(&cluster, "/v1/aliases", json!({"changes": [{"alias": "docs", "to": "plain"}]})).await;
+    change(&cluster, "POST", "/v1/aliases", json!({"changes": [{"alias": "docs", "to": "plain"}]})).await;
     kind.write(&old.api(), "docs", &keys(), "plain").await;
     (cluster, old, new)
 }
@@ -61,20 +78,24 @@ fn tenants_request() -> Value {
 
 /// Creates, fills and splits `tenants`, and switches the alias to it. Returns its id.
 async fn create_tenants(kind: Kind, cluster: &ControlCluster, node: &DataNode) -> u64 {
-    let id = change(cluster, "/v1/collections", tenants_request()).await["id"].as_u64().unwrap();
+    let id = change(cluster, "POST", "/v1/collections", tenants_request()).await["id"].as_u64().unwrap();
     wait_until_settled(cluster, "tenants").await;
     kind.write(&node.api(), "tenants", &keys(), "tenants").await;
     split(&cluster.any(), id).await;
-    change(cluster, "/v1/aliases", json!({"changes": [{"alias": "docs", "from": "plain", "to": "tenants"}]}))
-        .await;
+    change(
+        cluster,
+        "POST",
+        "/v1/aliases",
+        json!({"changes": [{"alias": "docs", "from": "plain", "to": "tenants"}]}),
+    )
+    .await;
     wait_until_settled(cluster, "plain").await;
     id
 }
 
 async fn purge_tenants(cluster: &ControlCluster) {
-    change(cluster, "/v1/aliases", json!({"changes": [{"alias": "docs", "from": "tenants"}]})).await;
-    let dropped = cluster.any().send("DELETE", "/v1/collections/tenants?grace_ms=0", &[], None).await;
-    dropped.unwrap().ok::<Value>().unwrap();
+    change(cluster, "POST", "/v1/aliases", json!({"changes": [{"alias": "docs", "from": "tenants"}]})).await;
+    change(cluster, "DELETE", "/v1/collections/tenants?grace_ms=0", json!({})).await;
 }
 
 /// Requires a released node to refuse reads and writes of `tenants`, under each of its names.
@@ -96,12 +117,7 @@ async fn assert_refuses_tenants(kind: Kind, node: &DataNode, id: u64) {
     for name in ["tenants", "docs", &format!("@{id}")] {
         for (route, body) in &requests {
             let path = format!("/v1/collections/{name}/{route}");
-            wait_for(&path, DEADLINE, async || {
-                let response = node.api().post(&path, body).await?;
-                assert!(response.status >= 400, "{path}: {response:?}");
-                if response.body["code"] == "no_collection" { Ok(()) } else { Err(format!("{response:?}")) }
-            })
-            .await;
+            assert_eq!(refusal(&node.api(), &path, body).await["code"], "no_collection", "{path}");
         }
     }
 }
@@ -111,8 +127,18 @@ async fn serve_beside_a_partitioned_collection(kind: Kind, release: &Path) {
     let (released, current) = (release.join(kind.binary()), program(kind.binary()));
     let id = create_tenants(kind, &cluster, &new).await;
     let rows = kind.read_all(&new.api(), "tenants").await;
-    let moved = cluster.any().post("/v1/migrations", &json!({"shard": id, "to": "released"})).await.unwrap();
-    assert!(matches!(moved.status, 409 | 422), "{moved:?}");
+    let refused = refusal(&cluster.any(), "/v1/migrations", &json!({"shard": id, "to": "released"})).await;
+    assert!(refused.to_string().contains("partition"), "{refused}");
+    // If an alias moves the other way, the delete of a tenant must not empty a collection without partitions.
+    for body in [json!({"partition": "t0"}), json!({"partition": "t0", "all": true})] {
+        refusal(&old.api(), "/v1/collections/plain/delete", &body).await;
+    }
+    refusal(
+        &old.api(),
+        "/v1/collections/plain/update",
+        &json!({"partition": "t0", "all": true, "unset": ["tag"]}),
+    )
+    .await;
 
     // The node has followed the watch so far. After its restart, it loads a map with the collection.
     assert_refuses_tenants(kind, &old, id).await;
@@ -160,11 +186,8 @@ async fn released_control_node_never_ignores_the_separator() {
         let mut cluster = ControlCluster::prepare(Options { count: 1, ..Options::default() }.shards(1));
         cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
         cluster.wait_for_leader().await;
-        let refused = cluster.any().post("/v1/collections", &tenants_request()).await.unwrap();
-        assert!(
-            refused.status >= 400 && refused.body.to_string().contains("partition_separator"),
-            "{refused:?}"
-        );
+        let refused = refusal(&cluster.any(), "/v1/collections", &tenants_request()).await;
+        assert!(refused.to_string().contains("partition_separator"), "{refused}");
     }
 }
 
