@@ -38,6 +38,7 @@ mod host;
 mod link_checks;
 mod monitoring;
 mod opening;
+mod partition_names;
 pub(crate) mod raw_rows;
 mod readiness;
 mod serve;

@@ -5,25 +5,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
 pub use crate::copies::partitions::PartitionStore;
-use crate::copies::{BlockingStore, Copies, NodeStore, Outcome};
+use crate::copies::{Copies, NodeStore, Outcome};
 pub use crate::gateway::limits::turns::release_core;
 pub use crate::gateway::piece::Piece;
 pub use crate::gateway::traffic::RequestKind;
 pub use crate::key_map::KeyMap;
 pub use crate::node::collection_metrics::{RequestMeter, add_memory_shares};
 pub use crate::node::raw_rows::{MissingRow, search_options_of, write_missing};
-use crate::node::{DataNode, Kept, ShardStore};
+use crate::node::{DataNode, ShardStore};
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
 pub use crate::replica::output::{Output, Reply};
 pub use crate::replica::partitioning::{CutRule, Partitioning};
-use crate::replica::store::StoreError;
 use crate::replica::wire::Request;
 pub use crate::storage::journaled::kept_rows::READ_ERRORS_PASS_MS;
 pub use crate::store::row_state::{RowState, digest_of, row_state};
@@ -57,18 +55,6 @@ pub fn with_collections(agent: Agent, host: Arc<dyn CollectionHost>) -> Agent {
 /// Ends the tasks of `shards`. Does nothing, and returns false, while one of them is assigned or being split.
 pub async fn remove_copies<N: NodeStore>(copies: &Copies<N>, shards: &BTreeSet<ShardId>) -> bool {
     copies.remove(shards).await.is_some()
-}
-
-/// Like [`Kept::try_search`], for one partition.
-///
-/// # Errors
-/// If there is no readable copy, or it can't be searched.
-pub fn search_partition<S: ShardStore>(
-    kept: &Kept<S>,
-    partition: &Partition,
-    query: &S::Query,
-) -> Result<S::Found, StoreError> {
-    kept.search_part(kept.cuts().len(), Some(partition), query)
 }
 
 /// Makes `node` log the searches that take `threshold_ms` or longer.

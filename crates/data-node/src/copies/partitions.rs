@@ -34,7 +34,7 @@ pub trait PartitionStore<C: CopyStore>: Send + Sync {
 }
 
 impl<N: NodeStore> Copies<N> {
-    pub(super) fn partitioning(&self, shard: ShardId) -> Option<Partitioning> {
+    pub(crate) fn partitioning(&self, shard: ShardId) -> Option<Partitioning> {
         self.store.partition_store()?.partitioning(shard)
     }
 

@@ -35,7 +35,7 @@ impl<V> KeyMap<V> {
     }
 
     /// Counts the keys that start with `prefix`, without visiting them.
-    pub fn count_prefix(&self, prefix: &str) -> usize {
+    pub(crate) fn count_prefix(&self, prefix: &str) -> usize {
         let (start, end) = self.span(prefix);
         self.runs[start.0..end.0].iter().map(Vec::len).sum::<usize>() + end.1 - start.1
     }

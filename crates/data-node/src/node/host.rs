@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::{
     IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
 };
 
+use super::partition_names::{conceal_in_damage, conceal_in_error};
 use super::shutdown;
 use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
@@ -96,11 +97,23 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
     }
 
     fn split_report(&self) -> Option<SplitReport> {
-        self.copies.split_report()
+        let mut report = self.copies.split_report()?;
+        if let Some(halves) = &mut report.halves
+            && self.copies.partitioning(halves.into).is_some()
+        {
+            halves.error.iter_mut().for_each(conceal_in_error);
+        }
+        Some(report)
     }
 
     fn integrity_report(&self) -> Option<IntegrityReport> {
-        Some(self.integrity.report())
+        let mut report = self.integrity.report();
+        for copy in &mut report.copies {
+            if let Some(partitioning) = self.copies.partitioning(copy.shard) {
+                conceal_in_damage(copy, partitioning.separator);
+            }
+        }
+        Some(report)
     }
 
     fn on_verify(&self, requests: &[VerifyRequest]) {
@@ -144,6 +157,9 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
     fn trouble(&self) -> Trouble {
         let mut trouble = self.copies.trouble();
         search_fault::add_failing(&self.copies, &mut trouble.failing);
+        for copy in trouble.failing.iter_mut().filter(|copy| self.copies.partitioning(copy.shard).is_some()) {
+            conceal_in_error(&mut copy.detail);
+        }
         trouble.unreachable = self.reachability.unreachable();
         trouble
     }
