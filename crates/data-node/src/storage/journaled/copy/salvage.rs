@@ -29,7 +29,7 @@ impl<S: ShardStore> Copy<S> {
         let expected = expected_rows(dir, &records, &mut unreadable)?;
         check_readable(unreadable)?;
         evidence::keep_copy(dir)?;
-        expected.iter().try_for_each(|expected| evidence::list_expected(dir, &expected.keys()))?;
+        expected.iter().try_for_each(|expected| evidence::list_expected(dir, &expected.keys("")))?;
         let of_journal = match records.first() {
             // The later bases of released builds name no database.
             Some(Record::Base(base)) if !base.database.is_empty() => {
