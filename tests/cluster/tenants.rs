@@ -1,6 +1,6 @@
 //! The routes and file commands of `vector-node` in a partitioned collection, compared with a model after random changes.
 //!
-//! The property: a response for a partition has all of its matching points, and no others. `TEST_SEED` chooses the changes.
+//! The property: a response for a partition has all of its matching points, and no others. `PROPTEST_RNG_SEED` chooses the changes.
 
 use std::collections::BTreeMap;
 
@@ -169,6 +169,7 @@ impl World {
             ("delete", json!({"all": true})),
             ("update", json!({"all": true, "set": {"n": 1}})),
         ];
+        refused("docs", "delete", json!(["a"]), 400).await;
         let in_a = json!({"partition": "a"});
         for (route, body) in by_scope.into_iter().chain(by_id("a/1")) {
             refused("plain", route, merged(body.clone(), &in_a), 422).await;
@@ -247,7 +248,7 @@ async fn each_route_covers_exactly_the_points_of_its_partition() {
     let layout = json!({"num_shards": 1, "replication_factor": 1});
     let shard = create(&cluster, "docs", merged(json!({"partition_separator": "/"}), &layout)).await;
     create(&cluster, "plain", layout).await;
-    let rng = hash_of_key(&std::env::var("TEST_SEED").unwrap_or_default());
+    let rng = hash_of_key(&std::env::var("PROPTEST_RNG_SEED").unwrap_or_default());
     let mut world = World { nodes, points: BTreeMap::new(), rng };
     world.write(LARGE.0, (0..LARGE.1).map(|n| n.to_string()).collect()).await;
     for shards in [1, 2] {

@@ -22,10 +22,10 @@ pub(super) const ID: KeyName = KeyName("id");
 #[serde(expecting = "an object with `points`")]
 pub(super) struct RawWriteRequest {
     points: List<RawPoint>,
-    #[serde(default, deserialize_with = "partition_field")]
-    pub(super) partition: Option<String>,
     #[serde(default)]
     pub(super) dry_run: Option<bool>,
+    #[serde(default, deserialize_with = "partition_field")]
+    pub(super) partition: Option<String>,
 }
 
 /// A point with its metadata as text.

@@ -47,8 +47,6 @@ struct DeleteOptions {
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`, `filter` or `all`")]
 struct DeleteBody {
-    #[serde(default, deserialize_with = "partition_field")]
-    partition: Option<String>,
     #[serde(default, deserialize_with = "even_null")]
     ids: Nullable<List<String>>,
     #[serde(default, deserialize_with = "even_null")]
@@ -57,6 +55,9 @@ struct DeleteBody {
     all: Nullable<bool>,
     #[serde(default)]
     dry_run: Option<bool>,
+    /// Last, because serde reads an array as the fields in order, and `["a"]` must not delete a partition.
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
 }
 
 pub(super) async fn one<S: Store>(

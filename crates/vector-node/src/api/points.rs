@@ -110,10 +110,10 @@ pub(super) fn parse_filter(json: Option<Box<RawValue>>) -> Result<Option<Filter>
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`")]
 struct GetBody {
-    #[serde(default, deserialize_with = "partition_field")]
-    partition: Option<String>,
     ids: List<String>,
     with: Option<Vec<Part>>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -153,9 +153,9 @@ pub(super) async fn get<S: Store>(
 #[derive(Deserialize)]
 #[serde(expecting = "an object, such as {}")]
 struct CountBody {
+    filter: Option<Box<RawValue>>,
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,
-    filter: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -180,13 +180,13 @@ pub(super) async fn count<S: Store>(
 #[derive(Deserialize)]
 #[serde(expecting = "an object, such as {}")]
 struct ScrollBody {
-    #[serde(default, deserialize_with = "partition_field")]
-    partition: Option<String>,
     cursor: Option<String>,
     limit: Option<usize>,
     filter: Option<Box<RawValue>>,
     with: Option<Vec<Part>>,
     encoding: Option<Encoding>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
 }
 
 #[derive(Serialize)]

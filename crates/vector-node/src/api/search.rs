@@ -43,18 +43,18 @@ struct SearchBody {
     exact: Option<bool>,
     ef: Option<usize>,
     max_score: Option<f32>,
+    partial: Option<bool>,
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,
-    partial: Option<bool>,
 }
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `searches`")]
 struct BatchBody {
     searches: List<SearchBody>,
+    partial: Option<bool>,
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,
-    partial: Option<bool>,
 }
 
 /// Validated searches, with one entry per search in each list.

@@ -42,8 +42,6 @@ const RETRY_FOR: Duration = Duration::from_secs(10);
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`, `filter` or `all`, and with `set`, `unset` or `replace`")]
 struct UpdateBody {
-    #[serde(default, deserialize_with = "partition_field")]
-    partition: Option<String>,
     #[serde(default, deserialize_with = "even_null")]
     ids: Nullable<List<String>>,
     #[serde(default, deserialize_with = "even_null")]
@@ -55,6 +53,8 @@ struct UpdateBody {
     #[serde(default, deserialize_with = "even_null")]
     replace: Option<Box<RawValue>>,
     dry_run: Option<bool>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
 }
 
 #[derive(Serialize)]

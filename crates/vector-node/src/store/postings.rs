@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound::{self, Unbounded};
-use std::ops::{ControlFlow, RangeBounds as _};
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::ControlFlow;
 
 use roaring::{MultiOps, RoaringBitmap};
 use ruvector_cluster_data_node::unstable::KeyMap;
@@ -211,14 +211,17 @@ impl Postings {
             }
             Condition::Lacks(path) => self.lacking(path, &slots),
             Condition::IdIn(set) => Selection::exactly(set.iter().filter_map(|id| ids.get(id)), &slots),
-            Condition::IdWithin(range) => match partition {
-                Some(partition) => {
-                    let matching =
-                        ids.with_prefix(partition.prefix(), None).filter(|(id, _)| range.contains(*id));
-                    Selection::exactly(matching.map(|(_, slot)| slot), &slots)
-                }
-                None => Selection::exactly(ids.range(range.clone()).map(|(_, slot)| slot), &slots),
-            },
+            Condition::IdWithin(range) => {
+                // The rest of the range has only the ids of other partitions.
+                let prefix = partition.map_or("", Partition::prefix);
+                let start = match &range.0 {
+                    Included(id) | Excluded(id) if **id >= *prefix => range.0.clone(),
+                    _ => Included(prefix.into()),
+                };
+                let matching =
+                    ids.range((start, range.1.clone())).take_while(|(id, _)| id.starts_with(prefix));
+                Selection::exactly(matching.map(|(_, slot)| slot), &slots)
+            }
         }
     }
 

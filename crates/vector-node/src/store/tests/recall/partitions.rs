@@ -86,6 +86,8 @@ fn small_partition_does_not_walk_the_values_of_the_whole_shard() {
         ("small", r#"{"n":{"$gte":1}}"#, (0, 2)),
         ("small", r#"{"n":{"$lt":1}}"#, (1, 0)),
         ("small", r#"{"$id":{"$lt":"small/1"}}"#, (1, 0)),
+        ("small", r#"{"$id":{"$gt":"large/5"}}"#, (2, 0)),
+        ("small", r#"{"$id":{"$gt":"small/0"}}"#, (1, 0)),
         ("large", r#"{"n":{"$gte":1}}"#, (598, 0)),
     ] {
         let filter: Filter = serde_json::from_str(json).unwrap();
