@@ -65,8 +65,12 @@ test("two dead nodes and the remedy are on the first screen", async (t) => {
 test("a starting node shows its progress", async (t) => {
   const page = await openPage(t, `${cluster.url()}/ui/`);
   const { store_id } = await cluster.ask("GET", "nodes/d6");
-  await cluster.ask("POST", "nodes/d6/starting", { store_id, start_id: 1, copies_opened: 1, copies_total: 4, bytes_processed: 2048 });
+  const report = () => cluster.ask("POST", "nodes/d6/starting", { store_id, start_id: 1, copies_opened: 1, copies_total: 4, bytes_processed: 2048 });
+  // A report counts for 30 s, which loading the page must not use up.
+  await shows(page, card("d6"), /down/);
+  await report();
   await shows(page, card("d6"), /starting.*1 of 4 copies open · 2.* processed/);
+  await report();
   await shows(page, "#health", /nodes starting d6 /);
   await fits(page, "starting");
 });
