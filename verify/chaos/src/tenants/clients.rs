@@ -236,7 +236,7 @@ impl<'a> Clients<'a> {
         let response = self.http.query::<Value>(addr, &path, Some(body)).await;
         let outcome = if response.is_ok() { "served" } else { "failed" };
         *self.counts.borrow_mut().entry((kind, outcome)).or_default() += 1;
-        response.inspect_err(|error| self.recorder.trace().log(&format!("{kind}: {error:#}")))
+        response.inspect_err(|error| drop(self.recorder.trace().log(&format!("{kind}: {error:#}"))))
     }
 }
 
