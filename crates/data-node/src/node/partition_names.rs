@@ -2,7 +2,7 @@
 //!
 //! Caveat: an error is free text. Only keys in double quotes are recognized, which is how this project's errors show them.
 
-use ruvector_cluster_protocol::hashing::{PartitionHash, Separator};
+use ruvector_cluster_protocol::hashing::{PartitionHash, Separator, hash_of_key};
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 
 /// Replaces the partition of each id by its hash, and removes any key from the finding.
@@ -17,7 +17,8 @@ pub(super) fn conceal_in_damage(copy: &mut CopyIntegrity, separator: Separator) 
     conceal_in_error(&mut copy.detail);
 }
 
-/// Removes the first quoted text, which may be truncated. Also removes the cause that follows it, which may repeat the key.
+/// Replaces the first quoted text, which may be truncated, by a hash. Health can then still tell whether two copies fail on the
+/// same row. Also removes the cause that follows, which may repeat the key.
 pub(super) fn conceal_in_error(error: &mut String) {
     let Some((before, quoted)) = error.split_once('"') else { return };
     let mut rest = quoted.chars();
@@ -26,8 +27,9 @@ pub(super) fn conceal_in_error(error: &mut String) {
             rest.next();
         }
     }
+    let hash = hash_of_key(&quoted[..quoted.len() - rest.as_str().len()]);
     let after = rest.as_str().split([':', '"']).next().unwrap_or_default();
-    *error = format!("{before}\"...\"{after}: see the node's log");
+    *error = format!("{before}\"<{hash:016x}>\"{after}: see the node's log");
 }
 
 #[cfg(test)]
@@ -36,10 +38,13 @@ mod tests {
 
     #[test]
     fn report_of_damage_names_no_partition() {
+        let hashed = |quoted: &str, after: &str| {
+            format!("row \"<{:016x}>\"{after}: see the node's log", hash_of_key(quoted))
+        };
         for (detail, expected) in [
-            ("/data/journal: it is missing", "/data/journal: it is missing"),
-            (r#"row "a\"cme/\\" is damaged: acme"#, r#"row "..." is damaged: see the node's log"#),
-            (r#"row "acm"#, r#"row "...": see the node's log"#),
+            ("/data/journal: it is missing", "/data/journal: it is missing".to_owned()),
+            (r#"row "a\"cme/\\" is damaged: acme"#, hashed(r#"a\"cme/\\""#, " is damaged")),
+            (r#"row "acm"#, hashed("acm", "")),
         ] {
             let (mut copy, ids) = (CopyIntegrity::default(), vec!["acmé/1/2".to_owned(), "acm".to_owned()]);
             (copy.damaged_ids, copy.lost_ids, copy.differing_ids) = (ids.clone(), ids.clone(), ids);
