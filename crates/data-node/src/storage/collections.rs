@@ -24,7 +24,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, StoredCollection};
 
 use crate::replica::partitioning::Partitioning;
-use crate::storage::dir::DataDir;
+use crate::storage::dir::{DataDir, PARTITIONED_FORMAT};
 use crate::store::{NAMED_ONLY_LAYOUT, ShardStore};
 use files::{CollectionFiles, Found};
 
@@ -78,6 +78,11 @@ impl<S: ShardStore> Collections<S> {
         let files = CollectionFiles::new(dir.path());
         let mut state = State { by_id: BTreeMap::new(), by_shard: BTreeMap::new(), errors: BTreeMap::new() };
         for Found { id, record, shards } in files.load()? {
+            // An operator may have restored an older identity file.
+            let is_partitioned = record.as_ref().is_some_and(|record| record.partition_separator.is_some());
+            if is_partitioned && dir.identity().format < PARTITIONED_FORMAT {
+                dir.require_partitions()?;
+            }
             let record = record.map(Arc::new);
             let options = match &record {
                 Some(record) => options_of::<S>(&options, record),

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 /// directory raises its version before any copy is touched, since an older build would take the new files for damaged ones.
 const FORMAT: u32 = 3;
 /// The version while the directory has a partitioned collection. An older build would ignore its separator, and misplace its keys.
-const PARTITIONED_FORMAT: u32 = 4;
+pub(super) const PARTITIONED_FORMAT: u32 = 4;
 
 const IDENTITY_FILE: &str = "identity.json";
 /// The file that stores the [`DiskAge`]. It is separate from the identity file, because older builds drop unknown fields when

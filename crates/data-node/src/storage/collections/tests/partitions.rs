@@ -35,6 +35,8 @@ fn format_is_raised_only_while_a_partitioned_collection_is_stored() {
 
     let copy = store(partitioned());
     fs::create_dir(&copy).unwrap();
+    // As if an older identity file had been restored.
+    open_dir(dir.path()).release_partitions().unwrap();
     assert!(open().accept(&Arc::new(record(2, &[])), &[SHARD].into()).is_err(), "a separator never changes");
     for name in ["collection.json", "collection.spare"] {
         fs::write(copy.with_file_name(name), "{").unwrap();
