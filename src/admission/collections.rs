@@ -1,17 +1,30 @@
 //! Turns the requests about collections into commands. `apply` checks their names and bounds.
 
-use ruvector_cluster_protocol::ids::{CollectionId, Revision};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{AliasChange, CreateCollectionRequest, PatchCollectionRequest};
 
 use super::Refusal;
 use super::settings::split_change;
 use crate::coordinator::collections::CollectionReports;
 use crate::metadata::Metadata;
-use crate::metadata::collections::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
+use crate::metadata::collections::{
+    AliasEdit, CollectionCommand, CollectionRow, NewCollection, SettingsChange,
+};
 use crate::metadata::view::collections::{config_text, rules};
 
 /// How long a dropped collection can be undropped, unless the request says otherwise.
 const DEFAULT_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Checks a data node's look-up of a name. A released node finds no partitioned collection in its map, so it would repeat a
+/// successful look-up without a pause until its request times out. It passes a refusal on to its client at once.
+pub(crate) fn check_look_up(state: &Metadata, row: &CollectionRow, node: &NodeId) -> Result<(), Refusal> {
+    if row.partition_separator.is_none() || row.is_dropped || state.supports_partitions(node) {
+        return Ok(());
+    }
+    Err(Refusal::Conflict(format!(
+        "the collection is partitioned, and data node {node} does not support partitions: upgrade it, or use another data node"
+    )))
+}
 
 pub(crate) fn plan_creation(request: CreateCollectionRequest) -> Result<CollectionCommand, Refusal> {
     let CreateCollectionRequest { replication_factor, min_in_sync, num_shards, .. } = request;

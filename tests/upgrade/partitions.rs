@@ -99,6 +99,8 @@ async fn purge_tenants(cluster: &ControlCluster) {
 }
 
 /// Requires a released node to refuse reads and writes of `tenants`, under each of its names.
+///
+/// Regression: it asked the leader for the name in a loop for 5 s, and then blamed its map.
 async fn assert_refuses_tenants(kind: Kind, node: &DataNode, id: u64) {
     let (search, write, delete) = match kind {
         Kind::VectorNode => (
@@ -117,7 +119,17 @@ async fn assert_refuses_tenants(kind: Kind, node: &DataNode, id: u64) {
     for name in ["tenants", "docs", &format!("@{id}")] {
         for (route, body) in &requests {
             let path = format!("/v1/collections/{name}/{route}");
-            assert_eq!(refusal(&node.api(), &path, body).await["code"], "no_collection", "{path}");
+            wait_for("an error that names the cause", DEADLINE, async || {
+                let response = node.api().post(&path, body).await?;
+                assert!(response.status >= 400, "{path}: {response:?}");
+                let text = response.body.to_string();
+                if text.contains("does not support partitions") {
+                    Ok(())
+                } else {
+                    Err(format!("{path}: {text}"))
+                }
+            })
+            .await;
         }
     }
 }

@@ -1,7 +1,7 @@
 """An application with a released client that knows no partitions. tests/upgrade/partitions.rs runs it.
 
 Usage: partitioned.py CONTROL_NODE follow|poll. It prints a line after each round of requests, and exits at the first wrong result.
-The collection `plain` must always work. A call for the partitioned collection `tenants` may instead raise `NoCollection`.
+The collection `plain` must always work. The partitioned collection `tenants` has no routes, but current data nodes serve its calls.
 """
 
 from __future__ import annotations
@@ -41,8 +41,7 @@ def use_tenants(client: Client, name: str, turn: int) -> None:
         with suppress(NoCollection):
             raise AssertionError(f"{name} has the route {route(KEYS[0], collection=name)}")
     for check in checks(client, name, turn):
-        with suppress(NoCollection):
-            check()
+        check()
 
 
 def main(seed: str, mode: str) -> None:
@@ -61,9 +60,11 @@ def main(seed: str, mode: str) -> None:
             collections = {collection.name: collection for collection in client.collections()}
             # It gets its alias once it is filled.
             if (tenants := collections.get("tenants")) and tenants.aliases:
-                for name in (tenants.name, tenants.reference, *tenants.aliases):
-                    use_tenants(client, name, turn)
-                print("checked the tenants")
+                # The test purges it in the end.
+                with suppress(NoCollection):
+                    for name in (tenants.name, tenants.reference, *tenants.aliases):
+                        use_tenants(client, name, turn)
+                    print("checked the tenants")
             expect(client.freshness().last_error, None)
             print(f"passed round {turn}", flush=True)
             time.sleep(0.1)

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use http::StatusCode;
-use ruvector_cluster_protocol::ids::{CollectionId, Revision};
+use http::{HeaderMap, StatusCode};
+use ruvector_cluster_protocol::control::NODE_ID;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{
     AliasesRequest, AliasesResponse, Collection, CollectionHealth, CollectionState, CreateCollectionRequest,
     PatchCollectionRequest, UndropRequest,
@@ -14,7 +15,7 @@ use ruvector_cluster_protocol::wire::{
 use tokio::time::Instant;
 
 use crate::admission::collections::{
-    check_known_fields, plan_aliases, plan_creation, plan_drop, plan_update,
+    check_known_fields, check_look_up, plan_aliases, plan_creation, plan_drop, plan_update,
 };
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
@@ -55,13 +56,21 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
 pub(crate) async fn get(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
+    headers: HeaderMap,
     params: Params,
 ) -> HandlerResult {
     let (wait, consistency) = (params.wait()?, params.consistency()?);
     let (deadline, mut pause) = (Instant::now() + wait, FIRST_PAUSE);
     let _permit = (!wait.is_zero()).then(|| app.limits.stream_permit()).transpose()?;
     // Resolved once, so that a wait stays with its collection if the name moves on.
-    let id = resolve(&*app.read(&params).await?, &name)?.id;
+    let id = {
+        let state = app.read(&params).await?;
+        let row = resolve(&state, &name)?;
+        if let Some(node) = headers.get(NODE_ID).and_then(|node| NodeId::new(node.to_str().ok()?).ok()) {
+            check_look_up(&state, &row, &node)?;
+        }
+        row.id
+    };
     loop {
         // A long poll also runs on a follower, but only the leader has the data nodes' reports.
         let from_leader = match consistency {

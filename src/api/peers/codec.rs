@@ -11,6 +11,7 @@ use axum::extract::ConnectInfo;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use ruvector_cluster_protocol::control::NODE_ID;
 use ruvector_cluster_security::{Peer, Proof};
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
@@ -71,7 +72,8 @@ struct ResponseHead {
 }
 
 /// The client's headers that are forwarded to the leader.
-const FORWARDED_HEADERS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY];
+const FORWARDED_HEADERS: [HeaderName; 4] =
+    [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY, NODE_ID];
 
 /// Encodes a client's request, with its id, credentials and address.
 pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, HttpError> {
