@@ -61,6 +61,8 @@ struct Node {
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) links: Links,
+    /// Whether the nodes advertise their proxies. Otherwise their links can't fail.
+    pub(crate) uses_proxies: bool,
     pub(crate) config: RunConfig,
     pub(crate) api: ApiClient<HttpTransport>,
     pub(crate) recorder: Recorder,
@@ -99,6 +101,7 @@ impl Cluster {
         let cluster = Self {
             nodes,
             links,
+            uses_proxies: true,
             config,
             api,
             recorder,
@@ -173,7 +176,9 @@ impl Cluster {
             &self.data_dir(node),
             &seeds.join(","),
         ));
-        args.extend(["--peer-advertise".to_owned(), self.nodes[node].proxy.addr()]);
+        if self.uses_proxies {
+            args.extend(["--peer-advertise".to_owned(), self.nodes[node].proxy.addr()]);
+        }
         args.extend(["--num-shards".to_owned(), SHARDS.to_string()]);
         args.extend(FLAGS.iter().map(|flag| (*flag).to_owned()));
         args.extend(self.config.flags.iter().cloned());

@@ -48,6 +48,8 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&config.work.join("trace.log"))?);
     println!("seed {}, files in {}", config.seed, config.work.display());
     let mut cluster = Cluster::prepare(config.clone(), 0, recorder.clone()).await?;
+    // No step cuts a link, and a proxy is slow to accept connections on a busy machine.
+    cluster.uses_proxies = false;
     let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
     cluster.vectors = Some(VectorNodes::prepare(DATA_NODES, config, &coordinators, &recorder)?);
     recover(&mut cluster).await?;
