@@ -78,7 +78,7 @@ class Import(SharedCluster):
         refused("row 2, column 'org': the partition is missing", "--partition-column", "org")
         self.assertEqual(ids("--partition", "x"), ["x:a", "x:b", "x:c"])
         self.assertEqual(ids("--partition", "x", "--skip-column", "id"), ["x:0", "x:1", "x:2"])
-        self.assertEqual(ids("--partition-column", "team"), ["x:a", "x:b", "y:c"])
+        self.assertEqual(ids("--partition-column", "Team"), ["x:a", "x:b", "y:c"])
         self.assertEqual(ids("--partition-column", "org", "--skip-column", "org", "--bad-rows", f"{self.path}.bad"), ["7:a", "8:x:b"])
 
     def test_a_frame_of_pandas_with_missing_cells(self) -> None:

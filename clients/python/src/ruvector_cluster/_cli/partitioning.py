@@ -9,6 +9,7 @@ from typing import Any, Optional, Union
 from ..errors import ConfigError
 from ..model import Point
 from ..partitions import check_has_partition, partition_name, prefix_of
+from ..tables import find_name
 from .arrow import Bad
 from .options import PARTITION, PARTITION_COLUMN, Options
 
@@ -24,7 +25,8 @@ def with_partitions(rows: list[Union[Point, Bad]], cells: Optional[list[Any]], o
     if column is None:
         cells = [options.partition] * len(rows)
     elif cells is None:
-        cells = [(row.metadata or {}).get(column) if isinstance(row, Point) else None for row in rows]
+        metadata = [(row.metadata or {}) if isinstance(row, Point) else {} for row in rows]
+        cells = [fields.get(find_name(fields, [column]) or column) for fields in metadata]
     return [_prefixed(row, cell, column, separator) if isinstance(row, Point) else row for row, cell in zip(rows, cells)]
 
 
