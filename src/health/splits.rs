@@ -141,3 +141,16 @@ fn cause(limits: &SplitLimits<'_>, shards: &[&ShardRow], hot: &[ShardId]) -> Str
         _ => format!("{or_hot}over their size limits"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::findings;
+    use crate::coordinator::tests::world::World;
+
+    #[test]
+    fn futile_splits_are_reported_as_blocked() {
+        let world = World::after_futile_splits();
+        let found = findings(&world.metadata, &world.leader_view, world.now());
+        assert_eq!(Vec::from_iter(found.map(|finding| finding.code)), ["splits_blocked"]);
+    }
+}

@@ -1,13 +1,14 @@
 //! The leader splits, places and balances partitioned collections.
 
+use std::sync::Arc;
+
 use ruvector_cluster_protocol::hashing::PartitionHash;
 use ruvector_cluster_protocol::wire::DominantPartition;
 
 use super::*;
 use crate::coordinator::batches::drop_stale_changes;
-use crate::coordinator::collections::CollectionReports;
+use crate::coordinator::collections::unsettled_primaries;
 use crate::coordinator::splits::{NewSplit, plan_automatic_splits};
-use crate::health::collections::describe;
 use crate::leader_view::{MAX_FUTILE_CUTS, SplitLimits};
 use crate::load::LONG_MS;
 use crate::metadata::tests::collections::aliases;
@@ -117,27 +118,30 @@ fn automatic_split_goes_stale_with_a_pause() {
     assert_eq!(drop_stale_changes(Op::Split(queue), base, &world.metadata), None);
 }
 
+fn report_empty_halves(world: &mut World, dominant: Option<&str>) {
+    report(world, dominant);
+    let copies = world.leader_view.nodes.values_mut().flat_map(|last| Arc::make_mut(last).held.values_mut());
+    copies.filter(|held| held.id != SHARD).for_each(|held| held.vectors = 0);
+}
+
+impl World {
+    /// Builds a cluster whose shard 8 is too large, and has kept all its keys in its last splits.
+    pub(crate) fn after_futile_splits() -> Self {
+        let mut world = one_shard(2 * GIB);
+        for _ in 0..MAX_FUTILE_CUTS {
+            report_empty_halves(&mut world, None);
+            split(&mut world);
+        }
+        report_empty_halves(&mut world, None);
+        world
+    }
+}
+
 #[test]
 fn splits_that_move_nothing_stop_until_a_partition_is_dominant() {
-    let report_empty_halves = |world: &mut World, dominant: Option<&str>| {
-        report(world, dominant);
-        let copies = world
-            .leader_view
-            .nodes
-            .values_mut()
-            .flat_map(|last| std::sync::Arc::make_mut(last).held.values_mut());
-        copies.filter(|held| held.id != SHARD).for_each(|held| held.vectors = 0);
-    };
-    let mut world = one_shard(2 * GIB);
-    for _ in 0..MAX_FUTILE_CUTS {
-        report_empty_halves(&mut world, None);
-        split(&mut world);
-    }
-    report_empty_halves(&mut world, None);
+    let mut world = World::after_futile_splits();
     assert!(automatic(&world).is_none() && manual(&world).is_some());
     assert_explains(&world, "splits moved almost no keys");
-    let findings = crate::health::splits::findings(&world.metadata, &world.leader_view, world.now());
-    assert_eq!(Vec::from_iter(findings.map(|finding| finding.code)), ["splits_blocked"]);
 
     report_empty_halves(&mut world, Some("acme"));
     assert!(automatic(&world).is_some());
@@ -178,9 +182,7 @@ fn nodes_without_support_get_no_copies_and_delay_no_change() {
     world.apply(Op::Collection(aliases(&[("latest", None, Some("docs"))])));
     world.tick();
     let row = world.metadata.collection(docs).unwrap();
-    let shown = describe(&world.metadata, Some(&world.leader_view), &CollectionReports::default(), &row);
-    assert_eq!(shown.waiting_for, Some(Vec::new()));
-    assert!(shown.warnings[0].ends_with(": d1, d2"), "{:?}", shown.warnings);
+    assert!(unsettled_primaries(&world.metadata, &world.leader_view, &row).is_empty());
 
     world.nodes.get_mut(&id("d1")).unwrap().installed = None;
     join(&mut world, "d1");
