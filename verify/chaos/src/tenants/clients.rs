@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use ruvector_cluster_witness::poll::until_ok;
@@ -26,7 +27,7 @@ pub(super) const SMALL: [&str; 10] =
 /// A half has well over the 1,000 keys that a split spreads, and a quarter has well under.
 pub(super) const DOMINANT_POINTS: usize = 2_600;
 const SMALL_POINTS: usize = 20;
-const POINTS_PER_BATCH: usize = 200;
+const POINTS_PER_BATCH: usize = 100;
 /// More than a small tenant usually has.
 const HITS: usize = 40;
 
@@ -81,7 +82,11 @@ impl<'a> Clients<'a> {
     pub(super) async fn fill(&self) -> Result<()> {
         let batches = std::iter::repeat_n((DOMINANT, POINTS_PER_BATCH), DOMINANT_POINTS / POINTS_PER_BATCH);
         for (tenant, count) in batches.chain(SMALL.map(|tenant| (tenant, SMALL_POINTS))) {
-            until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, async || self.write(tenant, count).await).await?;
+            // A retry has the same points, since the tenant's size decides which splits spread it.
+            let numbers =
+                self.ledgers[tenant].borrow_mut().begin_write(count).context("the tenant is closed")?;
+            until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, async || self.write(tenant, numbers.clone()).await)
+                .await?;
         }
         Ok(())
     }
@@ -130,7 +135,8 @@ impl<'a> Clients<'a> {
     async fn send(&self, tenant: &str, request: Request) -> Result<()> {
         match request {
             Request::Replace => {
-                self.write(tenant, 1).await?;
+                let Some(numbers) = self.ledgers[tenant].borrow_mut().begin_write(1) else { return Ok(()) };
+                self.write(tenant, numbers).await?;
                 self.delete_any(tenant).await
             }
             Request::Search | Request::StaleSearch => self.search(tenant, request).await,
@@ -143,11 +149,11 @@ impl<'a> Clients<'a> {
         }
     }
 
-    async fn write(&self, tenant: &str, count: usize) -> Result<()> {
-        let Some(numbers) = self.ledgers[tenant].borrow_mut().begin_write(count) else { return Ok(()) };
+    async fn write(&self, tenant: &str, numbers: Range<usize>) -> Result<()> {
         let point = |number| json!({"id": format!("{tenant}/{number}"), "vector": vector(number)});
         let (route, body) = self.dialect.write(&Vec::from_iter(numbers.clone().map(point)));
-        self.post("write", route, &body).await?;
+        let response = self.post("write", route, &body).await;
+        response.inspect_err(|_| self.ledgers[tenant].borrow_mut().fail_write(numbers.clone()))?;
         self.ledgers[tenant].borrow_mut().acknowledge_write(numbers);
         Ok(())
     }

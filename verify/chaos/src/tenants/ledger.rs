@@ -1,7 +1,7 @@
 //! Tracks the points of one tenant, so that a response can be checked as soon as it returns.
 //!
-//! The point with the number `n` has the id `TENANT/n`. It is written at most once, so a write whose outcome is unknown stays
-//! uncertain: it may take effect at any time.
+//! The point with the number `n` has the id `TENANT/n`. Its value never changes. A write whose outcome is unknown may take effect
+//! at any time, even after a delete.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,6 +14,7 @@ pub(super) type Tick = u64;
 #[derive(Clone, Copy, Default)]
 struct Point {
     written_at: Option<Tick>,
+    has_unknown_write: bool,
     is_delete_sent: bool,
     deleted_at: Option<Tick>,
 }
@@ -25,7 +26,7 @@ impl Point {
     }
 
     fn is_absent(self, since: Tick) -> bool {
-        self.deleted_at.is_some_and(|at| at <= since)
+        self.deleted_at.is_some_and(|at| at <= since) && !self.has_unknown_write
     }
 }
 
@@ -66,6 +67,10 @@ impl Ledger {
     pub(super) fn acknowledge_write(&mut self, numbers: Range<usize>) {
         self.now += 1;
         self.points[numbers].iter_mut().for_each(|point| point.written_at = Some(self.now));
+    }
+
+    pub(super) fn fail_write(&mut self, numbers: Range<usize>) {
+        self.points[numbers].iter_mut().for_each(|point| point.has_unknown_write = true);
     }
 
     pub(super) fn begin_delete(&mut self, number: usize) {
