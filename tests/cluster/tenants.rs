@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::hashing::hash_of_key;
 use serde_json::{Value, json};
 
@@ -271,7 +272,7 @@ async fn each_route_covers_exactly_the_points_of_its_partition() {
         for tenant in TENANTS {
             world.write(tenant, LOCAL_IDS.map(str::to_owned).to_vec()).await;
         }
-        for _ in 0..5 {
+        for _ in 0..quick_or_full(2, 5) {
             world.change().await;
             world.check(&TENANTS, 1).await;
         }
