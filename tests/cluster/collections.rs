@@ -63,7 +63,11 @@ async fn fill(node: &DataNode, collection: &str, count: usize) {
     const BATCH: usize = 500;
     for first in (0..count).step_by(BATCH) {
         let batch = points(first..count.min(first + BATCH), collection);
-        post(node, collection, "vectors", batch).await.ok::<Value>().unwrap();
+        let write = async || {
+            let response = post(node, collection, "vectors", batch.clone()).await;
+            if response.status == 504 { Err(format!("{response:?}")) } else { Ok(response) }
+        };
+        wait_for("a write with a known outcome", DEADLINE, write).await.ok::<Value>().unwrap();
     }
 }
 
