@@ -114,6 +114,8 @@ struct Routes {
     partition: Option<PartitionHash>,
     /// The cuts of the pending shards.
     cuts: CutCounts,
+    /// The generation of the map that has those cuts.
+    generation: u64,
     /// For a linearizable search: the primaries that refusals have named.
     hints: BTreeMap<ShardId, Target>,
     /// For a stale search: the copies that it has not tried yet. The search backs off only after it has tried them all.
@@ -140,8 +142,21 @@ enum NextStep {
 }
 
 impl Routes {
+    /// Returns the routes of a new search, and its shards.
+    fn start(
+        map: &CompactMap,
+        scope: &Scope,
+        options: &SearchOptions,
+    ) -> Result<(Self, BTreeSet<ShardId>), RequestError> {
+        let partition = scope.partition.as_ref().map(Partition::hash);
+        let mut routes = Self { partition, ..Self::default() };
+        let shards = routes.plan(map, options.shards(map, scope.view(map)?, partition)?);
+        Ok((routes, shards))
+    }
+
     /// Records the cuts of `shards`, and returns the shards.
     fn plan(&mut self, map: &CompactMap, shards: BTreeSet<ShardId>) -> BTreeSet<ShardId> {
+        self.generation = map.version().generation;
         self.cuts = shards
             .iter()
             .map(|shard| (*shard, map.cut_count(*shard)))
@@ -151,7 +166,13 @@ impl Routes {
     }
 
     /// Replaces each pending shard that has split by its parts. A shard that was searched before its cut covers both halves.
-    fn follow_cuts(&mut self, map: &CompactMap, pending: &BTreeSet<ShardId>) -> BTreeSet<ShardId> {
+    ///
+    /// Returns `None` after a restore of the control nodes, and the search must then start again. Their map may lack cuts, so a
+    /// pending shard would also cover keys that were already searched.
+    fn follow_cuts(&mut self, map: &CompactMap, pending: &BTreeSet<ShardId>) -> Option<BTreeSet<ShardId>> {
+        if map.version().generation != self.generation {
+            return None;
+        }
         let parts_of = |shard: &ShardId| {
             let cut_count = self.cuts.get(shard).copied().unwrap_or(0);
             match self.partition {
@@ -160,7 +181,7 @@ impl Routes {
             }
         };
         let parts = pending.iter().flat_map(parts_of).collect();
-        self.plan(map, parts)
+        Some(self.plan(map, parts))
     }
 
     /// Records why a node has not searched some of the `asked` shards. Returns the results of the others.
@@ -259,12 +280,7 @@ impl<S: ShardStore> Gateway<S> {
         let mut timer = SearchTimer::start(self, scope.id());
         let mut attempts = Attempts::new(scope, &self.server_state);
         let scoped = Arc::new(ScopedQuery { query, partition: scope.partition.clone() });
-        let partition = scope.partition.as_ref().map(Partition::hash);
-        let mut routes = Routes { partition, ..Routes::default() };
-        let mut pending = self
-            .map(&attempts)
-            .await
-            .and_then(|map| Ok(routes.plan(&map, options.shards(&map, scope.view(&map)?, partition)?)))?;
+        let (mut routes, mut pending) = Routes::start(&*self.map(&attempts).await?, scope, options)?;
         let (mut found, mut sources) = (Vec::new(), Vec::new());
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
@@ -299,7 +315,12 @@ impl<S: ShardStore> Gateway<S> {
             }
             if !pending.is_empty() {
                 let map = self.map(&attempts).await?;
-                pending = scope.view(&map).map(|_| routes.follow_cuts(&map, &pending))?;
+                if let Some(parts) = scope.view(&map).map(|_| routes.follow_cuts(&map, &pending))? {
+                    pending = parts;
+                } else {
+                    (routes, pending) = Routes::start(&map, scope, options)?;
+                    (found, sources) = (Vec::new(), Vec::new());
+                }
             }
         }
         match pending.first() {
@@ -482,6 +503,19 @@ mod tests {
         CompactMap::from_full(serde_json::from_value(map).unwrap())
     }
 
+    /// Regression: the search followed the cuts a second time, and returned a half's keys twice.
+    #[test]
+    fn search_starts_again_if_a_restore_takes_cuts_out_of_the_map() {
+        let mut restored = map_after(0).to_full();
+        restored.map.generation += 1;
+        let restored = CompactMap::from_full(restored);
+        for partition in [None, Some(PartitionHash::of("big"))] {
+            let mut routes = Routes { partition, ..Routes::default() };
+            routes.plan(&map_after(1), [ShardId(1), ShardId(2)].into());
+            assert_eq!(routes.follow_cuts(&restored, &[ShardId(1)].into()), None);
+        }
+    }
+
     #[test]
     fn search_of_a_partition_follows_later_cuts_only_to_the_keys_that_it_lacks() {
         let new = map_after(5);
@@ -500,7 +534,7 @@ mod tests {
                     let expected = BTreeSet::from_iter(lacking.map(|key| now.shard_of_key(key)));
                     assert_eq!(
                         routes.follow_cuts(&new, &[refusing].into()),
-                        expected,
+                        Some(expected),
                         "{name} in {refusing}"
                     );
                 }
