@@ -60,7 +60,7 @@ pub(super) fn named(name: &str, separator: Separator) -> Result<Partition, Usage
 
 pub(super) fn unpartitioned(option: &str) -> UsageError {
     UsageError(format!(
-        "{option}: the collection has no partitions: pass --collection with one that was created with --partition-separator"
+        "{option}: the collection has no partitions: pass --collection with one that was created with a partition separator"
     ))
 }
 
