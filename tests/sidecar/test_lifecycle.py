@@ -123,7 +123,8 @@ class Lifecycle(SidecarTest):
         self.assertGreater(self.api.metric("node_index_backlog"), 0)
         self.api.delete(["k1"])
         self.node.set_fault("")
-        self.api.write(self.rows)
+        # The batch in flight is still slow, and so is the estimate.
+        wait_for("the end of the throttling", lambda: self.api.call("POST", "rows", write_request(self.rows)))
         self.assertTrue(self.api.indexed() == {**self.rows, **backlog})
 
     def test_sigterm_closes_the_index_and_lets_the_program_exit(self) -> None:
