@@ -18,7 +18,9 @@ const DEFAULT_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Checks a data node's look-up of a name. A released node finds no partitioned collection in its map, so it would repeat a
 /// successful look-up without a pause until its request times out. It passes a refusal on to its client at once.
 pub(crate) fn check_look_up(state: &Metadata, row: &CollectionRow, node: &NodeId) -> Result<(), Refusal> {
-    if row.partition_separator.is_none() || row.is_dropped || state.supports_partitions(node) {
+    // Other callers send their id too, such as an embedded control node.
+    let is_older_gateway = state.supports_collections(node) && !state.supports_partitions(node);
+    if !row.is_partitioned() || row.is_dropped || !is_older_gateway {
         return Ok(());
     }
     Err(Refusal::Conflict(format!(
