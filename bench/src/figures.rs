@@ -41,6 +41,17 @@ pub fn median_of<T>(rounds: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     median(&rounds.iter().map(figure).collect::<Vec<f64>>())
 }
 
+/// Formats the ratio of two systems' medians, with the range of the rounds' own ratios, as in `1.20 (1.10 to 1.35)`.
+///
+/// # Panics
+/// If either has no rounds.
+pub fn ratio_of<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> String {
+    let mut ratios: Vec<f64> = ours.iter().zip(theirs).map(|(a, b)| figure(a) / figure(b)).collect();
+    ratios.sort_by(f64::total_cmp);
+    let ratio = median_of(ours, &figure) / median_of(theirs, &figure);
+    format!("{ratio:.2} ({:.2} to {:.2})", ratios[0], ratios[ratios.len() - 1])
+}
+
 /// Returns the `percent`-th percentile by nearest rank.
 ///
 /// # Panics
@@ -101,6 +112,11 @@ mod tests {
     fn median_of_an_even_count_is_the_lower_middle_value() {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.0);
+    }
+
+    #[test]
+    fn range_of_a_ratio_pairs_the_same_rounds() {
+        assert_eq!(ratio_of(&[2.0, 9.0, 4.0], &[1.0, 3.0, 4.0], |figure| *figure), "1.33 (1.00 to 3.00)");
     }
 
     #[test]

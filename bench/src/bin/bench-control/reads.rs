@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::routing::get;
 use bytes::Bytes;
 use reqwest::Method;
-use ruvector_cluster_bench::figures::{median_of, ms, print_ratio, rounded, table};
+use ruvector_cluster_bench::figures::{median_of, ms, ratio_of, rounded, table};
 use ruvector_cluster_local::processes::Processes;
 
 use crate::client::{Client, until};
@@ -199,13 +199,12 @@ fn print(titles: &[String], cases: &[(&ReadMode, Clients)], bare: &[Cost], costs
         "concurrent writes/s",
     ];
     table(&format!("Reads of a shard by {CLIENTS} clients"), &head, &rows);
-    let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
-    println!();
-    print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][THIS_BUILD]) / per_s(bare));
+    let per_s = |cost: &Cost| cost.measured.per_s();
+    println!("\nstale reads, ratio to the bare handler: {}", ratio_of(&costs[0][THIS_BUILD], bare, per_s));
     for ((mode, clients), systems) in cases.iter().zip(costs).filter(|((mode, _), _)| !mode.has_write_load) {
         for (title, other) in titles.iter().zip(systems).skip(1) {
             let what = format!("{}, {} per connection, ratio to {title}", mode.title, clients.per_connection);
-            print_ratio(&what, per_s(&systems[THIS_BUILD]) / per_s(other));
+            println!("{what}: {}", ratio_of(&systems[THIS_BUILD], other, per_s));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
-use ruvector_cluster_bench::figures::{median_of, ms, rounded, table};
+use ruvector_cluster_bench::figures::{median_of, ms, ratio_of, rounded, table};
 use ruvector_cluster_local::processes::Processes;
 
 use crate::client::Client;
@@ -114,13 +114,13 @@ fn row(clients: Clients, title: &str, costs: &[Cost], this_build: &[Cost]) -> Ve
     let time = |of: &dyn Fn(&Cost) -> Duration| {
         ms(Duration::from_secs_f64(median_of(costs, |cost| of(cost).as_secs_f64())))
     };
-    let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
+    let per_s = |cost: &Cost| cost.measured.per_s();
     vec![
         clients.count.to_string(),
         clients.per_connection.to_string(),
         title.to_owned(),
-        rounded(per_s(costs)),
-        format!("{:.2}", per_s(this_build) / per_s(costs)),
+        rounded(median_of(costs, per_s)),
+        ratio_of(this_build, costs, per_s),
         time(&|cost| cost.measured.p50),
         time(&|cost| cost.measured.p99),
         micros(&|cost| cost.cpu[0]),
@@ -142,7 +142,7 @@ fn print(titles: &[String], cases: &[Clients], costs: &[Vec<Vec<Cost>>]) {
         "per connection",
         "system",
         "writes/s",
-        "this build / system",
+        "this build / system (range of the rounds)",
         "p50",
         "p99",
         "leader CPU us/write",
