@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
+#   scripts/bench.sh report       prints all tables of docs/reference/performance.md in about an hour; takes only --bin-dir
 # Unless one is named, runs all benchmarks except sidecar, tenants, operations, backups, and the hour-long availability, split and search:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
@@ -72,7 +73,7 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | tenants | operations | backups | sidecar | routing | planner) part=$1 && shift ;;
+    report | writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | tenants | operations | backups | sidecar | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
@@ -87,6 +88,7 @@ while [ $# -gt 0 ]; do
             [ -d "$path" ] || fail "--bin-dir takes a directory, and '$2' is not one"
             bin=$path
             ;;
+        "report "*) fail "report takes only --bin-dir; to use $1, name one benchmark" ;;
         "split "*) split+=("$1" "$2") ;;
         "availability --compare" | "search --compare" | "operations --compare" | "backups --compare")
             for name in ruvector-cluster vector-node; do
@@ -140,6 +142,9 @@ if [ -n "$module" ]; then
     export PYTHONPATH="$PWD/bench:$PWD/clients/python/src:$PWD/examples/sidecar" PYTHONDONTWRITEBYTECODE=1
     grep -E "^($needs)" bench/search/requirements.txt | xargs "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check
 fi
+if [ "$part" = report ] && [ ! -d "$cache/postgres" ]; then
+    command -v micromamba >/dev/null || fail "the report needs micromamba, to install pgvector"
+fi
 if [ "$part" = search ]; then
     if [ "$data" != synthetic ] && [ ! -f "${WNSEARCHDIR:-/usr/share/wordnet}/data.noun" ]; then apt_install wordnet-base; fi
     # Preparing the vectors needs no binaries.
@@ -151,6 +156,12 @@ if [ -z "$bin" ]; then
     # Always the same packages, since another selection would enable other features and rebuild the dependencies.
     cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-sidecar -p ruvector-cluster-bench
     bin="${CARGO_TARGET_DIR:-target}/release"
+fi
+
+if [ "$part" = report ]; then
+    . bench/report.sh
+    report "$bin"
+    exit
 fi
 
 begin_work bench

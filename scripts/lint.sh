@@ -17,4 +17,4 @@ tools="${CARGO_TARGET_DIR:-target}/lint"
 "$tools/bin/python" -m mypy --strict --cache-dir "$tools/cache" bench/search clients/python/src clients/python/tests/typed_usage.py \
     examples/sidecar/*.py scripts/*.py verify/chaos/index.py verify/released/*.py
 "$tools/bin/shellcheck" --shell bash --external-sources --severity warning scripts/*.sh .ci/run .cargo/rustc-wrapper deploy/debian/* \
-    deploy/kubernetes/*.sh verify/*.sh verify/released/*.sh
+    bench/*.sh deploy/kubernetes/*.sh verify/*.sh verify/released/*.sh

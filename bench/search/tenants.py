@@ -134,7 +134,7 @@ def _measure(options: argparse.Namespace, report: Report) -> Iterator[Finding]:
 
 
 def _cost_row(method: str, shards: int, subject: _Subject, partitioned: _Subject) -> Finding:
-    where = "" if method == _PGVECTOR else f" in {shards} shards"
+    where = "" if method == _PGVECTOR else f" in {shards} {'shard' if shards == 1 else 'shards'}"
     what, recall = f"{method}: CPU time a search, {_TENANTS_PER_SHARD * shards:,} tenants{where}", subject.recall()
     ratio = f"{subject.cost.cpu_ms / partitioned.cost.cpu_ms:.2f} x"
     return Finding(what, f"{subject.cost.describe()}, recall {recall:.3f}", ratio, f"a recall of {MIN_RECALL}", recall >= MIN_RECALL)
