@@ -102,6 +102,7 @@ class Tenants(SharedCluster):
         self.assertEqual([(document.id, round(score, 3)) for document, score in scored], [("a", 1), ("ä2/a", 0.5)])
         self.assertEqual(ids(one.max_marginal_relevance_search("0", filter={"$id": "a"})), ["a"])
         self.assertRaises(TypeError, one.as_retriever, partition="ä2")
+        self.assertRaisesRegex(TypeError, "partition=TENANT", RuvectorStore(embedding=Angles(), **where).as_retriever, tenant="ä2")
         self.assertRaises(TypeError, one.similarity_search, "0", partition="ä2")
         self.assertRaises(ConfigError, one.delete, "a")
         one.delete(filter={"$id": {"$nin": ["a"]}})

@@ -20,8 +20,9 @@ from typing import Callable, Optional, TypeVar
 from .caller import Backoff, Caller, Success
 from .data_caller import DataCall, DataCaller, collection_changed, partitions_changed
 from .errors import CollectionChanged, ConfigError
+from .model import CollectionRecord
 from .partitions import prefix_of
-from .router import Router
+from .router import Router, no_collection
 from .rows import checked_json
 
 T = TypeVar("T")
@@ -45,6 +46,19 @@ class Binding:
         if self.partition is not None and not self._prefix:
             self._prefix = prefix_of(self.partition, self._router.separator(self.collection))
         return self._prefix
+
+    def record(self) -> CollectionRecord:
+        """Returns the named collection that has responded, or before any response the one that has the name in the cached map.
+
+        Only a map that lacks it is reloaded. That raises as `Router.refresh` does, or NoCollection.
+        """
+        name = self.collection if self._id is None else f"@{self._id}"
+        if self._router.held.key_space(name) is None:
+            self._router.refresh()
+        space = self._router.held.key_space(name)
+        if space is None or space.record is None:
+            raise no_collection(self.collection)
+        return space.record
 
     def check_id(self, id: str) -> None:
         """Raises ConfigError if the id is outside the partition."""

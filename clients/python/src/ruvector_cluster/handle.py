@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import replace
 from typing import Any, Callable, Iterable, Optional, TypeVar
 
@@ -27,6 +28,13 @@ class Handle:
         self._router = router
         self._collection = collection
         self._partition = partition
+        self._shared_binding: Optional[Binding] = None
+
+    def _for_one_call(self: H) -> H:
+        """Returns a copy whose requests share one binding, which then knows the collection that has served them."""
+        handle = copy(self)
+        handle._shared_binding = self._binding()
+        return handle
 
     def _narrowed(self: H, name: PointId) -> H:
         partition = partition_name(name)
@@ -54,4 +62,4 @@ class Handle:
         return Batch(operation, binding, self._router)
 
     def _binding(self) -> Binding:
-        return Binding(self._caller, self._router, self._collection, self._partition)
+        return self._shared_binding or Binding(self._caller, self._router, self._collection, self._partition)

@@ -7,13 +7,16 @@ The asynchronous methods are those of LangChain's base class, which run the bloc
 from __future__ import annotations
 
 import math
+import re
 import warnings
 from contextlib import suppress
-from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, Optional, Sequence, Union
+from copy import copy
+from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, NoReturn, Optional, Sequence, Union, cast
 from uuid import uuid4
 
 try:
     import numpy
+    from langchain_core.callbacks import AsyncCallbackManagerForRetrieverRun, CallbackManagerForRetrieverRun
     from langchain_core.documents import Document
     from langchain_core.embeddings import Embeddings
     from langchain_core.runnables.config import run_in_executor
@@ -52,6 +55,11 @@ _METRIC_ALIASES = {"l2": "euclidean", "euclid": "euclidean", "ip": "dot"}
 #: The separator of a partitioned collection that `from_texts` creates.
 _SEPARATOR = "/"
 
+#: Matches the arguments by which other stores select a tenant, such as `tenant_id` and `partition_names`.
+_TENANT_ARGUMENT = re.compile("tenant|namespace|partition|shard_?key|routing", re.IGNORECASE)
+
+_TENANT_ADVICE = "for one tenant of a partitioned collection, use RuvectorStore(client, embedding, collection=..., partition=TENANT)"
+
 #: How long `from_texts` waits for a collection that another process is creating.
 _CREATION_WAIT_MS = 60_000
 
@@ -77,7 +85,9 @@ class RuvectorStore(VectorStore):
         partition: Union[PointId, Literal[Marker.OMITTED]] = Marker.OMITTED,
         text_key: str = "page_content",
         relevance_score_fn: Optional[Callable[[float], float]] = None,
+        **unknown: NoReturn,
     ) -> None:
+        _refuse_unknown(unknown)
         vectors = _blocking(client).vectors_in(collection)
         self._vectors = vectors if partition is Marker.OMITTED else vectors.partition(partition)
         self._embedding = embedding
@@ -174,7 +184,8 @@ class RuvectorStore(VectorStore):
         elif ids is None and filter is not None:
             self._vectors.delete_where(self._whole_filter(filter))
         else:
-            raise ConfigError("give either `ids` or `filter`; to delete all documents, call `Vectors.delete_all`")
+            owner = "Vectors" if self._vectors._partition is None else f"Vectors.partition({self._vectors._partition!r})"
+            raise ConfigError(f"give either `ids` or `filter`; to delete all documents, call `{owner}.delete_all`")
         return True
 
     def similarity_search(self, query: str, k: int = 4, filter: Optional[Filter] = None, **kwargs: Any) -> list[Document]:
@@ -224,11 +235,30 @@ class RuvectorStore(VectorStore):
         return self._documents([hits[index] for index in chosen])
 
     def as_retriever(self, **kwargs: Any) -> VectorStoreRetriever:
-        """Returns a retriever for the store's documents."""
-        # The base class ignores unknown arguments, and would search all tenants.
-        if "partition" in kwargs:
-            raise TypeError("a retriever takes no `partition`: give it to RuvectorStore")
-        return super().as_retriever(**kwargs)
+        """Returns a retriever for the store's documents. Does no I/O.
+
+        LangChain ignores unknown arguments, such as `tenant` or `filter`. On a partitioned collection they raise TypeError instead:
+        here if the client already knows the collection, and otherwise in each search.
+        """
+        retriever = super().as_retriever(**kwargs)
+        fields = vars(retriever)
+        ignored = [name for name in kwargs if name not in fields]
+        if not ignored:
+            return retriever
+        space = self._vectors._router.held.key_space(self._vectors._collection)
+        if self._vectors._partition is not None or (space is not None and space.separator is not None):
+            raise _ignored_by_retriever(ignored)
+        # Programs written for 0.1.12 may pass these, and must keep working on collections without partitions.
+        for name in filter(_TENANT_ARGUMENT.search, ignored):
+            warnings.warn(f"as_retriever ignores {name!r}, and selects no tenant: {_TENANT_ADVICE}", stacklevel=2)
+        # Traces and event filters know a retriever by its name, which defaults to that of its class.
+        return _GuardedRetriever(**{**fields, "name": retriever.get_name(), "ignored": ignored})
+
+    def _is_partitioned(self) -> bool:
+        """Uses the cached map, unless that lacks the collection."""
+        if self._vectors._collection in (DEFAULT_COLLECTION, "@0"):
+            return False
+        return self._vectors._binding().record().partition_separator is not None
 
     def _whole_ids(self, ids: Sequence[PointId]) -> Sequence[PointId]:
         """Converts the ids of documents to those of points. `Vectors` refuses what is not a list."""
@@ -243,8 +273,8 @@ class RuvectorStore(VectorStore):
         """It is not cached, since an alias may move to a collection with another metric."""
         if self._vectors._partition is None:
             return self._vectors.info().metric
-        # `info` would make a tenant depend on another tenant's shard.
-        return _canonical(self._vectors.resolve().config.get("metric") or "euclidean")
+        # `info` would make a tenant depend on another tenant's shard, and `resolve` on a control node.
+        return _canonical(self._vectors._binding().record().config.get("metric") or "euclidean")
 
     def _select_relevance_score_fn(self) -> Callable[[float], float]:
         if self._relevance_score_fn is not None:
@@ -253,6 +283,16 @@ class RuvectorStore(VectorStore):
         if metric not in _SIMILARITY:
             raise ConfigError(f"this client knows no relevance for the metric {metric!r}: give `relevance_score_fn`")
         return lambda score: min(1.0, max(0.0, _SIMILARITY[metric](score)))
+
+    def _similarity_search_with_relevance_scores(self, query: str, k: int = 4, **kwargs: Any) -> list[tuple[Document, float]]:
+        if self._vectors._partition is None:
+            return super()._similarity_search_with_relevance_scores(query, k, **kwargs)
+        # The cached map may lag behind an alias, so the metric must be that of the collection that has served the search.
+        store = copy(self)
+        store._vectors = self._vectors._for_one_call()
+        scored = store.similarity_search_with_score(query, k, **kwargs)
+        relevance = store._select_relevance_score_fn()
+        return [(document, relevance(score)) for document, score in scored]
 
     async def _asimilarity_search_with_relevance_scores(self, query: str, k: int = 4, **kwargs: Any) -> list[tuple[Document, float]]:
         # The base class would request the metric on the event loop.
@@ -274,6 +314,7 @@ class RuvectorStore(VectorStore):
         return {**(metadata or {}), self._text_key: text}
 
     def _search(self, embedding: list[float], k: int, filter: Optional[Filter], **kwargs: Any) -> Sequence[Hit]:
+        _refuse_tenant(kwargs)
         if "score_threshold" in kwargs:
             # It is a distance in some stores, and a similarity in others.
             raise TypeError(
@@ -311,6 +352,35 @@ class RuvectorStore(VectorStore):
         return Document(id=id, page_content="" if text is None else str(text), metadata=fields)
 
 
+class _GuardedRetriever(VectorStoreRetriever):
+    """A retriever that was given unknown arguments. They may be meant to select a tenant, so it refuses a partitioned collection.
+
+    It checks after each search, which has loaded the map. An alias may have moved since the previous one.
+    """
+
+    ignored: list[str]
+
+    def _get_relevant_documents(self, query: str, *, run_manager: CallbackManagerForRetrieverRun, **kwargs: Any) -> list[Document]:
+        documents = super()._get_relevant_documents(query, run_manager=run_manager, **kwargs)
+        self._refuse_partitioned()
+        return documents
+
+    async def _aget_relevant_documents(
+        self, query: str, *, run_manager: AsyncCallbackManagerForRetrieverRun, **kwargs: Any
+    ) -> list[Document]:
+        documents = await super()._aget_relevant_documents(query, run_manager=run_manager, **kwargs)
+        await run_in_executor(None, self._refuse_partitioned)
+        return documents
+
+    def _refuse_partitioned(self) -> None:
+        if cast(RuvectorStore, self.vectorstore)._is_partitioned():
+            raise _ignored_by_retriever(self.ignored)
+
+
+def _ignored_by_retriever(names: Sequence[str]) -> TypeError:
+    return TypeError(f"as_retriever takes no {', '.join(map(repr, names))}: {_TENANT_ADVICE}; give a search's options in `search_kwargs`")
+
+
 def _canonical(metric: str) -> str:
     return _METRIC_ALIASES.get(metric.lower(), metric.lower())
 
@@ -321,7 +391,14 @@ def _blocking(client: Union[Client, AsyncClient]) -> Client:
     return client._client if isinstance(client, AsyncClient) else client
 
 
+def _refuse_tenant(kwargs: Mapping[str, Any]) -> None:
+    for name in kwargs:
+        if _TENANT_ARGUMENT.search(name):
+            raise TypeError(f"unexpected keyword argument {name!r}: {_TENANT_ADVICE}")
+
+
 def _refuse_unknown(kwargs: Mapping[str, Any]) -> None:
     """Ignoring an argument of another store, such as a namespace, would change the wrong documents."""
+    _refuse_tenant(kwargs)
     if kwargs:
         raise TypeError(f"unexpected keyword argument {next(iter(kwargs))!r}")
