@@ -109,7 +109,8 @@ class Programs(SidecarTest):
         return SidecarCluster(nodes=1, num_shards=1)
 
     def test_program_that_does_not_filter_shows_no_other_key(self) -> None:
-        self.cluster.client.create_collection("docs", {}, num_shards=1, partition_separator="/")
+        docs = self.cluster.client.create_collection("docs", {}, num_shards=1, partition_separator="/")
+        self.cluster.client.create_collection("plain", {}, num_shards=1)
         node = self.cluster.sidecars["d1"]
         api = node.api.of("docs")
         api.write(ROWS)
@@ -132,12 +133,19 @@ class Programs(SidecarTest):
         for path, body in [("rows", write_request({"a/1": 2})), ("query", {"query": {}, "partition": "a"})]:
             wait_for("the released program", lambda path=path, body=body: api.send("POST", path, body).status == 501)
             self.assert_problem(api.send("POST", path, body), 501, "unsupported", '"partitions": true')
-        self.assertEqual(api.rows(partition="a"), only("a"))
-        node.api.write({"plain": 1})
-        self.assertEqual(node.api.indexed(), {"plain": 1})
+        cause = f"d1 (shards {docs.id}: the program does not support partitioned collections"
+        wait_for("health to name only this collection's shard", lambda: cause in self.cluster.index_failures())
+        self.assertIn("partitions=True", self.cluster.index_failures())
+        self.assertEqual((api.rows(partition="a"), api.indexed()), (only("a"), ROWS))
+        self.assertEqual(api.call("POST", "delete", {"partition": "A"}), {"deleted": 4})
+        for other in (node.api, node.api.of("plain")):
+            other.write({"plain": 1})
+            self.assertEqual(other.indexed(), {"plain": 1})
+        wait_for("readiness", node.api.is_ready)
 
         # The error for an invalid response would quote it.
         node.upgrade_program("2")
+        wait_for("health to recover", lambda: not self.cluster.index_failures())
         wait_for("the index", lambda: api.send("POST", "query", {"query": {}, "partition": "a"}).status == 200)
         response = api.send("POST", "query", {"query": {"do": "respond", "with": ["ab/1"]}, "partition": "a"})
         self.assert_problem(response, 502, "program_failed")

@@ -20,6 +20,7 @@ mod host;
 mod opening;
 mod pace;
 mod queue;
+mod record;
 mod session;
 mod suspects;
 mod worker;
@@ -60,6 +61,7 @@ pub(crate) struct Index {
     pub(crate) rows: RowFile,
     /// Whether the row file had rows when it was opened.
     had_rows: bool,
+    is_partitioned: bool,
     dir: PathBuf,
     collection: Arc<Collection>,
     host: Arc<Indexes>,
@@ -112,6 +114,7 @@ impl Index {
         let index = Arc::new(Self {
             rows,
             had_rows,
+            is_partitioned: record::is_partitioned(path),
             dir,
             collection,
             host,
@@ -156,6 +159,15 @@ impl Index {
             Ok(link) => link.stall().map(SearchFault::Behind).or_else(|| self.backlog.lock().fault(now_ms())),
             Err(why) => Some(SearchFault::Failed(why)),
         }
+    }
+
+    /// Reports a program that can't serve this copy's partitions. Unlike [`Index::fault`], it stops no query without a partition.
+    pub(crate) fn partition_fault(&self) -> Option<SearchFault> {
+        let is_unsupported = self.is_partitioned
+            && !self.collection.is_dropped()
+            && self.host.program.link().is_ok_and(|link| !link.declared.partitions);
+        // `Failed` would be reported for new copies too. If all nodes run this program, that would hinder repairs and drains.
+        is_unsupported.then(|| SearchFault::Behind(isolation::UNDECLARED_FAULT.to_owned()))
     }
 
     /// Leaves a late call to the background thread.

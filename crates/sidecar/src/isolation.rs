@@ -14,6 +14,9 @@ use crate::program::CallError;
 /// The error for a program that doesn't filter.
 pub(crate) const UNDECLARED: &str = "the sidecar's program does not support partitioned collections: it must filter its queries \
      by `prefix`, and declare `\"partitions\": true` in its first line (in Python, `serve(..., partitions=True)`)";
+/// The same for health, which shows 256 bytes, and conceals text in double quotes as a key.
+pub(crate) const UNDECLARED_FAULT: &str = "the program does not support partitioned collections, so their writes and queries \
+     with `partition` get 501: it must filter by `prefix`, and declare `partitions` (in Python, `serve(..., partitions=True)`)";
 const WITHHELD: &str = "the details may name another partition's key, so only the node's log has them";
 
 #[derive(Deserialize)]

@@ -148,7 +148,7 @@ impl ShardStore for Rows {
     }
 
     fn search_fault(&self) -> Option<SearchFault> {
-        self.0.fault()
+        self.0.fault().or_else(|| self.0.partition_fault())
     }
 
     fn search_backlog(&self) -> Option<u64> {
