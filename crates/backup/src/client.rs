@@ -172,17 +172,28 @@ impl Client {
         }
     }
 
-    /// If the address is that of a control node, replaces it with that of a data node that serves the collection.
+    /// Returns a cheap request whose response has the collection's id. A primary must confirm an alias, and `info` chooses one
+    /// that may be unrelated to `partition`. A scroll needs only that partition's shards.
+    fn probe(&self, partition: Option<&str>) -> (Method, String, Bytes) {
+        let Some(name) = partition.filter(|_| self.collection.is_some()) else {
+            return (Method::GET, self.path("info"), Bytes::new());
+        };
+        let body = serde_json::json!({"partition": name, "limit": 1});
+        (Method::POST, self.path("scroll"), Bytes::from(body.to_string()))
+    }
+
+    /// If the address is that of a control node, replaces it with that of a data node that serves the collection. With a
+    /// `partition`, only its shards have to serve.
     ///
     /// # Errors
     /// If no data node responds.
-    pub async fn find_data_node(&mut self) -> Result<(), RequestError> {
+    pub async fn find_data_node(&mut self, partition: Option<&str>) -> Result<(), RequestError> {
         #[derive(serde::Deserialize)]
         struct Nodes {
             nodes: Vec<Node>,
         }
-        let info = self.path("info");
-        match self.get(&info).await {
+        let (method, path, body) = self.probe(partition);
+        match self.request(method.clone(), &path, body.clone()).await {
             // A control node has no such route, and its certificate is not that of a data node.
             Err(
                 RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
@@ -203,8 +214,15 @@ impl Client {
         let mut failure = RequestError::Rejected { status: StatusCode::SERVICE_UNAVAILABLE, detail };
         for node in nodes.into_iter().filter(|node| node.status == NodeStatus::Alive) {
             let candidate = Self { address: node.addr, ..self.clone() };
-            match timeout(CONNECT_TIMEOUT, candidate.attempt(Method::GET, &info, Bytes::new())).await {
+            match timeout(CONNECT_TIMEOUT, candidate.attempt(method.clone(), &path, body.clone())).await {
                 Ok(Ok(_)) => {
+                    *self = candidate;
+                    return Ok(());
+                }
+                // The caller explains why the collection can't have this partition.
+                Ok(Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }))
+                    if partition.is_some() =>
+                {
                     *self = candidate;
                     return Ok(());
                 }
@@ -220,16 +238,25 @@ impl Client {
         Err(failure)
     }
 
-    /// Sends all later requests to the collection that has served `info`, even if its name moves. A token that covers only an
-    /// alias may not use the id. The requests then fail once the alias has moved.
+    /// Sends all later requests to the collection that has the name now, even if that moves. A token that covers only an
+    /// alias may not use the id. The requests then fail once the alias has moved. With a `partition`, only its shards have
+    /// to serve.
     ///
     /// # Errors
     /// If the node does not serve the collection.
-    pub async fn pin_collection(&mut self) -> Result<(), RequestError> {
+    pub async fn pin_collection(&mut self, partition: Option<&str>) -> Result<(), RequestError> {
         if self.collection.is_none() {
             return Ok(());
         }
-        self.pinned = collection_id(&self.request(Method::GET, &self.path("info"), Bytes::new()).await?.1);
+        let (method, path, body) = self.probe(partition);
+        let (_, headers) = match self.request(method, &path, body).await {
+            // The collection may have no partitions, which the caller learns from `info`.
+            Err(RequestError::Rejected { .. }) if partition.is_some() => {
+                self.request(Method::GET, &self.path("info"), Bytes::new()).await?
+            }
+            served => served?,
+        };
+        self.pinned = collection_id(&headers);
         let Some(by_id) = self.pinned.map(|id| format!("@{id}")) else { return Ok(()) };
         match self.get(&format!("/v1/collections/{by_id}/info")).await {
             Err(RequestError::Rejected { status: StatusCode::FORBIDDEN, .. }) => Ok(()),

@@ -79,13 +79,44 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
-    use super::client::{Client, Endpoint};
+    use axum::Json;
+    use axum::routing::{get, post};
+    use clap::Parser;
+    use http::StatusCode;
+    use serde_json::Value;
+
+    use super::client::{Client, Connection, Endpoint};
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        connection: Connection,
+    }
 
     /// Serves `router` in place of a data node, and returns a client of it.
     pub(super) async fn client_of(router: axum::Router, retry_for_ms: u64) -> Client {
+        Client::at(&Endpoint { url: serve(router).await, access: None, retry_for_ms }).unwrap()
+    }
+
+    /// Like [`client_of`], for an alias of the collection `@7`, in which only the shard of the partition `acme` serves.
+    pub(super) async fn client_of_alias(router: axum::Router) -> Client {
+        let scroll = async |Json(request): Json<Value>| {
+            assert_eq!(request["partition"], "acme");
+            ([("x-collection-id", "7")], r#"{"points":[],"next_cursor":null}"#)
+        };
+        let router = router
+            .route("/v1/collections/live/info", get(async || StatusCode::SERVICE_UNAVAILABLE))
+            .route("/v1/collections/live/scroll", post(scroll))
+            .route("/v1/collections/@7/info", get(async || r#"{"partition_separator":"/"}"#));
+        let url = serve(router).await;
+        let args = ["test", "--url", url.as_str(), "--collection", "live", "--retry-for", "1s"];
+        Client::new(&Flags::parse_from(args).connection).unwrap()
+    }
+
+    async fn serve(router: axum::Router) -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = listener.local_addr().unwrap().to_string();
         tokio::spawn(axum::serve(listener, router).into_future());
-        Client::at(&Endpoint { url, access: None, retry_for_ms }).unwrap()
+        url
     }
 }

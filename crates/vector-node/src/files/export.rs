@@ -139,9 +139,9 @@ async fn copy_points(
     progress: &mut Progress,
 ) -> anyhow::Result<Vec<String>> {
     let mut client = client.clone();
-    client.find_data_node().await?;
+    client.find_data_node(partition).await?;
     // A switch of an alias would otherwise end the scroll.
-    client.pin_collection().await?;
+    client.pin_collection(partition).await?;
     if let Some(name) = partition {
         check_partition(&client, name).await?;
     }
@@ -181,7 +181,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::files::tests::client_of;
+    use crate::files::tests::{client_of, client_of_alias};
 
     #[tokio::test]
     async fn all_pages_are_copied_as_exact_text() {
@@ -210,6 +210,17 @@ mod tests {
         ];
         assert_eq!(std::fs::read_to_string(path).unwrap(), lines.join("\n") + "\n");
         assert_eq!(progress.total(), "exported 2 points");
+    }
+
+    #[tokio::test]
+    async fn partition_behind_an_alias_needs_no_other_shard() {
+        let scroll = async || r#"{"points":[{"id":"acme/1","vector":[1]}],"next_cursor":null}"#;
+        let client = client_of_alias(Router::new().route("/v1/collections/@7/scroll", post(scroll))).await;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("acme.jsonl");
+        let (mut output, mut progress) = (Output::create(&path).unwrap(), Progress::start("exported"));
+        copy_points(&client, Some("acme"), None, &mut output, &mut progress).await.unwrap();
+        assert_eq!(progress.points(), 1);
     }
 
     #[test]

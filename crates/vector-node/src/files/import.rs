@@ -120,9 +120,9 @@ impl Import {
     }
 
     async fn write_all(&mut self, points: Points) -> anyhow::Result<Repeats> {
-        self.client.find_data_node().await?;
+        self.client.find_data_node(self.partitions.name()).await?;
         // A switch of an alias must not divide the file between two collections.
-        self.client.pin_collection().await?;
+        self.client.pin_collection(self.partitions.name()).await?;
         // A node without this route does not accept base64 either. If the rejection has another cause, the first write reports it.
         let (encoding, expected) = match self.client.get(&self.client.path("info")).await {
             Ok(info) => (Encoding::Base64, serde_json::from_slice::<Expected>(&info).ok()),
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
     use crate::files::batch::MAX_POINTS;
     use crate::files::json_lines;
-    use crate::files::tests::client_of;
+    use crate::files::tests::{client_of, client_of_alias};
 
     type Written = Arc<Mutex<Vec<Value>>>;
 
@@ -342,6 +342,20 @@ mod tests {
         let listed: Vec<Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let row = |id: usize| json!({"line": id + 1, "error": "odd", "text": lines(5).lines().nth(id)});
         assert_eq!(listed, [row(1), row(3)]);
+    }
+
+    #[tokio::test]
+    async fn partition_behind_an_alias_needs_no_other_shard() {
+        let write = async |Json(body): Json<Value>| {
+            assert_eq!(body["points"][0]["id"], "acme/0");
+            Json(WriteResponse { written: 1 })
+        };
+        let client = client_of_alias(Router::new().route("/v1/collections/@7/vectors", post(write))).await;
+        let partitions = Source::Named("acme".to_owned());
+        let mut import = Import { partitions, ..Import::new(client, None, Progress::start("imported")) };
+        let points = json_lines::points(Cursor::new(lines(1)), Columns::default());
+        import.write_all(Box::new(points)).await.unwrap();
+        assert_eq!(import.progress.points(), 1);
     }
 
     #[tokio::test]

@@ -28,6 +28,14 @@ impl Source {
         named.or_else(|| columns.partition_column.clone().map(Self::Column)).unwrap_or_default()
     }
 
+    /// Returns the partition of all points, if an option names it.
+    pub(super) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Named(name) => Some(name.as_str()),
+            Self::Ids | Self::Column(_) => None,
+        }
+    }
+
     /// Sets the partition of each point. That needs no collection.
     pub(super) fn label(self, points: Points) -> Points {
         change_each(points, move |point| {
