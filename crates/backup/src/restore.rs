@@ -161,6 +161,13 @@ async fn prepare<'a>(
     let mut jobs = Vec::new();
     for (choice, target, aliases) in planned {
         let source = Source::open(catalog, choice, options.pace, kind.noun()).await?;
+        if matches!(target, Target::New(_)) && source.has_spread_partition().await? {
+            print_line(&format!(
+                "warning: a partition that was spread starts in one shard of {}, and the restore does not wait for splits: if it \
+                 needs more than a quarter of a node's free memory or disk, lower split_interval_ms and pass --max-rate",
+                source.choice.name
+            ));
+        }
         jobs.push(Job { source, target, aliases, list: None });
     }
     if let Some(partition) = &options.partition {

@@ -37,6 +37,7 @@ impl Fixture {
     async fn restores_into_any_shape(&self) {
         self.restore(0, "--collection v1 --as copy", "complete: 1031 points").await;
         assert_eq!(settled(&self.cluster, "copy").await["partition_separator"], "/");
+        self.restore(0, "--partition acme --as acme", "was spread starts in one shard of acme").await;
         create(&self.cluster, "flat", json!({"num_shards": 1})).await;
         self.restore(1, "--partition acme --as flat", "flat has no partitions").await;
         self.restore(0, "--collection v1 --as flat", "partition_separator is null").await;
@@ -102,6 +103,11 @@ async fn partitioned_backup_restores_all_tenants_or_one() {
     let fixture = Fixture { saved: KIND.read_all(&api, "v1").await, cluster, api, backup };
     fixture.restore(1, "--partition acm", "has no point of the partition \"acm\"").await;
     fixture.restore(2, "--partition acme --collection plain", "has no partitions").await;
+    // Through a control node, and an alias.
+    for (code, collection) in [(0, "docs"), (2, "plain")] {
+        let options = format!("{} --collection {collection} --partition globex", url_of(&fixture.cluster));
+        KIND.run(code, "export", &fixture.backup.with_extension("jsonl"), &options).await;
+    }
     fixture.restores_into_any_shape().await;
     fixture.restores_one_tenant_beside_others().await;
     fixture.reads_only_the_tenants_files().await;

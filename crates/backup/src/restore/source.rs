@@ -3,7 +3,7 @@
 //! With `--partition`, no other rows leave this module, so the rest of a restore takes the partition for the whole backup.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ruvector_cluster_protocol::hashing::Partition;
+use ruvector_cluster_protocol::hashing::{Lineage, Partition};
 use serde::de::IgnoredAny;
 
 use super::list::Origin;
@@ -46,12 +46,27 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    /// Drops the parts that can't have rows of `partition`. Verifies the others, and counts those rows.
-    async fn narrow_to(&mut self, partition: &Partition) -> anyhow::Result<()> {
+    async fn lineages(&self) -> anyhow::Result<Vec<Lineage>> {
         let name = plan_name(self.choice.saved.collection.id);
         let plan: Plan<IgnoredAny> = self.choice.folder.read(&self.catalog.store, &name).await?;
+        Ok(plan.lineages)
+    }
+
+    /// Whether a partition to restore was spread over several shards.
+    pub(super) async fn has_spread_partition(&self) -> anyhow::Result<bool> {
+        if self.choice.saved.collection.partition_separator.is_none() {
+            return Ok(false);
+        }
+        let lineages = self.lineages().await?;
+        let mut spread = lineages.iter().flat_map(|lineage| &lineage.sides).filter_map(|side| side.spread);
+        Ok(spread.any(|hash| self.choice.partition.as_ref().is_none_or(|chosen| chosen.hash() == hash)))
+    }
+
+    /// Drops the parts that can't have rows of `partition`. Verifies the others, and counts those rows.
+    async fn narrow_to(&mut self, partition: &Partition) -> anyhow::Result<()> {
+        let lineages = self.lineages().await?;
         self.parts.retain(|part| match part {
-            Part::Segment(segment) => may_hold(&segment.parts, &plan.lineages, partition),
+            Part::Segment(segment) => may_hold(&segment.parts, &lineages, partition),
             Part::Span(_) => true,
         });
         self.choice.totals.rows = self.count_rows().await?;
