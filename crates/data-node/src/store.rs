@@ -46,7 +46,7 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 ///
 /// | Purpose | Members |
 /// |---|---|
-/// | named collections | `COLLECTIONS`, `PARTITIONS`, `options_for`, `node_kind`, `layout`, `config_notice`, `set_dropped` |
+/// | named collections | `COLLECTIONS`, `PARTITIONS`, `options_for`, `node_kind`, `layout`, `config_notice`, `set_dropped`, `set_partitioned` |
 /// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
@@ -92,6 +92,9 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     ) -> Result<Self::Options, StoreFault> {
         Err("this data node does not support named collections".into())
     }
+
+    /// Marks the result of [`options_for`](ShardStore::options_for) as that of a partitioned collection, before any use.
+    fn set_partitioned(_options: &mut Self::Options) {}
 
     /// Names the format of the values in named collections, in 1 to 256 bytes. A cluster refuses a new node whose kind differs
     /// from its other nodes', and those refuse its writes. So the name must never change. With `None`, nothing is checked.

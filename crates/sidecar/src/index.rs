@@ -20,7 +20,6 @@ mod host;
 mod opening;
 mod pace;
 mod queue;
-mod record;
 mod session;
 mod suspects;
 mod worker;
@@ -61,7 +60,6 @@ pub(crate) struct Index {
     pub(crate) rows: RowFile,
     /// Whether the row file had rows when it was opened.
     had_rows: bool,
-    is_partitioned: bool,
     dir: PathBuf,
     collection: Arc<Collection>,
     host: Arc<Indexes>,
@@ -114,7 +112,6 @@ impl Index {
         let index = Arc::new(Self {
             rows,
             had_rows,
-            is_partitioned: record::is_partitioned(path),
             dir,
             collection,
             host,
@@ -163,7 +160,7 @@ impl Index {
 
     /// Reports a program that can't serve this copy's partitions. Unlike [`Index::fault`], it stops no query without a partition.
     pub(crate) fn partition_fault(&self) -> Option<SearchFault> {
-        let is_unsupported = self.is_partitioned
+        let is_unsupported = self.collection.is_partitioned()
             && !self.collection.is_dropped()
             && self.host.program.link().is_ok_and(|link| !link.declared.partitions);
         // `Failed` would be reported for new copies too. If all nodes run this program, that would hinder repairs and drains.

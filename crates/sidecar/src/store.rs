@@ -86,6 +86,10 @@ impl ShardStore for Rows {
         Ok(Options { collection: Collection::new(to_raw_value(config)?), ..node.clone() })
     }
 
+    fn set_partitioned(options: &mut Options) {
+        options.collection.set_partitioned();
+    }
+
     fn set_dropped(options: &Options, is_dropped: bool) {
         options.collection.set_dropped(is_dropped);
     }

@@ -282,5 +282,9 @@ pub(crate) fn options_of<S: ShardStore>(
     if record.partition_separator.is_some() && !S::PARTITIONS {
         return Err("this data node does not support partitioned collections".to_owned());
     }
-    S::options_for(options, &record.config).map_err(|error| with_causes(&*error))
+    let mut options = S::options_for(options, &record.config).map_err(|error| with_causes(&*error))?;
+    if record.partition_separator.is_some() {
+        S::set_partitioned(&mut options);
+    }
+    Ok(options)
 }

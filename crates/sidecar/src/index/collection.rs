@@ -19,6 +19,7 @@ pub(crate) struct Collection {
     pub(super) queries: Semaphore,
     pub(super) crashes: Mutex<Crashes>,
     is_dropped: AtomicBool,
+    is_partitioned: AtomicBool,
 }
 
 /// The consecutive crashes while an empty index was opened. Such indexes differ in nothing, so they share one backoff.
@@ -33,10 +34,18 @@ pub(super) struct Crashes {
 
 impl Collection {
     pub(crate) fn new(config: Box<RawValue>) -> Arc<Self> {
-        let (crashes, is_dropped) = Default::default();
+        let (crashes, is_dropped, is_partitioned) = Default::default();
         let [opens, queries] =
             [MAX_OPENS as usize, *CORES * QUERIES_PER_CORE].map(|on_node| Semaphore::new(on_node * 3 / 4));
-        Arc::new(Self { config, opens, queries, crashes, is_dropped })
+        Arc::new(Self { config, opens, queries, crashes, is_dropped, is_partitioned })
+    }
+
+    pub(crate) fn set_partitioned(&self) {
+        self.is_partitioned.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_partitioned(&self) -> bool {
+        self.is_partitioned.load(Ordering::SeqCst)
     }
 
     pub(crate) fn set_dropped(&self, is_dropped: bool) {
