@@ -2,7 +2,7 @@
 # Takes the clients of releases from the git history, for scripts/test-upgrade.sh.
 #   scripts/released-clients.sh COMMIT...
 # target/released/COMMIT gets the release's source, with its Python client, and `routing`: verify/released/src/routing.rs, built with
-# the release's Rust client.
+# the release's Rust client. ed5a948, which has collections but no partitions, also gets `partitioned`.
 #
 # The programs are examples in a copy of this workspace. Cargo therefore selects the same features as for the tests, and reuses almost
 # all of their dependencies.
@@ -53,10 +53,17 @@ tokio-util.workspace = true
 [lints.rust]
 deprecated = "allow"
 END
+    [ "$commit" != ed5a948 ] || cat >>"$workspace/$commit/Cargo.toml" <<END
+
+[[example]]
+name = "routing-$commit-partitioned"
+path = "$PWD/verify/released/src/partitioned.rs"
+END
 done
 
 CARGO_INCREMENTAL=0 cargo build --quiet --profile "$profile" --manifest-path "$workspace/Cargo.toml" \
     --target-dir "$target" --workspace --example 'routing-*'
 for commit in "$@"; do
     cp "$profile_dir/examples/routing-$commit" "$out/$commit/routing"
+    [ "$commit" != ed5a948 ] || cp "$profile_dir/examples/routing-$commit-partitioned" "$out/$commit/partitioned"
 done

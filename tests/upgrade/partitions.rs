@@ -204,17 +204,21 @@ async fn released_control_node_never_ignores_the_separator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_python_client_gets_a_correct_result_or_an_error_for_a_partitioned_collection() {
+async fn released_clients_get_a_correct_result_or_an_error_for_a_partitioned_collection() {
     let Some(built) = built_clients() else { return };
     for release in releases() {
         let (cluster, _old, new) = start(Kind::VectorNode, &release).await;
-        let source = built.join(release.file_name().unwrap()).join("clients/python/src");
-        let mut programs = ["follow", "poll"].map(|mode| {
+        let clients = built.join(release.file_name().unwrap());
+        let source = clients.join("clients/python/src");
+        let [follow, poll] = ["follow", "poll"].map(|mode| {
             let path = format!("PYTHONPATH={}", source.display());
             let script = concat!(env!("CARGO_MANIFEST_DIR"), "/verify/released/partitioned.py");
             let args = [path.as_str(), "python3", "-BS", script, &cluster.addr(0), mode].map(str::to_owned);
             Process::spawn(mode, Path::new("env"), &args, &cluster.folder().join(format!("{mode}.log")))
         });
+        let log = cluster.folder().join("rust.log");
+        let rust = Process::spawn("rust", &clients.join("partitioned"), &[cluster.addr(0)], &log);
+        let mut programs = [follow, poll, rust];
         wait_for_rounds(&mut programs).await;
         create_tenants(Kind::VectorNode, &cluster, &new).await;
         wait_for_rounds(&mut programs).await;

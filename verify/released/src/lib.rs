@@ -1,5 +1,5 @@
 //! Programs written against the releases, which must keep compiling. `api` uses every public item from 443464f on,
-//! and `routing` also runs with the released clients. The other modules are the examples of 1089ecb, unchanged.
+//! and `routing` and `partitioned` also run with the released clients. The other modules are the examples of 1089ecb, unchanged.
 //!
 //! If one no longer compiles, fix the library and not the program.
 
@@ -14,5 +14,6 @@ mod documented;
 /// examples/embedded.rs
 mod embedded;
 mod origin;
+mod partitioned;
 mod readme;
 mod routing;
