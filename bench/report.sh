@@ -11,7 +11,7 @@ report_runs=(
     "scale --shards 10000,100000 --only sizes"
     "scale --shards 100000 --only mass-failover --rounds 3"
     "search --only indexing,cpu,exact-hnsw"
-    "search --only i8-memory,i8-disk --memory-vectors 200000 --disk-dimensions 384"
+    "search --only i8-memory,i8-disk --disk-dimensions 384"
     "sidecar --vectors 1000,10000 --queries 1000"
     "collections"
     "migration --migrations 50"
@@ -23,25 +23,25 @@ report_runs=(
     "planner"
 )
 
-# Sends progress lines, such as "[  12.3 s] loading", to standard error.
+# only_tables COMMAND...: sends the command's progress lines, such as "[  12.3 s] loading", to standard error.
 only_tables() {
     local line
-    while IFS= read -r line; do
+    # After a signal, wait until the command has stopped its nodes.
+    trap : TERM
+    "$@" | while IFS= read -r line; do
         if [[ $line =~ ^\[\ *[0-9.]+\ s\] ]]; then say "$line" >&2; else say "$line"; fi
     done
 }
 
-# report BIN_DIR: prints Markdown. Fails if a run fails or misses a goal, but only after all have run.
+# report BIN_DIR: prints the tables. Fails if a run fails or misses a goal, but only after all have run.
 report() {
     local run arguments started result results=() begun=$SECONDS failed=0
-    # Ctrl-C also reaches the current run, which stops its nodes first.
-    trap 'exit 130' INT TERM HUP
     say "# $("$1/ruvector-cluster" --version)"
     for run in "${report_runs[@]}"; do
         read -ra arguments <<<"$run"
         printf '\n## scripts/bench.sh %s\n\n' "$run"
         started=$SECONDS result=passed
-        scripts/bench.sh "${arguments[@]}" --bin-dir "$1" | only_tables || result="failed, or missed a goal" failed=1
+        run_program only_tables scripts/bench.sh "${arguments[@]}" --bin-dir "$1" || result="failed, or missed a goal" failed=1
         results+=("| $run | $((SECONDS - started)) | $result |")
     done
     printf '%s\n' "" "## Runs" "" "| Run | Seconds | Result |" "|---|---|---|" "${results[@]}" "| all | $((SECONDS - begun)) | |"

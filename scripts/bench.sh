@@ -152,19 +152,20 @@ if [ "$part" = search ]; then
 fi
 if [ -z "$bin" ]; then
     need_toolchain
-    say "building the release binaries (the first build takes several minutes)"
+    say "building the release binaries (the first build takes several minutes)" >&2
     # Always the same packages, since another selection would enable other features and rebuild the dependencies.
     cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-sidecar -p ruvector-cluster-bench
     bin="${CARGO_TARGET_DIR:-target}/release"
 fi
 
+begin_work bench
 if [ "$part" = report ]; then
     . bench/report.sh
+    # Each run keeps its own logs.
+    status=0
     report "$bin"
     exit
 fi
-
-begin_work bench
 if [ -n "$other_build" ]; then
     for name in ruvector-cluster vector-node; do
         if [ -x "$other_build/$name" ]; then
