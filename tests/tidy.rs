@@ -934,6 +934,18 @@ fn the_short_example_is_short() {
 }
 
 #[test]
+fn performance_page_shows_the_commands_of_the_report() {
+    let read = |path| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    let (script, page) = (read("bench/report.sh"), read("docs/reference/performance.md"));
+    let runs: BTreeSet<&str> =
+        script.lines().filter_map(|line| line.strip_prefix("    \"")?.strip_suffix('"')).collect();
+    let shown: BTreeSet<&str> =
+        page.lines().filter_map(|line| line.strip_prefix("scripts/bench.sh ")).collect();
+    assert!(!runs.is_empty());
+    assert_eq!(shown, runs);
+}
+
+#[test]
 fn the_table_of_arrows_has_no_circle() {
     assert_no_circle(ARROWS);
     assert_no_circle(DATA_NODE_ARROWS);
