@@ -38,7 +38,7 @@ const FOLDERS: [(&str, Printer); 12] = [
 ];
 
 /// Flags and names of other software.
-const FOREIGN: [&str; 2] = ["--ulimit", "close_notify"];
+const FOREIGN: [&str; 3] = ["--ulimit", "close_notify", "search_kwargs"];
 
 /// The commands, flags, routes and identifiers that exist.
 struct Known {
