@@ -164,7 +164,7 @@ impl Inode {
     }
 
     pub(super) fn resize(&mut self, len: usize) {
-        self.content.resize(len, 0);
+        set_len(&mut self.content, len);
         self.pending.push(Change::Resize { len });
     }
 
@@ -180,7 +180,7 @@ impl Inode {
             usize::try_from(upto.saturating_sub(self.settled)).unwrap_or(usize::MAX).min(self.pending.len());
         for change in self.pending.drain(..count) {
             match change {
-                Change::Resize { len } => self.durable.resize(len, 0),
+                Change::Resize { len } => set_len(&mut self.durable, len),
                 Change::Write { offset, bytes } => put(&mut self.durable, offset, &bytes),
             }
         }
@@ -205,7 +205,7 @@ impl Inode {
             match change {
                 Change::Resize { len } => {
                     if random.below(2) == 0 {
-                        content.resize(len, 0);
+                        set_len(&mut content, len);
                     }
                 }
                 Change::Write { offset, bytes } => write_torn(&mut content, offset, &bytes, random),
@@ -236,9 +236,15 @@ fn write_torn(content: &mut Vec<u8>, offset: usize, bytes: &[u8], random: &mut S
 fn put(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if content.len() < end {
-        content.resize(end, 0);
+        set_len(content, end);
     }
     content[offset..end].copy_from_slice(bytes);
+}
+
+/// Like `Vec::resize`, which writes one byte at a time in a debug build, and so is slow for a preallocated log.
+fn set_len(content: &mut Vec<u8>, len: usize) {
+    content.truncate(len);
+    content.extend_from_slice(&vec![0; len - content.len()]);
 }
 
 /// Steele, Lea and Flood, "Fast splittable pseudorandom number generators" (2014).
