@@ -31,7 +31,7 @@ libraries=(
 checkers=(ruvector-cluster-{check,model,simulation})
 # The part of tests/integration.rs that runs without --ci.
 quick_tests=(
-    placement:: api::{bad_input,contract,drains,routes,semantics}:: manual::readme
+    placement:: api::{bad_input,contract,drains,routes,semantics}:: manual::readme cluster::operator::remedies::
     cluster::{bootstrap,fencing,hundred_lines,leader_kill,members,power_failure,restart,rolling_restart,stored_state}::
     cluster::splits::{shards_split,restore_of} restores::any_backup security::{restored,roles}:: embedded::origin::
 )
@@ -42,7 +42,7 @@ slow_tests=(
     disk_use_is_bounded fill_traffic_is_proportional long_journal_is_rotated output_over_the_limit
     store::tests::recall:: slightly_changed_vectors equal_vectors_do_not_hide quantized_search_misses_no_point
     limits::{excess_searches,oversized_point,large_points_are_read,a_batch_of_large} covers_several_pages
-    queries_equal_the_model_under delete_by_filter_keeps_points
+    queries_equal_the_model_under delete_by_filter_keeps_points indexed_search_keeps_its_recall random_commands_reach_every
 )
 if [ "$tier" != quick ]; then slow_tests=(); fi
 
