@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that verify/released/api/unreleased.txt lists exactly the public Rust items that no release has. The next release freezes
-# them, so each should be public on purpose.
+# them, so each should be public on purpose. A warning about the documentation of a released crate fails it too.
 #   scripts/exports.sh                    fails with the difference
 #   scripts/exports.sh --update           rewrites the list
 #   scripts/exports.sh --freeze COMMIT    writes verify/released/api/COMMIT.api for a release, and then rewrites the list
@@ -28,7 +28,7 @@ json=${CARGO_TARGET_DIR:-target}/doc
 rm -f "$json"/*.json
 # The whole workspace, so that Cargo selects the features of other builds and reuses their dependencies. The wrapper skips the
 # crates that are not released. The flags are not in the wrapper, since Cargo must see that this output differs from HTML.
-RUSTDOC=$PWD/verify/released/rustdoc.sh RUSTDOCFLAGS="-Z unstable-options --output-format json --document-hidden-items" \
+RUSTDOC=$PWD/verify/released/rustdoc.sh RUSTDOCFLAGS="-D warnings -Z unstable-options --output-format json --document-hidden-items" \
     cargo doc --quiet --locked --profile "$profile" --workspace --no-deps --lib "$@"
 
 export PYTHONDONTWRITEBYTECODE=1

@@ -16,5 +16,5 @@ tools="${CARGO_TARGET_DIR:-target}/lint"
     verify/released
 "$tools/bin/python" -m mypy --strict --cache-dir "$tools/cache" bench/search clients/python/src clients/python/tests/typed_usage.py \
     examples/sidecar/*.py scripts/*.py verify/chaos/index.py verify/released/*.py
-"$tools/bin/shellcheck" --shell bash --external-sources --severity warning scripts/*.sh .ci/run .cargo/rustc-wrapper deploy/debian/* \
+"$tools/bin/shellcheck" --shell bash --external-sources --severity warning scripts/*.sh .ci/* .cargo/rustc-wrapper deploy/debian/* \
     bench/*.sh deploy/kubernetes/*.sh verify/*.sh verify/released/*.sh

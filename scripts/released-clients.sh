@@ -15,6 +15,15 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 out=$target/released
 workspace=$out/workspace
 
+# A release never changes, so its programs are built again only if they or this script have changed.
+inputs=$(cat scripts/released-clients.sh verify/released/src/{routing,partitioned}.rs | sha256sum)
+missing=()
+for commit in "$@"; do
+    [ "$(cat "$out/$commit/built" 2>/dev/null)" = "$inputs" ] || missing+=("$commit")
+done
+[ ${#missing[@]} != 0 ] || exit 0
+set -- "${missing[@]}"
+
 mkdir -p "$workspace"
 ln -sf "$PWD"/{bench,clients,crates,examples,raft,src,storage,tests,verify} "$workspace/"
 cp Cargo.lock "$workspace/"
@@ -66,4 +75,5 @@ CARGO_INCREMENTAL=0 cargo build --quiet --profile "$profile" --manifest-path "$w
 for commit in "$@"; do
     cp "$profile_dir/examples/routing-$commit" "$out/$commit/routing"
     [ "$commit" != ed5a948 ] || cp "$profile_dir/examples/routing-$commit-partitioned" "$out/$commit/partitioned"
+    say "$inputs" >"$out/$commit/built"
 done

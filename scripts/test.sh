@@ -5,6 +5,8 @@
 #                             their tools; a skipped test fails it, so it needs root and the whole git history
 #   scripts/test.sh --full    the same, with all long checks
 #   TEST_SEED=N               the seed of property tests, simulation, chaos and that share; derived from the commit by default
+#   TEST_BASE=COMMIT          with --ci: that share follows the changes since this commit; by default the last 20 commits
+#   TEST_SAVE_CACHE=DIR       saves the compiled dependencies there after each build (.ci/cache)
 #   RELEASES=DIR              with --ci or --full: the releases to upgrade from (scripts/test-upgrade.sh), or `none`
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -47,26 +49,44 @@ slow_tests=(
 if [ "$tier" != quick ]; then slow_tests=(); fi
 
 declare -A left_out=()
-# share N NAME...: --ci runs only N of these checks, which the seed chooses.
-share() {
-    local names=("${@:2}") at
-    [ "$tier" = ci ] || return 0
-    for ((at = $1; at < ${#names[@]}; at++)); do left_out[${names[(seed + at) % ${#names[@]}]}]=yes; done
+choose_long_checks() {
+    local changed names name
+    # A shallow clone lacks the base. The seed then chooses alone.
+    changed=$(git diff --name-only "${TEST_BASE:-HEAD~20}" -- 2>/dev/null) || changed=""
+    # Without compiled dependencies, the builds take the time of the other checks.
+    if [ ! -d "$profile_dir" ]; then fewest=(--fewest); fi
+    names=$(scripts/long-checks.sh "${fewest[@]}" "$seed" <<<"$changed")
+    while read -r name; do left_out[$name]=yes; done <<<"$names"
+    # A rolling upgrade covers the same steps.
+    if [ "${RELEASES-}" != none ]; then left_out["rolling restart"]=yes; fi
+    # The check of the exports runs the same lints on the released crates.
+    left_out["documentation of unreleased crates"]=yes
 }
-share 2 chaos "chaos with "{data,TLS,collections,sidecars,tenants,"a broken link","a stalled disk","a broken collection"} \
-    "chaos without control nodes" "damaged files"
-share 1 simulation migrations model
-share 1 demo openapi dashboard deploy "default rustls" ruvector S3
-# A rolling upgrade covers the same steps.
-if [ "${RELEASES-}" != none ]; then share 0 "rolling restart"; fi
+fewest=()
+if [ "$tier" = ci ]; then choose_long_checks; fi
 runs() { [ -z "${left_out[$1]-}" ]; }
 
+# Runs a step, and adds its start, its duration and its CPU time to the table.
 step() {
-    local started=$SECONDS name=$1
+    local started=$SECONDS name=$1 code=0 TIMEFORMAT="$SECONDS %0R %0U %0S $1"
     shift
     say "== $name"
-    "$@" || fail "$name failed (TEST_SEED=$seed): $*"
+    { time "$@" 2>&3 3>&-; } 3>&2 2>>"$logs/times" || code=$?
+    [ $code = 0 ] || fail "$name failed (TEST_SEED=$seed): $*"
     say "== $name: passed in $((SECONDS - started)) s"
+}
+
+# Called while no build runs. A run that fails later, or is stopped, has then still filled the cache.
+save_cache() {
+    [ -n "${TEST_SAVE_CACHE-}" ] || return 0
+    (step "saving the cache" .ci/cache save "$TEST_SAVE_CACHE") || say "warning: could not save the cache"
+}
+
+print_times() {
+    printf '\n%-36s %7s %9s %6s\n' step "start s" "elapsed s" "CPU s"
+    grep -E '^([0-9]+ ){4}' "$logs/times" | sort -sn | while read -r start elapsed user system name; do
+        printf '%-36s %7d %9d %6d\n' "$name" "$start" "$elapsed" $((user + system))
+    done
 }
 
 # Runs an independent step. If it fails, the run continues, so that one run shows all failures.
@@ -161,9 +181,9 @@ compiling_steps() {
     if runs "default rustls"; then features=(--features=ruvector-cluster-interop/rustls); fi
     check lints cargo clippy --workspace --all-targets --locked --profile "$profile" "${features[@]}" -- -D warnings
     # The same features as for the lints, whose dependencies it reuses.
-    RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked --profile "$profile" "${features[@]}"
+    RUSTDOCFLAGS="-D warnings" check "documentation of unreleased crates" \
+        cargo doc --workspace --no-deps --locked --profile "$profile" "${features[@]}"
     check "export check" verify/released/test_exports.py
-    # Reuses what the documentation has compiled, and only runs rustdoc again on the released crates.
     check exports scripts/exports.sh "${features[@]}"
     check packages scripts/package.sh --no-build
 }
@@ -174,7 +194,7 @@ stalled_disks() {
         scripts/chaos.sh --built "$built" --seed "$((seed + 8))" --vector-nodes --only disks-slow --seconds 1
 }
 
-# The seed's remainder has chosen this check, so its quotient chooses the case.
+# The seed's remainder helps to choose this check, so its quotient chooses the case.
 broken_collections() {
     scripts/chaos.sh --built "$built" --seed "$((seed / 11))" --vector-nodes --broken-collection --seconds 1 &&
         scripts/chaos.sh --built "$built" --seed "$((seed / 11))" --sidecars --broken-collection --seconds 1
@@ -183,9 +203,11 @@ broken_collections() {
 other_checks() {
     local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
     check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
+    save_cache
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps compiling_steps
+    save_cache
     # These allow no failed request, so they have the machine to themselves.
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
@@ -195,6 +217,7 @@ other_checks() {
     check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi
     if [ "$RELEASES" != none ]; then check upgrades scripts/test-upgrade.sh "${sample[@]}" "$RELEASES"; fi
+    save_cache
 }
 
 summarize() {
@@ -202,9 +225,11 @@ summarize() {
     # The second form is that of Python's unittest.
     mapfile -t skipped < <(grep -aoE "SKIPPED \S+: needs .*|.*\.\.\. skipped .*" "$logs/output")
     passed=$(awk '/^test result:/ { n += $4 } /SKIPPED [^ ]*::/ { n-- } END { print n + 0 }' "$logs/output")
+    print_times
     printf '%s\n' "" "${skipped[@]}" "Rust tests passed: $passed; tests skipped: ${#skipped[@]}"
     if [ "$tier" = quick ]; then say "scripts/test.sh --ci adds the other cluster tests, and the slowest scenarios"; fi
     if [ "$tier" = ci ]; then
+        if [ ${#fewest[@]} != 0 ]; then say "no dependencies were compiled yet, so only one long check of each group ran"; fi
         printf 'left out: %s\n' "${!left_out[@]}" | sort
         grep -a '^left out: ' "$logs/output" || true
     fi
@@ -229,6 +254,7 @@ trap 'exit 130' INT TERM HUP
 say "seed $seed"
 # The programs in verify/released are built too, so a break of a released API fails here.
 step build cargo_test --no-run
+save_cache
 in_parallel library_tests control_node_tests
 if [ "$tier" != quick ]; then other_checks; fi
 summarize

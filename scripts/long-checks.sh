@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Chooses the long checks of `scripts/test.sh --ci`. Reads the changed paths, one a line, and prints the checks that are left out.
+#   git diff --name-only main | scripts/long-checks.sh [--fewest] SEED
+# A group runs its number of checks: first those that a path concerns, and then others, both in an order that SEED chooses.
+# It runs one more if the paths concern that many. With --fewest, it runs only one.
+set -euo pipefail
+fewest=""
+if [ "${1-}" = --fewest ]; then fewest=yes && shift; fi
+[[ $# = 1 && $1 =~ ^(0|[1-9][0-9]{0,17})$ ]] || { sed -n '2,/^set /s/^# //p' "$0" >&2 && exit 2; }
+seed=$1 changed=$(cat)
+
+# group NUMBER CHECK=PATTERN...: the pattern is an extended regular expression for the paths that the check concerns.
+group() {
+    local count=$1 checks=("${@:2}") concerned=() others=() check at
+    for ((at = 0; at < ${#checks[@]}; at++)); do
+        check=${checks[(seed + at) % ${#checks[@]}]}
+        if grep -qE "${check#*=}" <<<"$changed"; then concerned+=("${check%%=*}"); else others+=("${check%%=*}"); fi
+    done
+    if [ ${#concerned[@]} -gt "$count" ]; then count=$((count + 1)); fi
+    if [ -n "$fewest" ]; then count=1; fi
+    checks=("${concerned[@]}" "${others[@]}")
+    printf '%s\n' "${checks[@]:count}"
+}
+
+data=^crates/data-node/src
+group 2 \
+    "chaos=^(raft|storage|verify/chaos)/|^src/(server|state_machine)" \
+    "chaos with data=$data/(agent|gateway|replica)|^src/(coordinator|liveness|migration)" \
+    "chaos with TLS=^crates/security/|^src/security" \
+    "chaos with collections=^(src|crates)/.*collection" \
+    "chaos with sidecars=^crates/(sidecar|row-file)/" \
+    "chaos with tenants=^(src|crates)/.*partition" \
+    "chaos with a broken link=$data/peers|^src/liveness/reach" \
+    "chaos with a stalled disk=$data/disk|^src/liveness/stalls|^src/coordinator/peer_disks" \
+    "chaos with a broken collection=^src/(health|node_report)/collections|^src/coordinator/shared_faults" \
+    "chaos without control nodes=$data/(control_thread|replica/fencing)" \
+    "damaged files=^storage/|$data/(storage|integrity)|^src/coordinator/damage"
+group 1 \
+    "simulation=^(raft|storage|verify/simulation)/|^src/(coordinator|liveness|metadata)|$data/agent" \
+    "migrations=^src/(migration|metadata/apply/migrations)" \
+    "model=^verify/model/|$data/replica|^src/metadata/apply/(migrations|reports|shards|splits)"
+group 1 \
+    "demo=^(verify/demo/|scripts/demo)" \
+    "openapi=^(tests/openapi/|src/api/(openapi|routes)|crates/protocol/src/wire)" \
+    "dashboard=^(src|tests)/ui/" \
+    "deploy=^(tests/)?deploy/" \
+    "default rustls=^(verify/interop/|crates/security/(Cargo|src/provider))" \
+    "ruvector=^examples/sidecar/ruvector/" \
+    "S3=^(tests/s3/|crates/backup/src/store/s3)"
