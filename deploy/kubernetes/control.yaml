@@ -71,7 +71,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ruvector-cluster}
       containers:
         - name: ruvector-cluster
-          image: ruvector-cluster:0.1.15
+          image: ruvector-cluster:0.1.16
           command: [ruvector-cluster]
           args:
             - server
