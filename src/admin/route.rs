@@ -2,13 +2,20 @@
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::wire::{PartitionRoute, Route, RouteRequest, RouteResponse, ShardRoute};
+use ruvector_cluster_protocol::wire::{
+    PartitionRoute, RouteBatch, RouteDetails, RouteHealth, RouteRequest, ShardRoute,
+};
 
 use super::caveats;
 use super::collections::reference;
 use super::failure::Failure;
-use super::output::{View, list, maybe};
+use super::output::{View, list, maybe, word};
 use super::target::Target;
+
+const KEY_COLUMNS: &[&str] =
+    &["SHARD", "PRIMARY", "ADDRESS", "REPLICAS", "KEY", "STATUS", "DOWN", "OUT-OF-SYNC"];
+const PARTITION_COLUMNS: &[&str] =
+    &["SHARD", "PRIMARY", "ADDRESS", "REPLICAS", "HASH", "STATUS", "DOWN", "OUT-OF-SYNC"];
 
 #[derive(clap::Args)]
 pub(super) struct Lookup {
@@ -32,18 +39,20 @@ impl Lookup {
             let call = in_collection(Call::get("/v1/route").query("partition", partition));
             let (json, PartitionRoute { hash, shards, .. }) = cluster.read(&call).await?;
             let rows = shards.into_iter().map(|route| row(hash.to_string(), route)).collect();
-            return target
-                .output
-                .print(&json, &table(&["SHARD", "PRIMARY", "ADDRESS", "REPLICAS", "HASH"], rows));
+            return target.output.print(&json, &table(PARTITION_COLUMNS, rows));
         }
         let request = RouteRequest { keys: self.keys };
         let call = in_collection(Call::write(Method::POST, "/v1/route", &request)?.unkeyed());
-        let (json, RouteResponse { routes, .. }) = cluster.read(&call).await?;
-        if self.collection.is_none() && routes.iter().all(|route| route.primary.is_none()) {
+        let (json, RouteBatch { routes, .. }) = cluster.read(&call).await?;
+        if self.collection.is_none() && routes.iter().all(|details| details.route.primary.is_none()) {
             caveats::note_unused_default(&cluster, "Name a collection with --collection.").await;
         }
-        let rows = routes.into_iter().map(|route: Route| row(route.key.clone(), route.into())).collect();
-        target.output.print(&json, &table(&["SHARD", "PRIMARY", "ADDRESS", "REPLICAS", "KEY"], rows))
+        let rows = routes.into_iter().map(|RouteDetails { route, health, .. }| {
+            let (key, mut route) = (route.key.clone(), ShardRoute::from(route));
+            route.health = health;
+            row(key, route)
+        });
+        target.output.print(&json, &table(KEY_COLUMNS, rows.collect()))
     }
 }
 
@@ -55,5 +64,8 @@ fn table(columns: &'static [&'static str], rows: Vec<Vec<String>>) -> View {
 fn row(subject: String, route: ShardRoute) -> Vec<String> {
     let (id, address) = route.primary.map(|primary| (primary.id, primary.addr)).unzip();
     let replicas = list(route.replicas.iter().map(|replica| &replica.id));
-    vec![route.shard.to_string(), maybe(id), maybe(address), replicas, subject, route.epoch.to_string()]
+    let RouteHealth { status, down, out_of_sync, .. } = route.health;
+    let mut row = vec![route.shard.to_string(), maybe(id), maybe(address), replicas, subject];
+    row.extend([maybe(status.as_ref().map(word)), list(down), list(out_of_sync), route.epoch.to_string()]);
+    row
 }

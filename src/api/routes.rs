@@ -22,9 +22,9 @@ use ruvector_cluster_protocol::wire::{
     CreateCollectionRequest, CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, Forecast,
     FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
     MigrateRequest, MigrationDetails, NodeHistory, PartitionRoute, PatchCollectionRequest, PatchNodeRequest,
-    PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest,
-    RouteResponse, RuntimeSettings, ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest,
-    UndropRequest, Verification, VerificationRequest, WatchResponse, WhatIfRequest,
+    PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest, RouteBatch, RouteDetails, RouteRequest,
+    RuntimeSettings, ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest,
+    Verification, VerificationRequest, WatchResponse, WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -77,9 +77,9 @@ pub const ROUTES: &[Route] = routes! {
     /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
     /// Returns the shard and nodes for a key, or the shards of a partition
-    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "partition", "collection", "consistency"]), () => Or<KeyRoute, PartitionRoute>, shards::route;
+    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "partition", "collection", "consistency"]), () => Or<RouteDetails, PartitionRoute>, shards::route;
     /// Returns the shards and nodes for up to 10,000 keys
-    POST   "/v1/route",                     Routing,  Any,                  Only(&["collection", "consistency"]), RouteRequest => RouteResponse, shards::route_many;
+    POST   "/v1/route",                     Routing,  Any,                  Only(&["collection", "consistency"]), RouteRequest => RouteBatch, shards::route_many;
     /// Lists shards
     GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "collection", "node", "rack", "zone", "status", "splitting", "consistency"]), () => Page<ShardDetails>, shards::list;
     /// Returns a shard

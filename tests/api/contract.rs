@@ -148,13 +148,13 @@ async fn shards(served: &Served) {
     assert!(shard.header("etag").is_some());
 
     let route = get(served, "/v1/route?key=vector-123").await;
-    has(&route, "", "key shard epoch primary replicas generation revision");
+    has(&route, "", "key shard epoch primary replicas generation revision status");
     has(&route, "primary", "id addr");
     has(&route, "replicas[]", "id addr");
     let keys = Some(json!({"keys": ["a", "b"]}));
     let routes = call(&served.api, "POST", "/v1/route", keys, 200).await;
     has(&routes, "", "revision routes");
-    has(&routes, "routes[]", "key shard epoch primary replicas generation revision");
+    has(&routes, "routes[]", "key shard epoch primary replicas generation revision status");
 
     let map = get(served, "/v1/map").await;
     has(

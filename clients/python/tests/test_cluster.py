@@ -379,4 +379,6 @@ def _migrations_in(told: list[WatchEvent]) -> Iterator[Migration]:
 
 def _as_told(route: Route) -> dict[str, Any]:
     told = dataclasses.asdict(route)
-    return {**told, "replicas": list(told["replicas"])}
+    # A control node omits these lists while they are empty.
+    marked = {name: list(ids) for name in ("down", "out_of_sync") if (ids := told.pop(name))}
+    return {**told, **marked, "replicas": list(told["replicas"])}

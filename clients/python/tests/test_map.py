@@ -65,6 +65,19 @@ class Routing(Scripted):
         self.assertEqual([node.addr for node in route.replicas], ["d2:1"], "a node that is gone has no address")
         self.assertIn("consistency=stale", node.asked[0].target)
 
+    def test_route_marks_nodes_that_are_down_or_out_of_sync(self) -> None:
+        def marks(in_sync: list[str], down: tuple[str, ...]) -> tuple[str, tuple[str, ...], tuple[str, ...]]:
+            whole = map_at(7, shards=[{"epoch": 1, "primary": "d1", "replicas": ["d2", "gone"], "in_sync": in_sync}] * 4)
+            for name in down:
+                whole["nodes"][name]["status"] = "down"
+            route = self.client(self.node(lambda _: Reply(200, whole)).addr).route("k")
+            return route.status, route.down, route.out_of_sync
+
+        self.assertEqual(marks(["d1", "d2"], ()), ("active", (), ()))
+        self.assertEqual(marks(["d1", "d2"], ("d2",)), ("degraded", ("d2",), ()))
+        self.assertEqual(marks(["d1"], ()), ("degraded", (), ("d2",)))
+        self.assertEqual(marks(["d1"], ("d1", "d2")), ("unavailable", ("d1", "d2"), ("d2",)))
+
     def test_older_map_is_ignored_and_not_refetched_repeatedly(self) -> None:
         clock, said = VirtualClock(self), [map_at(9), *[map_at(8)] * 1_000]
         node = self.node(lambda _: Reply(200, said.pop(0)))

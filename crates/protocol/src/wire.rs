@@ -12,6 +12,8 @@
 //! |---|---|---|
 //! | map | [`FullShardMap`] | [`ShardMap`] |
 //! | shard | [`ShardDetails`] | [`Shard`] |
+//! | route | [`RouteDetails`] | [`Route`] |
+//! | routes of several keys | [`RouteBatch`] | [`RouteResponse`] |
 //! | heartbeat | [`FullHeartbeat`] | |
 //! | response to a heartbeat | [`FullHeartbeatResponse`] | [`HeartbeatResponse`] |
 //! | assignments | [`FullAssignments`] | [`AssignmentsResponse`] |
@@ -37,6 +39,7 @@ mod node;
 pub mod operator;
 mod partition;
 mod problem;
+mod route;
 pub mod security;
 mod settings;
 mod shard;
@@ -60,6 +63,7 @@ pub use integrity::*;
 pub use node::*;
 pub use partition::*;
 pub use problem::*;
+pub use route::*;
 pub use settings::*;
 pub use shard::*;
 pub use space::*;

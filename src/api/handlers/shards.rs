@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteRequest, RouteResponse, ShardStatus,
+    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteBatch, RouteRequest, ShardStatus,
 };
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -201,5 +201,5 @@ pub(crate) async fn route_many(
         view::route_in(&state, collection.id, key).ok_or_else(no_route)
     });
     let routes = routes.collect::<Result<_, _>>()?;
-    response::ok(state.revision(), &RouteResponse { revision: state.revision(), routes })
+    response::ok(state.revision(), &RouteBatch::new(state.revision(), routes))
 }

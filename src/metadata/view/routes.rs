@@ -2,22 +2,25 @@
 
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{PartitionRoute, Route, RouteNode, ShardRoute};
+use ruvector_cluster_protocol::wire::{
+    PartitionRoute, Route, RouteDetails, RouteHealth, RouteNode, ShardRoute,
+};
 
 use crate::metadata::Metadata;
 use crate::metadata::collections::CollectionRow;
 
 /// Returns the shard and nodes for a key of `default`, or `None` before bootstrap.
 pub fn route(state: &Metadata, key: &str) -> Option<Route> {
-    route_in(state, CollectionId::DEFAULT, key)
+    route_in(state, CollectionId::DEFAULT, key).map(|details| details.route)
 }
 
 /// Returns the shard and nodes for a key, or `None` if there is no such collection.
-pub(crate) fn route_in(state: &Metadata, collection: CollectionId, key: &str) -> Option<Route> {
+pub(crate) fn route_in(state: &Metadata, collection: CollectionId, key: &str) -> Option<RouteDetails> {
     let (generation, revision) = (state.founded()?.generation, state.revision());
-    let ShardRoute { shard, epoch, primary, replicas, .. } =
+    let ShardRoute { shard, epoch, primary, replicas, health, .. } =
         shard_route(state, state.shard_of_key_in(collection, key)?)?;
-    Some(Route { key: key.to_owned(), shard, epoch, primary, replicas, generation, revision })
+    let route = Route { key: key.to_owned(), shard, epoch, primary, replicas, generation, revision };
+    Some(RouteDetails::new(route, health))
 }
 
 /// Returns the shards and nodes for a partition of `collection`.
@@ -31,9 +34,26 @@ pub(crate) fn partition_route(
     Some(PartitionRoute::new(partition, shards, state.founded()?.generation, state.revision()))
 }
 
+/// Looks each node up only once, since this runs for every routed key.
 fn shard_route(state: &Metadata, id: ShardId) -> Option<ShardRoute> {
     let row = state.shard(id)?;
-    let at = |id: &NodeId| state.node(id).map(|node| RouteNode { id: id.clone(), addr: node.addr.clone() });
-    let replicas = row.replicas.iter().filter_map(at).collect();
-    Some(ShardRoute::new(id, row.epoch, row.primary.as_ref().and_then(at), replicas))
+    let (mut health, mut alive) = (RouteHealth::default(), 0);
+    let mut at = |id: &NodeId| {
+        let (node, is_in_sync) = (state.node(id)?, row.in_sync.contains(id));
+        if node.is_down() {
+            health.down.push(id.clone());
+        }
+        if !is_in_sync {
+            health.out_of_sync.push(id.clone());
+        }
+        alive += usize::from(is_in_sync && !node.is_down());
+        Some(RouteNode { id: id.clone(), addr: node.addr.clone() })
+    };
+    let primary = row.primary.as_ref().and_then(&mut at);
+    let mut route = ShardRoute::new(id, row.epoch, primary, row.replicas.iter().filter_map(at).collect());
+    // A migration's target may be in sync, although no route names it yet.
+    alive += row.learners.iter().filter(|id| row.in_sync.contains(id) && state.is_alive(id)).count();
+    health.status = Some(state.shard_status_with(row, || alive));
+    route.health = health;
+    Some(route)
 }

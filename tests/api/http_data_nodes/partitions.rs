@@ -54,7 +54,7 @@ async fn manual_split_spreads_the_reported_partition_in_routes_map_and_watch() {
     assert_eq!(world.run("route --collection docs --partition acme -o name"), "1\n2\n");
     let key = world.get("/v1/route?collection=docs&key=%C3%A9/1").await;
     let partition = world.get("/v1/route?collection=docs&partition=%C3%A9").await;
-    let shards = json!([{"shard": key["shard"], "epoch": 3, "primary": key["primary"], "replicas": []}]);
+    let shards = json!([{"shard": key["shard"], "epoch": 3, "primary": key["primary"], "replicas": [], "status": "active"}]);
     assert_eq!((&partition["shards"], &partition["hash"]), (&shards, &json!(PartitionHash::of("é"))));
 
     let map = world.get("/v1/map").await;

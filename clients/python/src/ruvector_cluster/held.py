@@ -28,7 +28,7 @@ from .errors import BadAnswer, UnknownHash
 from .hashing import KEY_HASH, SHARD_HASH
 from .identity import is_later_restore
 from .key_spaces import KeySpace, by_name
-from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, Shard, ShardMap, SplitOffShard
+from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, Shard, ShardMap, ShardStatus, SplitOffShard
 from .model.collections import DEFAULT_COLLECTION
 from .partitions import check_has_partition, not_partitioned, partition_name, prefix_of
 
@@ -58,6 +58,8 @@ class HeldMap:
     def _forget(self) -> None:
         self._version: Optional[tuple[int, int]] = None
         self._cluster_id = ""
+        # That of `default`. A change of it arrives as a whole map.
+        self._replication_factor = 0
         self._spaces: dict[int, KeySpace] = {}
         # Replaced as a whole, so that a name can be resolved, and keys can be hashed, without the lock.
         self._names: dict[str, KeySpace] = {}
@@ -131,7 +133,7 @@ class HeldMap:
                 return
             self._version, self._cluster_id = version, whole.cluster_id
             self._spaces, self._names = spaces, by_name(spaces.values())
-            self._nodes, self._rows = dict(whole.nodes), rows
+            self._nodes, self._rows, self._replication_factor = dict(whole.nodes), rows, whole.replication_factor
             self._note_current()
 
     def take(self, event: WatchEvent, said_by: str) -> None:
@@ -248,16 +250,24 @@ class HeldMap:
                 located = locate(current)
             generation, revision = self._version
             rows = {shard: self._rows[shard] for _, shard in located}
-            names = {name for row in rows.values() for name in (row.primary, *row.replicas) if name is not None}
-            nodes = {name: NodeAddr(name, self._nodes[name].addr) for name in names if name in self._nodes}
+            names = {name for row in rows.values() for name in (row.primary, *row.replicas, *row.in_sync) if name is not None}
+            nodes = {name: self._nodes[name] for name in names if name in self._nodes}
+            factor = current.record.replication_factor if current.record is not None and current.id != 0 else self._replication_factor
         # Outside the lock, which an event loop may be waiting for.
-        routes = []
-        for key, shard in located:
-            row = rows[shard]
-            primary = None if row.primary is None else nodes.get(row.primary)
-            replicas = tuple(nodes[name] for name in row.replicas if name in nodes)
-            routes.append(Route(key, shard, row.epoch, primary, replicas, generation, revision))
-        return routes
+        addrs = {name: NodeAddr(name, node.addr) for name, node in nodes.items()}
+        alive = {name for name, node in nodes.items() if node.status != "down"}
+        parts = {}
+        for shard, row in rows.items():
+            primary = None if row.primary is None else addrs.get(row.primary)
+            replicas = tuple([addrs[name] for name in row.replicas if name in addrs])
+            serving, named = alive.intersection(row.in_sync), (row.primary, *row.replicas)
+            down: tuple[str, ...] = ()
+            out_of_sync: tuple[str, ...] = ()
+            if not serving.issuperset(named):
+                down = tuple(name for name in named if name in addrs and name not in alive)
+                out_of_sync = tuple(name for name in named if name in addrs and name not in row.in_sync)
+            parts[shard] = (row.epoch, primary, replicas, generation, revision, _status(row, len(serving), factor), down, out_of_sync)
+        return [Route(key, shard, *parts[shard]) for key, shard in located]
 
     def in_sync(self, shard: int) -> list[NodeAddr]:
         """The data nodes that have an in-sync copy of `shard`, and are not down."""
@@ -285,6 +295,15 @@ class HeldMap:
         """The data nodes that are not down."""
         with self._lock:
             return [NodeAddr(name, node.addr) for name, node in self._nodes.items() if node.status != "down"]
+
+
+def _status(row: MapShard, serving: int, factor: int) -> ShardStatus:
+    """`serving` counts the in-sync copies on live nodes."""
+    if row.primary is None:
+        return "unassigned"
+    if serving == 0:
+        return "unavailable"
+    return "degraded" if serving < factor else "active"
 
 
 def _check_shards(said_by: str, first: int, num_shards: int, shards: Sequence[MapShard], split_off: Sequence[SplitOffShard]) -> None:

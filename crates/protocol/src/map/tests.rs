@@ -376,3 +376,18 @@ fn released_methods_handle_the_shards_from_bootstrap() {
     assert_eq!(cache.get().unwrap().to_wire(), map(1, 11));
     assert_eq!(CompactMap::from_wire(map(1, 10)).to_full(), map(1, 10).into());
 }
+
+#[test]
+fn cached_route_marks_nodes_that_are_down_or_out_of_sync() {
+    let health = |in_sync: &[&str], down: &[&str]| {
+        let (mut map, cache) = (map(1, 10), MapCache::new());
+        map.shards.iter_mut().for_each(|row| row.in_sync = in_sync.iter().copied().map(node).collect());
+        down.iter().for_each(|id| map.nodes.get_mut(&node(id)).unwrap().status = NodeStatus::Down);
+        cache.install_full(map.into());
+        serde_json::to_string(&cache.route("k").unwrap().health()).unwrap()
+    };
+    assert_eq!(health(&["d1", "d2"], &[]), r#"{"status":"active"}"#);
+    assert_eq!(health(&["d1", "d2"], &["d2"]), r#"{"status":"degraded","down":["d2"]}"#);
+    assert_eq!(health(&["d1"], &[]), r#"{"status":"degraded","out_of_sync":["d2"]}"#);
+    assert_eq!(health(&["d1"], &["d1"]), r#"{"status":"unavailable","down":["d1"],"out_of_sync":["d2"]}"#);
+}

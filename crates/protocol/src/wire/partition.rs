@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Route, RouteNode};
+use super::{Route, RouteHealth, RouteNode};
 use crate::hashing::{Partition, PartitionHash};
 use crate::ids::{Epoch, Revision, ShardId};
 
@@ -67,12 +67,15 @@ pub struct ShardRoute {
     pub primary: Option<RouteNode>,
     /// The other nodes with a full copy.
     pub replicas: Vec<RouteNode>,
+    /// The state of the shard and of those nodes.
+    #[serde(flatten)]
+    pub health: RouteHealth,
 }
 
 impl ShardRoute {
-    /// Creates an entry.
+    /// Creates an entry whose health is unknown.
     pub fn new(shard: ShardId, epoch: Epoch, primary: Option<RouteNode>, replicas: Vec<RouteNode>) -> Self {
-        Self { shard, epoch, primary, replicas }
+        Self { shard, epoch, primary, replicas, health: RouteHealth::default() }
     }
 }
 

@@ -115,6 +115,13 @@ class Route:
     #: The version of the map that the route came from. Versions are ordered by generation, then revision.
     generation: int
     revision: int
+    #: By the live in-sync copies: unassigned, active, degraded or unavailable. The map doesn't show that a shard is initializing or
+    #: migrating, or that a live node has lost the last copy. `Shard.status` does.
+    status: Open[ShardStatus] = field(default="active", compare=False)
+    #: The ids of the route's nodes that are declared down.
+    down: tuple[str, ...] = field(default=(), compare=False)
+    #: The ids of the route's nodes whose copies may lack acknowledged writes.
+    out_of_sync: tuple[str, ...] = field(default=(), compare=False)
 
 
 @open_dataclass

@@ -7,7 +7,8 @@ use crate::control::{Call, ControlClient, ControlError};
 use crate::ids::{CollectionId, Revision};
 use crate::wire::{
     AliasChange, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
-    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, Time, UndropRequest,
+    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, RouteBatch, RouteRequest, Time,
+    UndropRequest,
 };
 
 /// Each method that changes a collection returns once the change is committed. [`ControlClient::collection`] then waits until
@@ -109,6 +110,15 @@ impl ControlClient {
             &BackupReport { started_at },
         )?;
         Ok(self.send(&call).await?.body)
+    }
+
+    /// Sends `POST /v1/route`. A [`Router`](crate::router::Router) finds the same nodes without a request.
+    ///
+    /// # Errors
+    /// [`ControlError`]: 404 if there is no such collection, and 422 for over 10,000 keys or a key that lacks its partition.
+    pub async fn route_keys(&self, collection: &str, keys: Vec<String>) -> Result<RouteBatch, ControlError> {
+        let call = Call::write(Method::POST, "/v1/route", &RouteRequest { keys })?;
+        Ok(self.send(&call.unkeyed().query("collection", collection)).await?.body)
     }
 
     /// Sends `GET /v1/route` for a partition. A [`Router`](crate::router::Router) finds the same shards without a request.
