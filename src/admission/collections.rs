@@ -1,4 +1,4 @@
-//! Turns the requests about collections into commands. `apply` checks their names and bounds.
+//! Turns the requests about collections into commands. `apply` checks their names and sizes.
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{AliasChange, CreateCollectionRequest, PatchCollectionRequest};
@@ -10,7 +10,7 @@ use crate::metadata::Metadata;
 use crate::metadata::collections::{
     AliasEdit, CollectionCommand, CollectionRow, NewCollection, SettingsChange,
 };
-use crate::metadata::view::collections::{config_text, rules};
+use crate::metadata::view::collections::{MAX_CONFIG_DEPTH, config_text, is_readable, rules};
 
 /// How long a dropped collection can be undropped, unless the request says otherwise.
 const DEFAULT_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -30,6 +30,11 @@ pub(crate) fn check_look_up(state: &Metadata, row: &CollectionRow, node: &NodeId
 
 pub(crate) fn plan_creation(request: CreateCollectionRequest) -> Result<CollectionCommand, Refusal> {
     let CreateCollectionRequest { replication_factor, min_in_sync, num_shards, .. } = request;
+    if let Some((key, _)) = request.config.iter().find(|(key, value)| !is_readable(key, value)) {
+        return Err(Refusal::invalid(format!(
+            "data nodes could not parse the field `config.{key:.64}`: a config may be nested at most {MAX_CONFIG_DEPTH} levels deep"
+        )));
+    }
     let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
     let split_auto = checked_split_auto(request.split_auto, request.split_bytes)?;
     Ok(CollectionCommand::Create(NewCollection {

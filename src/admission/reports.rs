@@ -37,7 +37,7 @@ pub(crate) fn plan_reports(node: &NodeId, incarnation: Incarnation, reports: &[R
 }
 
 /// Returns whether the report has nothing to commit.
-fn is_progress_only(report: &Report) -> bool {
+pub(crate) fn is_progress_only(report: &Report) -> bool {
     let Report { done, error, retired, lost, in_sync_set, .. } = report;
     !done && error.is_none() && !retired && !lost && in_sync_set.is_none()
 }
@@ -80,7 +80,7 @@ impl Batch<'_> {
         let explain =
             |(index, (result, unknown)): (usize, (ReportResult, Vec<String>))| match index < MAX_BATCH {
                 true => self.explain(&reports[index], result, unknown),
-                // Only the body's size limits the number of soft reports. This keeps the response in proportion to it.
+                // A request may have far more progress reports. This keeps the response in proportion to it.
                 false => ExplainedResult { result, detail: None, ignored: unknown },
             };
         results.into_iter().zip(unknown).enumerate().map(explain).collect()

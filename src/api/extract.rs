@@ -6,6 +6,8 @@
 //!
 //! Each error names the offending field or header. This module doesn't read the replicated state.
 
+mod bounded;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -23,10 +25,12 @@ use ruvector_cluster_protocol::ids::Revision;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use self::bounded::Budget;
 use crate::admission::nodes::Existence;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
+use crate::api::limits::PARSED_LIMIT_BYTES;
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::Params;
 use crate::metadata::{RejectionCode, RequestKey};
@@ -147,9 +151,13 @@ impl Extract for Option<RowView> {
 }
 
 /// Parses a JSON body and collects the ignored fields in `ignored`. Most body types reject unknown fields instead. An
-/// empty body counts as `{}`.
-fn parse_json<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, HttpError> {
-    parse_exactly(bytes, ignored).or_else(|error| {
+/// empty body counts as `{}`. Its lists and maps may take `limit_bytes` of memory.
+fn parse_json<T: DeserializeOwned>(
+    bytes: &[u8],
+    limit_bytes: usize,
+    ignored: &mut Vec<String>,
+) -> Result<T, HttpError> {
+    parse_exactly(bytes, limit_bytes, ignored).or_else(|error| {
         // JSON Schema and many clients treat 60000.0 as an integer, but serde doesn't.
         let may_be_whole =
             error.detail.contains("invalid type: floating point") && bytes.len() <= MAX_REREAD_BYTES;
@@ -158,7 +166,7 @@ fn parse_json<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> R
         };
         make_integers(&mut json);
         ignored.clear();
-        parse_exactly(json.to_string().as_bytes(), ignored)
+        parse_exactly(json.to_string().as_bytes(), limit_bytes, ignored)
     })
 }
 
@@ -179,7 +187,11 @@ fn make_integers(json: &mut Value) {
     }
 }
 
-fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, HttpError> {
+fn parse_exactly<T: DeserializeOwned>(
+    bytes: &[u8],
+    limit_bytes: usize,
+    ignored: &mut Vec<String>,
+) -> Result<T, HttpError> {
     let mut has_dry_run = false;
     let mut ignore = |name: String| {
         has_dry_run |= name.replace(['_', '-'], "").eq_ignore_ascii_case("dryrun");
@@ -193,14 +205,17 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
         return Err(HttpError::malformed("the body is not a JSON object"));
     }
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let mut track = serde_path_to_error::Track::new();
-    let tracked = serde_path_to_error::Deserializer::new(&mut deserializer, &mut track);
+    let (mut track, budget) = (serde_path_to_error::Track::new(), Budget::new(limit_bytes));
+    let tracked = serde_path_to_error::Deserializer::new(budget.bound(&mut deserializer), &mut track);
     let value = serde_ignored::deserialize(tracked, |path| ignore(path.to_string())).map_err(
         |cause: serde_json::Error| {
             let field = track.path();
             let path = field.to_string();
             let expected = if cause.is_syntax() { expected_variants::<T>(bytes, &field) } else { None };
-            if let Some(expected) = expected {
+            if budget.has_refused() {
+                let place = if path == "." { "the body".to_owned() } else { format!("field `{path:.128}`") };
+                HttpError::invalid(format!("{place}: {cause}"))
+            } else if let Some(expected) = expected {
                 HttpError::malformed(format!("field `{path}`: invalid type, {expected}"))
             } else if cause.is_syntax() || cause.is_eof() {
                 let location = if path == "." { String::new() } else { format!(", in field `{path}`") };
@@ -249,7 +264,7 @@ pub(crate) struct JsonBody<T>(pub T);
 
 impl<T: DeserializeOwned> Extract for JsonBody<T> {
     fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
-        parse_json(&request.body, &mut Vec::new()).map(Self)
+        parse_json(&request.body, PARSED_LIMIT_BYTES, &mut Vec::new()).map(Self)
     }
 }
 
@@ -278,11 +293,16 @@ pub(crate) struct Write<T> {
 const MAX_IGNORED: usize = 16;
 
 impl<T: DeserializeOwned> Write<T> {
-    /// Parses the headers and the decoded body of a write.
+    /// Parses the headers and the decoded body of a write. The body's lists and maps may take `limit_bytes` of memory.
     ///
     /// # Errors
-    /// 400 naming the field or header, or 412 for a weak ETag.
-    pub(crate) fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, HttpError> {
+    /// 400 naming the field or header, 412 for a weak ETag, or 422 beyond the limit.
+    pub(crate) fn parse(
+        parts: &Parts,
+        caller: &Caller,
+        body: &[u8],
+        limit_bytes: usize,
+    ) -> Result<Self, HttpError> {
         let with_query =
             parts.uri.path_and_query().filter(|_| parts.uri.query().is_some_and(|query| !query.is_empty()));
         let target = with_query.map_or(parts.uri.path(), |target| target.as_str());
@@ -290,14 +310,14 @@ impl<T: DeserializeOwned> Write<T> {
             .map(|key| RequestKey { key, fingerprint: fingerprint(parts.method.as_str(), target, body) });
         let (if_match, existence) = conditions(&parts.headers)?;
         let mut ignored = Vec::new();
-        let body = parse_json(body, &mut ignored)?;
+        let body = parse_json(body, limit_bytes, &mut ignored)?;
         Ok(Self { caller: caller.clone(), key, if_match, existence, body, ignored })
     }
 }
 
 impl<T: DeserializeOwned> Extract for Write<T> {
     fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
-        Self::parse(request.parts, &request.caller, &request.body)
+        Self::parse(request.parts, &request.caller, &request.body, PARSED_LIMIT_BYTES)
     }
 }
 

@@ -15,6 +15,15 @@ pub(crate) const BODY_LIMIT_BYTES: usize = 1 << 20;
 /// The body size limit of heartbeats and reports.
 pub(crate) const LARGE_BODY_LIMIT_BYTES: usize = 16 << 20;
 
+/// The memory that the lists and maps of most bodies may take once parsed. The largest valid ones take under 1 MiB.
+pub(crate) const PARSED_LIMIT_BYTES: usize = 4 << 20;
+
+/// The same for heartbeats and reports. It fits as many copies as the largest body can list.
+pub(crate) const LARGE_PARSED_LIMIT_BYTES: usize = 2 * LARGE_BODY_LIMIT_BYTES;
+
+/// The most memory that a byte of a collection's config takes once parsed: `{"":}` needs a whole node of a map.
+pub(crate) const PARSED_PER_CONFIG_BYTE: usize = 256;
+
 /// The kind of permit that a request to the leader needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {

@@ -48,6 +48,9 @@ pub(crate) const KNOWS_PARTITIONS: u32 = 10;
 /// The maximum number of named collections, including dropped ones.
 pub(crate) const MAX_COLLECTIONS: usize = 256;
 
+/// The limit of a collection's config, and of its placement rules.
+pub(crate) const MAX_JSON_BYTES: usize = 4 << 10;
+
 /// A collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,6 +1,7 @@
 //! `POST /v1/nodes/{id}/reports`: receives a data node's reports about its assignments, and proposes the reports to Raft as a
 //! command.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,17 +9,21 @@ use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use ruvector_cluster_protocol::wire::Report;
 use schemars::JsonSchema;
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::admission::reports::{Batch, ExplainedResult, plan_reports};
+use crate::admission::reports::{Batch, ExplainedResult, is_progress_only, plan_reports};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
-use crate::api::extract::Write;
+use crate::api::extract::{Extract, Incoming, Write};
+use crate::api::limits::LARGE_PARSED_LIMIT_BYTES;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::coordinator::minority::must_wait;
 use crate::metadata::{Answer, MAX_BATCH};
 
+/// The most reports in a request, including progress reports: one for each migration that a policy can allow.
+const MAX_REPORTS: usize = 100_000;
 /// The maximum number of unknown fields that a result lists, and the maximum length of each name.
 const MAX_IGNORED: usize = 16;
 const MAX_NAME_CHARS: usize = 128;
@@ -32,7 +37,52 @@ pub(crate) struct ReportsRequest {
     incarnation: Incarnation,
     /// Each report is accepted or rejected independently.
     #[schemars(with = "Vec<Report>")]
-    reports: Vec<ParsedReport>,
+    reports: Reports,
+}
+
+/// A write with a large body.
+pub(crate) struct ReportsWrite(Write<ReportsRequest>);
+
+impl Extract for ReportsWrite {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
+        Write::parse(request.parts, &request.caller, &request.body, LARGE_PARSED_LIMIT_BYTES).map(Self)
+    }
+}
+
+/// The reports of a request, as far as they are within the limits.
+#[derive(Default)]
+struct Reports {
+    reports: Vec<Report>,
+    /// The names of each report's unknown fields.
+    unknown: Vec<Vec<String>>,
+    is_truncated: bool,
+}
+
+impl<'de> Deserialize<'de> for Reports {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Reports {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self, A::Error> {
+        let mut proposed = 0;
+        while let Some(ParsedReport(report, unknown)) = elements.next_element()? {
+            proposed += usize::from(!is_progress_only(&report));
+            if proposed > MAX_BATCH || self.reports.len() == MAX_REPORTS {
+                return IgnoredAny.visit_seq(elements).map(|_| Self { is_truncated: true, ..self });
+            }
+            self.reports.push(report);
+            self.unknown.push(unknown);
+        }
+        Ok(self)
+    }
 }
 
 /// A report with the names of its unknown fields.
@@ -67,11 +117,15 @@ pub(crate) struct ReportsResponse {
 pub(crate) async fn report(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
-    write: Write<ReportsRequest>,
+    ReportsWrite(write): ReportsWrite,
 ) -> HandlerResult {
     let id = node_id(&id)?;
-    let ReportsRequest { incarnation, reports } = write.body;
-    let (reports, unknown): (Vec<_>, Vec<_>) = reports.into_iter().map(|parsed| (parsed.0, parsed.1)).unzip();
+    let ReportsRequest { incarnation, reports: Reports { reports, unknown, is_truncated } } = write.body;
+    if is_truncated {
+        return Err(HttpError::invalid(format!(
+            "too many reports for one request: at most {MAX_BATCH}, or {MAX_REPORTS} with those that only report progress"
+        )));
+    }
     hold_minority_proposals(&app, &id, &reports).await;
     let before = app.published();
     // With an idempotency key the state machine decides, because it knows whether this is a retry.

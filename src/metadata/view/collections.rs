@@ -6,10 +6,30 @@ use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{
     AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, PlacementRules, Time,
 };
+use serde_json::Value;
 
 use super::time;
 use crate::metadata::Metadata;
 use crate::metadata::collections::{CollectionRow, CollectionSettings, Rules};
+
+/// The most levels of a config, including its own. serde_json reads 127, and no document puts more than 7 around a config.
+pub(crate) const MAX_CONFIG_DEPTH: usize = 118;
+
+/// serde_json takes an object that begins with this key for its internal raw value, and fails on the whole document.
+pub(crate) const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+
+/// Returns whether readers can parse a document that has a config with this field.
+pub(crate) fn is_readable(key: &str, value: &Value) -> bool {
+    key != RESERVED_KEY && fits(value, MAX_CONFIG_DEPTH - 1)
+}
+
+fn fits(value: &Value, levels: usize) -> bool {
+    match value {
+        Value::Array(items) => levels > 0 && items.iter().all(|item| fits(item, levels - 1)),
+        Value::Object(fields) => levels > 0 && fields.values().all(|field| fits(field, levels - 1)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
+    }
+}
 
 /// Converts a collection's row.
 pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord {
@@ -30,6 +50,8 @@ pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord 
     (record.split_auto, record.partition_separator) = (split_auto, row.partition_separator);
     // The proposer has encoded it from an object.
     record.config = serde_json::from_str(&row.config).unwrap_or_default();
+    // An older build, its snapshot or a data node's record may have brought such a field. It would stop every reader of the map.
+    record.config.retain(|key, value| is_readable(key, value));
     record.placement.require = row.placement.require.clone();
     record.placement.exclude = row.placement.exclude.clone();
     (record.created, record.revision) = (row.created, row.revision);
@@ -76,7 +98,7 @@ pub(crate) fn row(record: &CollectionRecord) -> CollectionRow {
 
 /// Encodes a config for the log.
 pub(crate) fn config_text(config: &CollectionConfig) -> String {
-    serde_json::Value::from(config.clone()).to_string()
+    Value::from(config.clone()).to_string()
 }
 
 /// Converts placement rules for the log.
@@ -94,4 +116,18 @@ pub(crate) fn assigned(state: &Metadata, shards: impl Iterator<Item = ShardId>) 
         Some(AssignedCollection::new(record(state, state.tables.collections.get(&id)?), shards))
     };
     by_id.into_iter().filter_map(entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Older builds accepted these configs, so a log, a snapshot or a data node's record may have them.
+    #[test]
+    fn record_omits_the_fields_that_readers_cannot_parse() {
+        let deep = format!("{}{}", "[".repeat(125), "]".repeat(125));
+        let config = format!(r#"{{"{RESERVED_KEY}":"x","deep":{deep},"dimensions":4}}"#);
+        let row = CollectionRow { config, ..row(&CollectionRecord::default()) };
+        assert_eq!(config_text(&record(&Metadata::new(), &row).config), r#"{"dimensions":4}"#);
+    }
 }

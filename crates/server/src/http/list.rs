@@ -8,24 +8,24 @@ use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
 
 use super::batch::MAX_ROWS;
 
-/// The first [`MAX_ROWS`] elements of a list. The caller must reject a longer list.
-pub struct List<T> {
+/// The first `MAX` elements of a list. The caller must reject a longer list.
+pub struct List<T, const MAX: usize = MAX_ROWS> {
     /// The elements that were kept.
     pub items: Vec<T>,
     /// The number of elements in the request.
     pub count: usize,
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_seq(ListVisitor(PhantomData))
     }
 }
 
-struct ListVisitor<T>(PhantomData<T>);
+struct ListVisitor<T, const MAX: usize>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
-    type Value = List<T>;
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T, MAX> {
+    type Value = List<T, MAX>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an array")
@@ -33,9 +33,9 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
         let parsed = std::iter::from_fn(|| elements.next_element().transpose());
-        let items: Vec<T> = parsed.take(MAX_ROWS).collect::<Result<_, _>>()?;
+        let items: Vec<T> = parsed.take(MAX).collect::<Result<_, _>>()?;
         let mut count = items.len();
-        while count >= MAX_ROWS && elements.next_element::<IgnoredAny>()?.is_some() {
+        while count >= MAX && elements.next_element::<IgnoredAny>()?.is_some() {
             count += 1;
         }
         Ok(List { items, count })

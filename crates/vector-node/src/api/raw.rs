@@ -49,7 +49,7 @@ impl<S: Store> RawService for Service<S> {
             value::decode::<Box<RawValue>>(value).map_err(|error| ApiError::malformed(error.to_string()))?;
         value_of(
             id,
-            Components(vector),
+            Components::from(vector),
             metadata.as_deref().filter(|json| json.get() != "null"),
             &self.options,
         )

@@ -51,7 +51,7 @@ struct SearchBody {
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `searches`")]
 struct BatchBody {
-    searches: List<SearchBody>,
+    searches: List<SearchBody, MAX_SEARCHES>,
     partial: Option<bool>,
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,

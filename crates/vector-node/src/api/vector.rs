@@ -4,29 +4,36 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ruvector_cluster_server::http::ApiError;
+use ruvector_cluster_data_node::node::MAX_VALUE_BYTES;
+use ruvector_cluster_server::http::{ApiError, List};
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{self, Deserialize, Deserializer, SeqAccess, Visitor};
 
 use crate::store::{Metric, StoreOptions};
 use crate::value;
 
+/// No point can store more components.
+const MAX_COMPONENTS: usize = MAX_VALUE_BYTES / size_of::<f32>();
+
 /// The components of a vector, before they are validated.
-pub(super) struct Components(pub(super) Vec<f32>);
+pub(super) struct Components(List<f32, MAX_COMPONENTS>);
+
+impl From<Vec<f32>> for Components {
+    fn from(items: Vec<f32>) -> Self {
+        Self(List { count: items.len(), items })
+    }
+}
 
 impl Components {
     /// # Errors
     /// 422 if a node with these options can't store or compare the vector.
     pub(super) fn validate(self, options: &StoreOptions) -> Result<Vec<f32>, ApiError> {
-        let (Self(vector), dimensions) = (self, options.dimensions);
+        let (Self(List { items: vector, count }), dimensions) = (self, options.dimensions);
         let source =
             |name| if options.is_named { format!("the collection's `{name}`") } else { format!("--{name}") };
-        let why = if vector.len() != dimensions {
+        let why = if count != dimensions || count > vector.len() {
             let noun = if dimensions == 1 { "component" } else { "components" };
-            format!(
-                "the vector must have {dimensions} {noun} ({}), but has {}",
-                source("dimensions"),
-                vector.len()
-            )
+            format!("the vector must have {dimensions} {noun} ({}), but has {count}", source("dimensions"))
         } else if let Some(at) = vector.iter().position(|component| !component.is_finite()) {
             let what = if vector[at].is_nan() { "NaN" } else { "beyond the range of a 32-bit float" };
             format!("vector[{at}] is {what}")
@@ -41,21 +48,21 @@ impl Components {
 
 impl<'de> Deserialize<'de> for Components {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(ComponentsVisitor).map(Self)
+        deserializer.deserialize_any(ComponentsVisitor)
     }
 }
 
 struct ComponentsVisitor;
 
 impl<'de> Visitor<'de> for ComponentsVisitor {
-    type Value = Vec<f32>;
+    type Value = Components;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an array of numbers, or base64 of little-endian 32-bit floats")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Self::Value, A::Error> {
-        std::iter::from_fn(|| numbers.next_element().transpose()).collect()
+    fn visit_seq<A: SeqAccess<'de>>(self, numbers: A) -> Result<Self::Value, A::Error> {
+        List::deserialize(SeqAccessDeserializer::new(numbers)).map(Components)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
@@ -70,6 +77,18 @@ impl<'de> Visitor<'de> for ComponentsVisitor {
                 bytes.len()
             )));
         }
-        Ok(value::floats(&bytes))
+        Ok(value::floats(&bytes).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn components_that_no_point_can_store_are_counted_but_not_kept() {
+        let json = format!("[{}1]", "1,".repeat(MAX_COMPONENTS));
+        let Components(list) = serde_json::from_str(&json).unwrap();
+        assert_eq!((list.items.len(), list.count), (MAX_COMPONENTS, MAX_COMPONENTS + 1));
     }
 }

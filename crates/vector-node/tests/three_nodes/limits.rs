@@ -276,6 +276,25 @@ impl Limited {
     }
 }
 
+/// The fields of an update were parsed before their size was checked, which took 13 times the body.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_update_is_refused_before_its_fields_are_parsed() {
+    let (coordinator, dir) =
+        (Coordinator::start(CoordinatorOptions::default()).await, tempfile::tempdir().unwrap());
+    let node = Limited::start("-S -n 256", &coordinator, dir.path());
+    coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;
+    let peak_bytes = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.process.id())).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
+        kib.unwrap().parse::<usize>().unwrap() << 10
+    };
+    let fields: Vec<String> = (0..1_000_000).map(|n| format!(r#""{n:x}":0"#)).collect();
+    let (body, before) = (format!(r#"{{"ids":["a"],"set":{{{}}}}}"#, fields.join(",")), peak_bytes());
+    let response = tokio::task::block_in_place(|| send_then_read(&node.addr, "/v1/update", body.as_bytes()));
+    assert!(response.starts_with("HTTP/1.1 422") && response.contains("limit of 131072"), "{response}");
+    assert!(peak_bytes() - before < 7 * body.len(), "{} bytes for {}", peak_bytes() - before, body.len());
+}
+
 /// Under systemd and Docker the soft limit starts at 1,024, which a few hundred shards exhaust.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_may_open_as_many_files_as_the_system_allows() {

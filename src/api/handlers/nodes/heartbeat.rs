@@ -16,8 +16,11 @@ use crate::api::caller::Caller;
 use crate::api::error::HttpError;
 use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::handlers::certificates::with_version;
+use crate::api::limits::{LARGE_PARSED_LIMIT_BYTES, PARSED_PER_CONFIG_BYTE};
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
+use crate::metadata::Metadata;
+use crate::metadata::collections::{MAX_COLLECTIONS, MAX_JSON_BYTES};
 
 /// The response to a heartbeat.
 #[derive(Serialize, schemars::JsonSchema)]
@@ -35,18 +38,31 @@ pub(crate) struct LeaseRenewal {
 pub(crate) struct HeartbeatWrite(Write<FullHeartbeat>);
 
 impl HeartbeatWrite {
-    fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, HttpError> {
+    fn parse(parts: &Parts, caller: &Caller, body: &[u8], limit_bytes: usize) -> Result<Self, HttpError> {
         if body.contains(&b'N') || body.contains(&b'I') {
-            return Write::parse(parts, caller, &null_for_non_finite(body)).map(Self);
+            return Write::parse(parts, caller, &null_for_non_finite(body), limit_bytes).map(Self);
         }
-        Write::parse(parts, caller, body).map(Self)
+        Write::parse(parts, caller, body, limit_bytes).map(Self)
     }
 }
 
 impl Extract for HeartbeatWrite {
     fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
-        Self::parse(request.parts, &request.caller, &request.body)
+        let mut limit_bytes = LARGE_PARSED_LIMIT_BYTES;
+        // A node without a lease sends the records of its collections. No valid config may cause the refusal of that heartbeat.
+        if request.body.len() * PARSED_PER_CONFIG_BYTE > limit_bytes {
+            limit_bytes += config_bytes(&request.app.published()) * PARSED_PER_CONFIG_BYTE;
+        }
+        Self::parse(request.parts, &request.caller, &request.body, limit_bytes)
     }
+}
+
+/// Returns the total size of the configs that a data node may have stored. A restored cluster doesn't know them all yet.
+fn config_bytes(state: &Metadata) -> usize {
+    if state.is_suspended() {
+        return MAX_COLLECTIONS * MAX_JSON_BYTES;
+    }
+    state.named_collections().map(|row| row.config.len()).sum()
 }
 
 /// Replaces `NaN`, `Infinity` and `-Infinity` outside of strings.
@@ -120,7 +136,7 @@ mod tests {
             "shards": [{"id": 0, "epoch": 1, "position": 2, "reads_per_s": NaN, "writes_per_s": -Infinity}]}"#;
         let (parts, ()) = http::Request::new(()).into_parts();
         let HeartbeatWrite(write) =
-            HeartbeatWrite::parse(&parts, &Caller::client(None), body.as_bytes()).unwrap();
+            HeartbeatWrite::parse(&parts, &Caller::client(None), body.as_bytes(), 1 << 20).unwrap();
         assert_eq!(write.body.disk_total_bytes, None);
         let beat = write.body;
         assert_eq!((beat.copies()[0].reads_per_s.0, beat.copies()[0].writes_per_s.0), (0, 0));

@@ -4,15 +4,13 @@ use ruvector_cluster_protocol::ids::NodeId;
 
 use crate::metadata::Rejection;
 use crate::metadata::apply::registration::{MAX_LABEL_BYTES, MAX_NAME_BYTES};
-use crate::metadata::collections::{CollectionRow, Rules};
+use crate::metadata::collections::{CollectionRow, MAX_JSON_BYTES, Rules};
 use crate::metadata::messages::CollectionReason;
 
 /// The most shards that a named collection starts with. They fit into one batch of assignments.
 pub(super) const MAX_SHARDS: u32 = 1_000;
 const MAX_ALIASES: usize = 16;
 const MAX_FACTOR: u64 = 7;
-/// The limit of the config, and of the placement rules.
-const MAX_JSON_BYTES: usize = 4 << 10;
 
 /// Truncates a text that failed a check, for the rejection.
 pub(super) fn shortened(text: &str) -> String {

@@ -16,6 +16,8 @@ use crate::json;
 
 /// The node holds a change once for each point that it writes at a time.
 const MAX_BYTES: usize = 128 << 10;
+/// No longer text is within [`MAX_BYTES`], which counts neither punctuation nor the escapes in names.
+const MAX_TEXT_BYTES: usize = 6 * MAX_BYTES;
 
 /// A validated change. Cloning is cheap.
 #[derive(Clone)]
@@ -50,7 +52,7 @@ impl Change {
         };
         let checked = change.and_then(|change| match change.size_bytes() {
             0..=MAX_BYTES => Ok(change),
-            bytes => Err(format!("the new metadata have {bytes} bytes, more than the limit of {MAX_BYTES}: write the whole points")),
+            bytes => Err(too_large(bytes)),
         });
         checked.map_err(|why| ApiError::invalid(format!("{why}; nothing was updated")))
     }
@@ -137,8 +139,14 @@ impl Edit {
     }
 }
 
+/// Refuses a long text before it is parsed into fields, which take over ten times its size.
 fn compact(json: &RawValue, field: &str) -> Result<String, String> {
-    compact_metadata(json, field)
+    let text = compact_metadata(json, field)?;
+    if text.len() > MAX_TEXT_BYTES { Err(too_large(text.len())) } else { Ok(text) }
+}
+
+fn too_large(bytes: usize) -> String {
+    format!("the new metadata have {bytes} bytes, more than the limit of {MAX_BYTES}: write the whole points")
 }
 
 #[cfg(test)]
