@@ -4,6 +4,7 @@
 //! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields in the last
 //! `<!-- varying: ... -->` before a block need only have the same structure.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
@@ -121,6 +122,7 @@ impl<'a> Run<'a> {
             .env("PYTHONPATH", root.join("clients/python/src"))
             .env("TMPDIR", folder.path())
             .env_remove("BACKUP_TARGET")
+            .env_remove("RUST_LOG")
             .stdin(Stdio::piped())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
@@ -147,7 +149,7 @@ impl<'a> Run<'a> {
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    async fn finish(mut self) {
+    async fn finish(mut self) -> Self {
         let ended = wait_for("the page to end", PAGE_DEADLINE, async || {
             self.bash.try_wait().unwrap().ok_or_else(|| format!("{}\n{}", self.command(), self.last_output()))
         });
@@ -157,6 +159,15 @@ impl<'a> Run<'a> {
         if let Some(shown) = missing_response(&self.text, &output) {
             panic!("{} shows {shown}, but printed:\n{output}", self.page);
         }
+        self
+    }
+
+    /// Returns the logs in the temporary directory that has the file `name`, by node.
+    fn logs_beside(&self, name: &str) -> BTreeMap<String, String> {
+        let paths = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        let dir = paths(self.folder.path()).find(|dir| dir.join(name).exists()).unwrap();
+        let node = |path: &Path| Some(path.file_name()?.to_str()?.strip_suffix(".log")?.to_owned());
+        paths(&dir).filter_map(|path| Some((node(&path)?, fs::read_to_string(path).unwrap()))).collect()
     }
 }
 
@@ -168,9 +179,10 @@ impl Drop for Run<'_> {
     }
 }
 
-async fn run(page: &str) {
+/// Returns `None` if the page can't run here.
+async fn run(page: &str) -> Option<Run<'_>> {
     if skip::if_missing(&["curl"]) {
-        return;
+        return None;
     }
     let _ports = PORTS_IN_USE.lock().await;
     let taken = || {
@@ -181,16 +193,48 @@ async fn run(page: &str) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while let Some(port) = taken() {
         if tokio::time::Instant::now() > deadline {
-            return skip::for_lack_of(&format!("port {port}, on which another process listens"));
+            skip::for_lack_of(&format!("port {port}, on which another process listens"));
+            return None;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Run::start(page).finish().await;
+    Some(Run::start(page).finish().await)
 }
 
 #[tokio::test]
-async fn readme_runs() {
-    run("README.md").await;
+async fn readme_runs_and_its_default_logs_tell_what_happened() {
+    let Some(run) = run("README.md").await else { return };
+    let logs = run.logs_beside("n1.log");
+    println!("{}", logs.iter().map(|(node, log)| format!("--- {node}\n{log}")).collect::<String>());
+    for n in 1..=3 {
+        assert!(logs[&format!("d{n}")].contains(&format!("listening node=d{n} addr=127.0.0.1:710{n}")));
+    }
+
+    // Each line begins with its time, so sorting merges the logs.
+    let control_logs = logs.iter().filter(|(node, _)| node.starts_with('n'));
+    let mut lines: Vec<(&str, &String)> =
+        control_logs.flat_map(|(node, log)| log.lines().map(move |line| (line, node))).collect();
+    lines.sort_unstable();
+    let find = |from: usize, text: &str| {
+        let found = lines[from..].iter().position(|(line, _)| line.contains(text));
+        from + found.unwrap_or_else(|| panic!("no {text:?} after {:?}", lines[from]))
+    };
+    let drain = find(find(0, "became the leader"), "a drain of d1 was requested");
+    let (drained, leader) = (find(drain, "node drained: d1 is empty"), lines[drain].1);
+
+    // The assignments that the page prints before the drain are the copies that must move.
+    let output = run.output();
+    let printed = &output[output.find(r#"{"generation""#).unwrap()..];
+    let printed = serde_json::Deserializer::from_str(printed).into_iter::<Value>().next().unwrap().unwrap();
+    assert_ne!(printed["assignments"][0], Value::Null, "{printed}");
+    for shard in printed["assignments"].as_array().unwrap().iter().map(|assigned| &assigned["shard"]) {
+        let queued = find(drain, &format!(r#"shard={shard} from="d1" to="#));
+        assert!(find(queued, &format!("migration done: move of shard {shard} from d1 to d")) < drained);
+    }
+
+    let lost = find(drained, &format!(r#"not responding member="{leader}""#));
+    let successor = lines[find(drained, "became the leader")].1;
+    assert!(lines[lost].1 != leader && successor != leader);
 }
 
 #[tokio::test]

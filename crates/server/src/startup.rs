@@ -121,6 +121,8 @@ pub async fn serve<S: ShardStore>(
     routes: impl FnOnce(DataNode<S>) -> Router,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
+    let addr = listener.local_addr().ok().map(tracing::field::display);
+    tracing::info!(node = %config.node_id, addr, advertised = %config.addr, "listening");
     let mut listener = StartingListener::new(listener);
     let opening = listener.answer_probes_during(async { open(config, security, store.await).await });
     let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
