@@ -24,7 +24,7 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::unstable::{announce_stop, loaded_state};
+use ruvector_cluster_raft::unstable::{SwapPolicy, announce_stop, loaded_state, replace_dead_voters};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
@@ -53,6 +53,8 @@ const FINISH_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a starting member waits for contact with its leader before it accepts clients. This covers many elections.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
+/// The first command version whose leaders keep an automatically replaced voter as a learner.
+const REPLACES_VOTERS: u32 = 11;
 /// The listen backlog.
 const BACKLOG: u32 = 1_024;
 /// The maximum number of client connections: one for each permitted watch or long poll, and as many again for other requests.
@@ -114,6 +116,9 @@ pub async fn start_with(
     if let Err(error) = checked {
         node.shutdown().await;
         return Err(ServerError::Setup(error.into()));
+    }
+    if let Some(after_ms) = extras.replace_voter_after_ms {
+        replace_dead_voters(&node, SwapPolicy { after_ms, since_version: REPLACES_VOTERS });
     }
     let ending = CancellationToken::new();
     let host =

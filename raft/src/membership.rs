@@ -8,8 +8,9 @@
 //! Caveat: leaders of two different terms may both attempt a change. That is safe, because openraft allows only one uncommitted
 //! change at a time, and each change is checked against the membership that it modifies.
 
+pub(crate) mod steps;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -24,12 +25,10 @@ use crate::node::Node;
 use crate::node::core::Core;
 use crate::transport::Envelope;
 use crate::types::{LogId, Peer, TypeConfig};
-use crate::voters::{self, CAUGHT_UP_ENTRIES, REACHABLE_MS, Step};
+use crate::voters::{self, CAUGHT_UP_ENTRIES, REACHABLE_MS};
 
 pub use crate::voters::Seat;
 
-/// The interval between checks for a due change of the voters.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change may wait for its quorum.
@@ -294,8 +293,10 @@ impl Core {
             let metrics = metrics.borrow_watched();
             let membership = metrics.membership_config.membership();
             let (last, before) = membership.get_joint_config().split_last()?;
-            let mut removed = before.first()?.difference(last);
-            Some(removed.any(|raft_id| membership.get_node(raft_id).is_some_and(|peer| peer.learner_only)))
+            let first = before.first()?;
+            let entry = |raft_id: &u64| Some((*raft_id, membership.get_node(raft_id)?));
+            let outgoing = first.difference(last).filter_map(entry).collect();
+            Some(voters::keeps_outgoing(&outgoing, &last.difference(first).filter_map(entry).collect()))
         };
         match outgoing_is_demoted() {
             Some(keep_as_learner) => {
@@ -406,47 +407,5 @@ fn membership_error(error: ClientWriteError<TypeConfig>, leader: Option<MemberIn
             | ChangeMembershipError::UnsupportedMembershipTransition(_)
             | ChangeMembershipError::NodeMetadataChanged(_) => MembershipError::InProgress,
         },
-    }
-}
-
-/// Promotes learners and removes or demotes voters while this node is the leader.
-pub(crate) async fn run(core: Arc<Core>) {
-    let mut leadership = core.leadership_watch();
-    let node = Node { core: core.clone() };
-    loop {
-        if leadership.wait_for(|state| state.mine.is_some()).await.is_err() {
-            return;
-        }
-        if let Err(error) = run_next_step(&node).await {
-            tracing::debug!(%error, "cannot change the voters yet");
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Decides and runs the next step under the lock, so that it can't promote a learner that an operator has just made learner-only.
-async fn run_next_step(node: &Node) -> Result<(), MembershipError> {
-    let core = &node.core;
-    let _changing = core.changing.lock().await;
-    core.finish_joint_change().await?;
-    let (mut members, faults) = (core.members(), core.faults());
-    for member in &mut members {
-        // A member that makes no progress counts as unresponsive.
-        if faults.get(&member.info.raft_id).is_some_and(|fault| fault.affects_quorum()) {
-            member.last_contact_ms = None;
-        }
-    }
-    match voters::next_step(&members, core.raft_id, core.config.max_voters) {
-        Some(Step::Promote { learner }) => {
-            core.change(ChangeMembers::AddVoterIds(BTreeSet::from([learner])), false).await
-        }
-        Some(Step::Replace { learner, replaced }) => {
-            let promoted = ChangeMembers::AddVoterIds(BTreeSet::from([learner]));
-            let removed = ChangeMembers::RemoveVoters(BTreeSet::from([replaced]));
-            core.change(ChangeMembers::Batch(vec![promoted, removed]), false).await
-        }
-        Some(Step::RemoveVoter { voter, keep_as_learner }) => node.remove_voter(voter, keep_as_learner).await,
-        Some(Step::TransferLeadership) => node.transfer(None).await,
-        None => Ok(()),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::Node;
 pub use crate::fitness::Fault;
+pub use crate::membership::steps::SwapPolicy;
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
 pub use crate::runtime::blocking;
@@ -23,6 +24,11 @@ pub fn member_faults(node: &Node) -> BTreeMap<u64, Fault> {
 /// Returns whether requests from other control nodes arrive at this node now, or no other voter can test that.
 pub async fn is_reachable(node: &Node) -> bool {
     node.is_reachable().await
+}
+
+/// Lets spares replace dead voters while this node leads. Only the first call has an effect.
+pub fn replace_dead_voters(node: &Node, policy: SwapPolicy) {
+    node.core.swap_policy.get_or_init(|| policy);
 }
 
 /// Announces that the client port closes for a graceful stop, so that the node doesn't report it as blocked.

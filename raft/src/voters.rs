@@ -5,6 +5,9 @@
 //! responds. The second condition protects availability: if a voter is dead, adding another voter could raise the quorum size,
 //! and the cluster would then need the new voter for every quorum. Neither condition applies to a learner that is designated to
 //! replace a dead voter. That voter leaves in the same membership change, so the quorum size stays the same.
+//!
+//! A *spare* is a learner that could be promoted. It takes the slot of a voter that has been silent for long, and that voter
+//! becomes a learner. The voters that respond are never fewer afterwards, even if the spare dies during the change.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +46,18 @@ pub(crate) enum Step {
         /// The voter's Raft id.
         replaced: u64,
     },
+    /// Swaps the roles of a spare and a dead voter, in one change.
+    Swap {
+        /// The spare's Raft id.
+        spare: u64,
+        /// The voter's Raft id.
+        dead: u64,
+    },
+    /// Removes a learner that an operator has replaced.
+    RemoveLearner {
+        /// The learner's Raft id.
+        learner: u64,
+    },
     /// Transfers leadership, because the leader is no longer a voter or is about to be replaced.
     TransferLeadership,
     /// Removes or demotes a voter.
@@ -59,24 +74,82 @@ pub(crate) fn is_voter(members: &[Member], raft_id: u64) -> bool {
     members.iter().any(|member| member.info.raft_id == raft_id && member.role == MemberRole::Voter)
 }
 
-/// Returns the next step for the leader `own`.
+fn is_reachable(member: &Member) -> bool {
+    member.last_contact_ms.is_some_and(|ms| ms <= REACHABLE_MS)
+}
+
+/// Returns the members that respond and have caught up.
+fn caught_up(members: &[Member]) -> impl Iterator<Item = &Member> {
+    let voters = members.iter().filter(|member| member.role == MemberRole::Voter);
+    let furthest = voters.filter_map(|voter| voter.matched).max();
+    members.iter().filter(move |member| {
+        let positions = member.matched.zip(furthest);
+        is_reachable(member) && positions.is_some_and(|(own, furthest)| own + CAUGHT_UP_ENTRIES >= furthest)
+    })
+}
+
+fn spares(members: &[Member]) -> impl Iterator<Item = &Member> {
+    caught_up(members).filter(|member| member.role == MemberRole::Learner && !member.learner_only)
+}
+
+/// Returns whether the leader `own` and the voters that responded to it within `within_ms` are a majority.
+pub(crate) fn has_quorum(members: &[Member], own: u64, within_ms: u64) -> bool {
+    let voters = || members.iter().filter(|member| member.role == MemberRole::Voter);
+    let responds = |voter: &&Member| {
+        voter.info.raft_id == own || voter.last_contact_ms.is_some_and(|ms| ms <= within_ms)
+    };
+    voters().filter(responds).count() > voters().count() / 2
+}
+
+/// Returns the voter that has been silent for longest, if that is at least `after_ms`.
+///
+/// Silence counts only during the last `with_quorum_ms`, in which `own` has led with a quorum. Before that, the fault may have
+/// been the leader's, and after an outage the voters return one by one.
+pub(crate) fn dead_voter(members: &[Member], own: u64, with_quorum_ms: u64, after_ms: u64) -> Option<u64> {
+    let voters =
+        members.iter().filter(|member| member.role == MemberRole::Voter && member.info.raft_id != own);
+    let (silent_ms, raft_id) =
+        voters.map(|voter| (voter.last_contact_ms.unwrap_or(u64::MAX), voter.info.raft_id)).max()?;
+    (silent_ms.min(with_quorum_ms) >= after_ms).then_some(raft_id)
+}
+
+/// Returns the step that gives the slot of the voter `dead` to the spare with the longest log, if there is a spare.
+pub(crate) fn swap(members: &[Member], dead: u64) -> Option<Step> {
+    let spare = spares(members).max_by_key(|spare| spare.matched)?;
+    Some(Step::Swap { spare: spare.info.raft_id, dead })
+}
+
+/// Returns whether the voters that leave in a joint change remain as learners. A new leader must tell from the entries alone: an
+/// operator's demotion sets `learner_only`, an operator's replacement sets `replaces`, and a swap sets neither.
+pub(crate) fn keeps_outgoing(outgoing: &BTreeMap<u64, &Peer>, incoming: &BTreeMap<u64, &Peer>) -> bool {
+    let replaces_outgoing =
+        |peer: &&Peer| peer.replaces.is_some_and(|replaced| outgoing.contains_key(&replaced));
+    let is_swap = !incoming.is_empty() && !incoming.values().any(replaces_outgoing);
+    is_swap || outgoing.values().any(|peer| peer.learner_only)
+}
+
+/// Returns the next step for the leader `own`, apart from a [`swap`].
 pub(crate) fn next_step(members: &[Member], own: u64, max_voters: usize) -> Option<Step> {
     let voters: Vec<&Member> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     // openraft lets a learner remain leader if it won the election before it knew of its demotion.
     if !is_voter(members, own) {
         return Some(Step::TransferLeadership);
     }
-    let is_reachable = |member: &Member| member.last_contact_ms.is_some_and(|ms| ms <= REACHABLE_MS);
     let has_free = voters.len() < max_voters
         && voters.iter().all(|voter| voter.info.raft_id == own || is_reachable(voter));
-    let furthest = voters.iter().filter_map(|voter| voter.matched).max()?;
-    let ready = |member: &&Member| {
-        member.role == MemberRole::Learner
-            && !member.learner_only
-            && is_reachable(member)
-            && member.matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= furthest)
+    voters.iter().find(|voter| voter.matched.is_some())?;
+    // A swap may have demoted the member that an operator replaces. One that the operator has demoted stays.
+    let is_other_learner = |raft_id: u64, member: &Member| {
+        raft_id != member.info.raft_id
+            && members.iter().any(|other| {
+                other.info.raft_id == raft_id && other.role == MemberRole::Learner && !other.learner_only
+            })
     };
-    for member in members.iter().filter(ready) {
+    let mut replaced = caught_up(members).filter_map(|it| it.replaces.filter(|id| is_other_learner(*id, it)));
+    if let Some(learner) = replaced.next() {
+        return Some(Step::RemoveLearner { learner });
+    }
+    for member in spares(members) {
         let learner = member.info.raft_id;
         match member.replaces.filter(|replaced| is_voter(members, *replaced)) {
             // A sole voter needs a second voter to transfer leadership to before it is removed.
@@ -246,6 +319,60 @@ mod tests {
         members[1].replaces = Some(2);
         let entries = without_replacing(&members, 2);
         assert_eq!(entries, BTreeMap::from([(4, Peer::new(members[1].info.clone()))]));
+    }
+
+    fn silent(raft_id: u64, last_contact_ms: Option<u64>) -> Member {
+        Member { last_contact_ms, ..voter(raft_id) }
+    }
+
+    #[test]
+    fn voter_is_dead_only_after_this_leader_has_missed_it_for_the_whole_time() {
+        for (last_contact_ms, with_quorum_ms, dead) in [
+            (Some(9_000), 9_000, Some(3)),
+            (None, 9_000, Some(3)),
+            (Some(8_999), 60_000, None),
+            (Some(60_000), 8_999, None),
+            (None, 8_999, None),
+        ] {
+            let members = [silent(1, None), voter(2), silent(3, last_contact_ms), learner(4)];
+            assert_eq!(dead_voter(&members, 1, with_quorum_ms, 9_000), dead);
+        }
+        let two_dead = [voter(1), silent(2, Some(20_000)), silent(3, Some(10_000))];
+        assert_eq!(dead_voter(&two_dead, 1, 60_000, 9_000), Some(2));
+    }
+
+    #[test]
+    fn learners_are_no_part_of_the_quorum() {
+        let mut members = [silent(1, None), silent(2, Some(1_001)), silent(3, None), learner(4)];
+        assert!(!has_quorum(&members, 1, 1_000));
+        members[1].last_contact_ms = Some(1_000);
+        assert!(has_quorum(&members, 1, 1_000));
+    }
+
+    #[test]
+    fn spare_responds_has_caught_up_and_may_vote() {
+        let mut members = vec![
+            voter(1),
+            voter(2),
+            silent(3, None),
+            Member { learner_only: true, ..learner(4) },
+            Member { last_contact_ms: Some(5_000), ..learner(5) },
+            member(6, MemberRole::Learner, 10),
+        ];
+        assert_eq!((next_step(&members, 1, 5), swap(&members, 3)), (None, None));
+        members.extend([member(7, MemberRole::Learner, 10_000), learner(8)]);
+        assert_eq!(swap(&members, 3), Some(Step::Swap { spare: 7, dead: 3 }));
+    }
+
+    #[test]
+    fn operator_can_replace_a_voter_that_a_swap_has_demoted() {
+        let dead = Member { last_contact_ms: None, ..learner(3) };
+        let mut members = vec![voter(1), voter(2), dead, voter(4)];
+        assert_eq!(next_step(&members, 1, 3), None);
+        members[3].replaces = Some(3);
+        assert_eq!(next_step(&members, 1, 3), Some(Step::RemoveLearner { learner: 3 }));
+        members[2].learner_only = true;
+        assert_eq!(next_step(&members, 1, 3), None);
     }
 
     #[test]

@@ -9,13 +9,25 @@ use ruvector_cluster_security::OwnCertificate;
 use super::{ConfigError, Sources, Values};
 
 /// The options of a control node that [`Config`](super::Config) has no fields for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Extras {
     /// Origins whose web pages may send writes, in addition to the cluster's own.
     pub allowed_origins: AllowedOrigins,
     /// `None` if security is disabled.
     pub security: Option<SecurityOptions>,
+    /// How long a voter may be silent before a spare replaces it. `None` means never.
+    pub(crate) replace_voter_after_ms: Option<u64>,
+}
+
+impl Default for Extras {
+    fn default() -> Self {
+        Self {
+            allowed_origins: AllowedOrigins::default(),
+            security: None,
+            replace_voter_after_ms: Some(600_000),
+        }
+    }
 }
 
 /// A control node's security files and options.
@@ -71,6 +83,10 @@ impl Extras {
         let values = Values::resolve(sources)?;
         let origins = AllowedOrigins::parse(values.text("allow-origin").unwrap_or_default());
         let allowed_origins = origins.map_err(|why| values.refuse("allow-origin", why))?;
-        Ok(Self { allowed_origins, security: SecurityOptions::from_values(&values)? })
+        let replace_voter_after_ms = match values.required("replace-voter-after")? {
+            "off" => None,
+            _ => Some(values.duration_ms("replace-voter-after", 1_000, 30 * 86_400_000)?),
+        };
+        Ok(Self { allowed_origins, security: SecurityOptions::from_values(&values)?, replace_voter_after_ms })
     }
 }

@@ -81,6 +81,12 @@ pub const OPTIONS: &[OptionSpec] = &[
     ),
     option("max-voters", "N", Some("5"), "Maximum number of voters; further control nodes stay learners"),
     option(
+        "replace-voter-after",
+        "DURATION|off",
+        Some("10m"),
+        "A caught-up learner takes the place of a voter that is silent for this long; that voter becomes a learner",
+    ),
+    option(
         "election-timeout",
         "DURATION",
         Some("150ms"),

@@ -137,6 +137,17 @@ fn advertised_addresses_need_a_host_and_a_port() {
 }
 
 #[test]
+fn dead_voters_are_replaced_after_ten_minutes_unless_that_is_off() {
+    let of = |flags: &[(&str, &str)]| Extras::from_sources(&sources(flags, &[], None)).unwrap();
+    assert_eq!((of(&[]), of(&[]).replace_voter_after_ms), (Extras::default(), Some(600_000)));
+    assert_eq!(of(&[("replace-voter-after", "90s")]).replace_voter_after_ms, Some(90_000));
+    assert_eq!(of(&[("replace-voter-after", "off")]).replace_voter_after_ms, None);
+    for bad in ["0s", "never", ""] {
+        assert_eq!(refused(&[("replace-voter-after", bad)], &[], None).key, "--replace-voter-after");
+    }
+}
+
+#[test]
 fn gossip_is_on_unless_it_is_switched_off() {
     let of = |flags: &[(&str, &str)], file| Config::from_sources(&sources(flags, &[], file)).unwrap().gossip;
     assert!(of(&[], None));

@@ -53,3 +53,24 @@ async fn isolated_control_node_is_not_ready_until_it_is_reachable_again() {
         wait_for("it to be ready again", DEADLINE, ready).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survivor_logs_the_loss_and_the_return_of_the_quorum_once() {
+    const LOST: &str = "this control node has no quorum";
+    for leads in [true, false] {
+        let mut cluster = ControlCluster::start_with(Options::default().shards(1)).await;
+        let leader = cluster.wait_for_leader().await;
+        let survivor = if leads { leader } else { (leader + 1) % 3 };
+        cluster.process((leader + 1) % 3).wait_for_log("following a new leader").await;
+        let before = cluster.process(survivor).log().len();
+        let others: Vec<usize> = (0..3).filter(|node| *node != survivor).collect();
+        others.iter().for_each(|node| cluster.kill(*node));
+        for line in ["a control node is not responding", LOST] {
+            cluster.process(survivor).wait_for_log(line).await;
+        }
+        cluster.spawn(others[0]);
+        cluster.process(survivor).wait_for_log("this control node has a quorum again").await;
+        let log = cluster.process(survivor).log();
+        assert!(log[before..].matches(LOST).count() <= 1, "{log}");
+    }
+}

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -31,6 +31,7 @@ use crate::fitness::{Fault, Fitness, Report};
 use crate::log_store::SavedVote;
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
+use crate::membership::steps::SwapPolicy;
 use crate::network::Links;
 use crate::recover::Loaded;
 use crate::rows_writer::RowsWriter;
@@ -65,6 +66,8 @@ pub(crate) struct Core {
     pub(crate) phase: watch::Sender<Phase>,
     /// Serializes the membership changes that this node makes as leader.
     pub(crate) changing: tokio::sync::Mutex<()>,
+    /// Unset if no spare ever replaces a voter automatically. `NodeConfig` can't get a field for it.
+    pub(crate) swap_policy: OnceLock<SwapPolicy>,
     /// Whether the cluster has removed this node.
     pub(crate) removed: watch::Sender<bool>,
     /// The evidence of a running cluster that this node received before it belonged to one.

@@ -12,12 +12,13 @@
 //! - transfer leadership when the disk is full,
 //! - obtain read indices for linearizable reads,
 //! - promote learners while this node is the leader,
+//! - log new leaders, and the loss and return of the quorum,
 //! - detect this node's removal,
 //! - record in the data directory that this node has become a member,
 //! - announce the cluster to any configured control node (*seed*) that is not a member.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use futures::future::BoxFuture;
 use openraft::Raft;
@@ -28,7 +29,8 @@ use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
 use super::{
-    Node, batcher, faults, full_disk, heartbeats, probes, raft_config, reads, removed, watch_leader,
+    Node, batcher, faults, full_disk, heartbeats, probes, quorum_log, raft_config, reads, removed,
+    watch_leader,
 };
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
@@ -128,6 +130,7 @@ impl Node {
             app,
             phase: watch::Sender::new(Phase::Waiting { why: "starting".to_owned() }),
             changing: tokio::sync::Mutex::new(()),
+            swap_policy: OnceLock::new(),
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),
@@ -179,7 +182,8 @@ fn spawn_tasks(
     scope.spawn(removed::run(core.clone()));
     scope.spawn(removed::save_membership(core.clone()));
     scope.spawn(reads::run(core.clone(), readers));
-    scope.spawn(membership::run(core.clone()));
+    scope.spawn(membership::steps::run(core.clone()));
+    scope.spawn(quorum_log::run(core.clone()));
     scope.spawn(bootstrap::run(core.clone()));
     scope.spawn(announce::run(core.clone()));
 }

@@ -16,12 +16,14 @@ pub(super) fn is_joint(node: &Node) -> bool {
 }
 
 /// Commits the first step of a voter's removal by joint consensus, as a leader of 0.1.9 does. This build needs two steps only to
-/// replace a voter.
-async fn begin_voter_removal(node: &Node, voter: u64) {
+/// replace a voter with a `successor`.
+async fn begin_voter_removal(node: &Node, voter: u64, successor: Option<u64>) {
     let raft = &node.core.raft;
     let current = raft.server_metrics().borrow_watched().membership_config.membership().clone();
-    let configs =
-        vec![current.voter_ids().collect(), current.voter_ids().filter(|id| *id != voter).collect()];
+    let configs = vec![
+        current.voter_ids().collect(),
+        current.voter_ids().filter(|id| *id != voter).chain(successor).collect(),
+    ];
     let nodes: BTreeMap<u64, Peer> = current.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
     raft.append_membership(Membership::new(configs, nodes).unwrap(), Payload::Blank, []).await.unwrap();
 }
@@ -45,7 +47,7 @@ async fn crash_leader_during_joint_change(keep_as_learner: bool) -> Vec<(String,
             let change = ChangeMembers::SetNodes([(gone, learner)].into());
             node.core.raft.change_membership(change, true).await.unwrap();
         }
-        begin_voter_removal(&node, gone).await;
+        begin_voter_removal(&node, gone, None).await;
         eventually("the others have the first step", async || {
             others.iter().all(|at| is_joint(cluster.node(*at)))
         })
@@ -65,6 +67,44 @@ async fn crash_leader_during_joint_change(keep_as_learner: bool) -> Vec<(String,
     .await;
     let gone = format!("n{}", others[0]);
     roles(cluster.node(stay)).into_iter().filter(|(name, _)| *name == gone).collect()
+}
+
+/// Lets another leader complete the replacement of a dead voter. Returns the voter's role, if it is still a member.
+async fn change_leader_during_replacement(seat: fn(u64) -> Option<u64>) -> Option<MemberRole> {
+    let mut cluster = Cluster::in_memory(4);
+    cluster.adjust = |_, config| config.max_voters = 3;
+    cluster.start_all(&[0, 1, 2, 3]).await;
+    cluster.put("a", "1").await;
+    cluster.converge("a", "1").await;
+    let leader = cluster.leader().await;
+    let node = cluster.node(leader).clone();
+    let spare = node.members().into_iter().find(|member| member.role == MemberRole::Learner).unwrap().info;
+    let is_other_voter = |at: &usize| *at != leader && cluster.node(*at).raft_id() != spare.raft_id;
+    let dead_at = (0..4).find(is_other_voter).unwrap();
+    let dead = cluster.node(dead_at).raft_id();
+    cluster.crash(dead_at, 7);
+    {
+        let _one = node.core.changing.lock().await;
+        let entry = Peer { replaces: seat(dead), ..Peer::new(spare.clone()) };
+        let change = ChangeMembers::SetNodes([(spare.raft_id, entry)].into());
+        node.core.raft.change_membership(change, true).await.unwrap();
+        begin_voter_removal(&node, dead, Some(spare.raft_id)).await;
+        eventually("all have the first step", async || cluster.running().all(|(_, node)| is_joint(node)))
+            .await;
+        cluster.crash(leader, 7);
+    }
+    cluster.start(leader).await;
+    cluster.put("a", "2").await;
+    eventually("the change is complete", async || !is_joint(cluster.node(leader))).await;
+    let members = cluster.node(leader).members();
+    assert!(crate::voters::is_voter(&members, spare.raft_id));
+    members.iter().find(|member| member.info.raft_id == dead).map(|member| member.role)
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_leader_keeps_a_swapped_voter_and_removes_one_that_an_operator_replaced() {
+    assert_eq!(change_leader_during_replacement(|_| None).await, Some(MemberRole::Learner));
+    assert_eq!(change_leader_during_replacement(Some).await, None);
 }
 
 #[tokio::test]
