@@ -9,6 +9,7 @@
 //! - No remedy says to start a node that is running. A node that doesn't respond may be running behind a broken link.
 //! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
 //!   scripts that wait for a healthy cluster.
+//! - What the leader doesn't know yet never counts as good (`unheard.rs`).
 //! - The findings cover all collections. The shards of a collection that is `creating` or `dropped` cause only notices.
 
 pub(crate) mod backups;
@@ -44,6 +45,7 @@ pub(crate) mod state;
 mod targets;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unheard;
 pub(crate) mod vectors;
 pub(crate) mod verifications;
 

@@ -18,6 +18,7 @@ pub(crate) mod hotspots;
 pub(crate) mod map;
 pub(crate) mod members;
 pub(crate) mod migrations;
+mod new_leader;
 pub(crate) mod nodes;
 pub(crate) mod probes;
 pub(crate) mod rebalance;

@@ -1,11 +1,12 @@
 //! Implements `Cluster::wait_for_stable`. A cluster is stable once it has a leader, all voters have caught up, this process is
-//! registered and alive, every shard of `default` is assigned, and no migration is active.
+//! registered and alive, the leader has heard from all live data nodes, every shard of `default` is assigned, and no migration
+//! is active.
 
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
-use ruvector_cluster_protocol::wire::{ClusterView, MemberRole};
+use ruvector_cluster_protocol::wire::{ClusterView, Health, MemberRole};
 use ruvector_cluster_raft::Phase;
 use tokio::time::Instant;
 
@@ -89,6 +90,16 @@ async fn missing(live: &Live) -> Vec<String> {
     if missing.is_empty() {
         match live.request::<ClusterView>(Call::get("/v1/cluster")).await {
             Ok(view) => missing.extend(lagging(&view)),
+            Err(error) => missing.push(format!("a response from the leader ({error})")),
+        }
+    }
+    // A new leader starts no balancing before it has heard from the data nodes.
+    if missing.is_empty() {
+        match live.request::<Health>(Call::get("/v1/health")).await {
+            Ok(health) => {
+                let unheard = health.reasons.into_iter().filter(|reason| reason.code == "nodes_unheard");
+                missing.extend(unheard.map(|reason| reason.detail));
+            }
             Err(error) => missing.push(format!("a response from the leader ({error})")),
         }
     }

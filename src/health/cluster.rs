@@ -13,6 +13,7 @@ use super::control_links::ControlLinks;
 use super::targets::Targets;
 use super::{
     collections, control_faults, control_nodes, damage, data_nodes, drains, newest_copy, splits, state,
+    unheard,
 };
 use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::storage_reports::StorageReports;
@@ -27,6 +28,9 @@ pub(crate) struct LeaderReport {
     /// Nodes that announced their shutdown and have not returned.
     #[serde(default)]
     pub(crate) stopped: Vec<NodeId>,
+    /// Live nodes that have sent this leader no heartbeat.
+    #[serde(default)]
+    pub(crate) unheard: Vec<NodeId>,
     #[serde(default)]
     pub(crate) moving: Moving,
     /// How many data nodes can receive copies of `default`.
@@ -49,6 +53,8 @@ impl LeaderReport {
         now: Now,
     ) -> Self {
         let mut findings = data_nodes::findings(state, leader_view);
+        let unheard: Vec<_> = unheard::data_nodes(state, leader_view).collect();
+        findings.extend(unheard::of_data_nodes(&unheard));
         findings.extend(data_nodes::behind(state, leader_view, now.wall_ms));
         for (node, drain) in draining {
             findings.extend(drains::stalled(state, node, &drain.blocked));
@@ -65,6 +71,7 @@ impl LeaderReport {
             collection_targets: targets.of_named,
             newest_copies: newest_copy::summary(state, leader_view, active),
             stopped: data_nodes::stopped(state, leader_view),
+            unheard: unheard.iter().map(|row| row.id.clone()).collect(),
             moving: drains::moving(state, leader_view),
         }
     }
@@ -98,6 +105,8 @@ pub(crate) fn assess(
     let reported = (from_leader.findings, targets);
     let mut health =
         state::assess(state, leader.as_ref().ok().cloned(), members, links, &heard_of, reported, now_ms);
+    let unheard = from_leader.unheard.iter().filter(|node| state.is_alive(node)).count();
+    health.healthy_nodes = health.healthy_nodes.saturating_sub(unheard as u64);
     let unavailable = health.reasons.iter_mut().find(|reason| reason.code == "shards_unavailable");
     if let Some((reason, copies)) = unavailable.zip(from_leader.newest_copies) {
         reason.detail += &format!("; {copies}");
@@ -124,5 +133,6 @@ pub(crate) fn assess(
     if health.leader.is_some() {
         super::remedy::defer_until_resume(state, &mut health.reasons);
     }
+    super::remedy::bound(&mut health.reasons);
     health
 }

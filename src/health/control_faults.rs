@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Member, MemberRole};
 
-use super::Remedy;
+use super::{Remedy, unheard};
 use crate::text::some;
 
 const DISK_STALLED: &str = "control_disk_stalled";
@@ -56,7 +56,7 @@ fn is_named(member: &Member, findings: &[Finding], codes: &[&str]) -> bool {
 
 /// Returns the members that count as failed. A blocked client port keeps no member from voting.
 pub(super) fn failed<'a>(members: &'a [Member], findings: &[Finding]) -> Vec<&'a Member> {
-    let codes = [DISK_STALLED, LOG_STALLED, PEER_PORT_BLOCKED];
+    let codes = [DISK_STALLED, LOG_STALLED, PEER_PORT_BLOCKED, unheard::CONTROL_NODES];
     members.iter().filter(|member| is_named(member, findings, &codes)).collect()
 }
 

@@ -2,16 +2,19 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{Member, MemberRole, WithoutQuorum};
 
-use super::Remedy;
 use super::control_links::ControlLinks;
+use super::{Remedy, control_faults};
 use crate::metadata::Metadata;
 use crate::text::some;
 
+const GONE: &str = "control_nodes_gone";
+const REMOVE: &str = "members remove";
+
 /// A control node counts as gone after this long without contact with the leader. This is many Raft heartbeats.
-const GONE_MS: u64 = 1_500;
+pub(crate) const GONE_MS: u64 = 1_500;
 
 /// Returns the control nodes with which the leader has lost contact.
 pub(crate) fn out_of_contact<'a>(leader: Option<&NodeId>, members: &'a [Member]) -> Vec<&'a Member> {
@@ -78,8 +81,7 @@ fn cut_off(running: &[&Member]) -> Option<Finding> {
     running.first()?;
     let detail =
         format!("control nodes that are running, but do not respond to the leader: {}", describe(running));
-    let finding =
-        Finding::new(Degraded, "control_nodes_gone", detail).about(running.iter().map(|member| &member.id));
+    let finding = Finding::new(Degraded, GONE, detail).about(running.iter().map(|member| &member.id));
     Some(
         finding
             .remedy("Check their logs, and their links to the leader. To list the addresses", "members list"),
@@ -89,7 +91,7 @@ fn cut_off(running: &[&Member]) -> Option<Finding> {
 fn unresponsive(gone: &[&Member]) -> Option<Finding> {
     let Member { id, role, .. } = gone.first()?;
     let detail = format!("control nodes that do not respond: {}", describe(gone));
-    let finding = Finding::new(Degraded, "control_nodes_gone", detail).about([id]);
+    let finding = Finding::new(Degraded, GONE, detail).about([id]);
     let then = match role {
         MemberRole::Voter => {
             "; a new one with an empty directory and the usual --seeds then replaces it as a voter"
@@ -99,7 +101,35 @@ fn unresponsive(gone: &[&Member]) -> Option<Finding> {
     let advice = format!(
         "Check their network, or start them again if they have stopped. If {id} or its disk is permanently lost, remove it{then}"
     );
-    Some(finding.remedy_for_nodes(&advice, "members remove").about(gone[1..].iter().map(|member| &member.id)))
+    Some(finding.remedy_for_nodes(&advice, REMOVE).about(gone[1..].iter().map(|member| &member.id)))
+}
+
+/// Makes the replacement of an unresponsive voter the remedy, if a learner can take its place. `is_spare` says which learners
+/// the operator allows to vote.
+pub(crate) fn offer_spare(health: &mut HealthReport, members: &[Member], is_spare: impl Fn(&Member) -> bool) {
+    let failed = control_faults::failed(members, &health.reasons);
+    let is_ready = |member: &&Member| {
+        member.role == MemberRole::Learner
+            && member.last_contact_ms.is_some_and(|ms| ms <= GONE_MS)
+            && !failed.contains(member)
+            && is_spare(member)
+    };
+    let Some(spare) = members.iter().filter(is_ready).max_by_key(|member| member.matched) else { return };
+    let is_unresponsive = |one: &&mut Finding| one.code == GONE && one.remedy.contains(REMOVE);
+    let Some(finding) = health.reasons.iter_mut().find(is_unresponsive) else { return };
+    let mut voters = members.iter().filter(|member| member.role == MemberRole::Voter);
+    let Some(voter) = voters.find(|member| finding.nodes.contains(&member.id)) else { return };
+    let (voter, spare) = (voter.id.as_str(), spare.id.as_str());
+    let advice = format!(
+        "Check their network, or start them again if they have stopped. A spare takes over a silent voter's vote after \
+         --replace-voter-after, unless that is off. If {voter} is permanently lost, replace it with {spare} at once"
+    );
+    // A node's name may look like an option.
+    let arguments = match voter.starts_with('-') || spare.starts_with('-') {
+        true => format!("members add --replaces={voter} -- {spare}"),
+        false => format!("members add {spare} --replaces {voter}"),
+    };
+    *finding = finding.clone().remedy(&advice, &arguments);
 }
 
 /// Returns the finding for a cluster without a leader.

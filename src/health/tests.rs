@@ -1,9 +1,11 @@
+mod bounds;
 mod collections;
 mod control_faults;
 mod disks;
 mod fencing;
 mod indexes;
 mod links;
+mod unheard;
 mod unused_default;
 mod vector_count;
 

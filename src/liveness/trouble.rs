@@ -72,6 +72,11 @@ impl Troubles {
         self.by_node.get(node)?.failing.get(&shard)
     }
 
+    /// Returns each reporter with each node that it can't reach, whether or not the report is confirmed.
+    pub(crate) fn failing_links(&self) -> impl Iterator<Item = (&NodeId, &NodeId)> {
+        self.by_node.iter().flat_map(|(by, trouble)| trouble.unreachable.iter().map(move |of| (by, &of.node)))
+    }
+
     /// Returns the reachability of the data nodes.
     pub(crate) fn reach(&self) -> &Reach {
         &self.reach

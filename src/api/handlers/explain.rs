@@ -6,6 +6,7 @@ use axum::extract::{Path, State};
 
 use crate::api::app::App;
 use crate::api::error::HttpError;
+use crate::api::handlers::new_leader;
 use crate::api::handlers::rows;
 use crate::api::handlers::shards::no_shard;
 use crate::api::parameters::{Consistency, Params, shard_id};
@@ -23,6 +24,7 @@ pub(crate) async fn explain(
     params: Params,
 ) -> HandlerResult {
     let id = shard_id(&id)?;
+    new_leader::wait_for_contact(&app).await;
     let state = app.read(&params).await?;
     let leader_view = app.leader_view();
     if leader_view.is_none() && params.consistency()? == Consistency::Linearizable {

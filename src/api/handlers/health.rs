@@ -20,6 +20,7 @@ use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::handlers::collections;
 use crate::api::handlers::members;
+use crate::api::handlers::new_leader;
 use crate::api::handlers::security;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::messages::SelfReport;
@@ -27,7 +28,7 @@ use crate::api::response::{self, HandlerResult};
 use crate::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::health::collections::assessment;
 use crate::health::control_links::ControlLinks;
-use crate::health::control_nodes;
+use crate::health::{control_nodes, unheard};
 use crate::metadata::Metadata;
 
 /// How long a health check waits for a leader. This covers many elections at the default timeout.
@@ -103,8 +104,9 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
     let query = async {
         let confirmed = tokio::time::timeout(LEADER_TIMEOUT, app.node.read_index()).await;
         confirmed.map_err(|_| HttpError::no_leader())??;
-        let (members, from_leader) =
-            tokio::try_join!(members::from_leader(app), leader_report::from_leader(app))?;
+        // A new leader delays its report until the members have responded, so the report comes first.
+        let from_leader = leader_report::from_leader(app).await?;
+        let members = members::from_leader(app).await?;
         Ok((leader(app).ok_or_else(HttpError::no_leader)?, members, from_leader))
     };
     let (leader, members, from_leader): (Result<_, HttpError>, _, _) = match query.await {
@@ -138,6 +140,7 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
     let tls = responses().filter_map(|(id, report)| Some((id, report.tls.as_ref()?))).collect();
     let mut findings = self_report::local(app).findings;
     findings.extend(responses().flat_map(|(_, report)| report.findings.clone()));
+    findings.extend(leader.as_ref().ok().and_then(|leader| unheard::of_control_nodes(leader, &members)));
     let control = ControlCluster { leader, members: &members, links: &links, tls: &tls, findings: &findings };
     let health = assess(app, &state, control, from_leader);
     HealthCheck { state, health, members, reports, moving }
@@ -145,14 +148,17 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
 
 /// Assesses health from local state only, without contacting other nodes.
 pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, HealthReport) {
+    new_leader::wait_for_contact(app).await;
     let state = app.published();
-    let from_leader = leader_report::local(app, &state).await;
+    let from_leader = leader_report::local(app, &state).await.unwrap_or_default();
     let leader = leader(app).filter(|_| !app.is_removed());
     let links = self_report::local_links(app);
     let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &links));
     let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
     let tls = own.iter().map(|(id, report)| (id, report)).collect();
-    let (members, findings) = (members::members(app), self_report::local(app).findings);
+    let (members, mut findings) = (members::members(app), self_report::local(app).findings);
+    let as_leader = leader.as_ref().ok().filter(|leader| leader.as_str() == app.node.name());
+    findings.extend(as_leader.and_then(|leader| unheard::of_control_nodes(leader, &members)));
     let control = ControlCluster { leader, members: &members, links: &links, tls: &tls, findings: &findings };
     (state.revision(), assess(app, &state, control, from_leader))
 }
@@ -163,7 +169,12 @@ fn assess(
     control: ControlCluster<'_>,
     from_leader: LeaderReport,
 ) -> HealthReport {
-    cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms())
+    let (members, in_raft) = (control.members, app.node.members());
+    let mut health =
+        cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms());
+    let is_spare = |one: &Member| in_raft.iter().any(|it| it.info.raft_id == one.raft_id && !it.learner_only);
+    control_nodes::offer_spare(&mut health, members, is_spare);
+    health
 }
 
 /// Returns the finding for a control node that has no leader.

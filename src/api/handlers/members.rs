@@ -29,6 +29,7 @@ use crate::api::parameters::{Params, node_id};
 use crate::api::peers::HELLO_TIMEOUT;
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
+use crate::health::control_nodes::GONE_MS;
 use crate::metadata::members::MemberChange;
 use crate::metadata::{Command, Rejection, RejectionCode, RequestKey};
 use crate::proposer;
@@ -39,11 +40,11 @@ pub(crate) fn leader_info(leader: &raft::MemberInfo) -> Option<LeaderInfo> {
     Some(LeaderInfo { id: NodeId::new(&leader.name).ok()?, url: leader.client_url.clone() })
 }
 
-/// Returns all control nodes, sorted by name. For a member that the leader has never had contact with, `last_contact_ms` counts
-/// from the start of the leadership. So a member that died earlier also shows as missing.
+/// Returns all control nodes, sorted by name. A member that the leader has never had contact with has no `last_contact_ms`
+/// until it counts as gone. From then on, that field counts from the start of the leadership.
 pub(crate) fn members(app: &App) -> Vec<Member> {
     let mut members: Vec<Member> = app.node.members().into_iter().filter_map(member).collect();
-    if let Some(led_for_ms) = app.coordinator.led_for_ms().filter(|_| app.leads()) {
+    if let Some(led_for_ms) = app.coordinator.led_for_ms().filter(|ms| *ms > GONE_MS && app.leads()) {
         let others = members.iter_mut().filter(|member| member.raft_id != app.node.raft_id());
         others.for_each(|member| {
             member.last_contact_ms.get_or_insert(led_for_ms);

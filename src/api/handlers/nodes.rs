@@ -17,13 +17,13 @@ use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::handlers::health::stalls;
-use crate::api::handlers::rows;
+use crate::api::handlers::{new_leader, rows};
 use crate::api::local::read_queue::RowView;
-use crate::api::parameters::{Params, node_id};
+use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::response::{self, HandlerResult, Page};
 use crate::coordinator::release;
-use crate::health::drain_plan;
-use crate::metadata::{Answer, Command, Op, RejectionCode, RequestKey, Wish};
+use crate::health::drain_plan::{self, Undrainable};
+use crate::metadata::{Answer, Command, Op, Rejection, RejectionCode, RequestKey, Wish};
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
 pub(crate) use registration::{Registered, register};
@@ -33,8 +33,12 @@ pub(crate) use starting::starting;
 pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
     let page = Page::of(&params)?;
     let after: Option<NodeId> = page.after_parsed()?;
+    new_leader::wait_for_contact(&app).await;
     let state = app.read(&params).await?;
     let (leader_view, boot_ms) = (app.leader_view(), app.clock.boot_ms());
+    if leader_view.is_none() && params.consistency()? == Consistency::Linearizable {
+        return Err(HttpError::not_leading_any_more());
+    }
     let mut drains = match &leader_view {
         Some(leader_view) => stalls::drains(&app, &state, leader_view).await,
         None => Default::default(),
@@ -116,6 +120,7 @@ pub(crate) async fn drain(
     write: Write<DrainRequest>,
 ) -> HandlerResult {
     let node = node_id(&id)?;
+    new_leader::wait_for_contact(&app).await;
     let state = app.linearizable_state().await?;
     if let Some(recorded) = App::recorded_outcome(&state, write.key.as_ref())? {
         return node_response(&app, recorded);
@@ -123,6 +128,13 @@ pub(crate) async fn drain(
     let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
     let (planned_from, draining, now_ms) = (state.clone(), node.clone(), app.clock.wall_ms());
     let planned = app.plan(move || drain_plan::plan(&planned_from, &leader_view, &draining, now_ms)).await?;
+    let planned = match planned {
+        // Not recorded under the key, so that a retry is checked again.
+        Err(refused) if refused.is_transient => {
+            return Err(HttpError::new(ErrorCode::NotYet, refused.detail));
+        }
+        planned => planned.map_err(|Undrainable { code, detail, .. }| Rejection { code, detail }),
+    };
     if write.body.dry_run {
         return response::ok(state.revision(), &planned?);
     }

@@ -13,6 +13,7 @@ use crate::admission::migrations::{forecast, plan_rebalance, rebalance_options};
 use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::extract::{JsonBody, NoBody, Write};
+use crate::api::handlers::new_leader;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
 use crate::metadata::{Answer, Command};
@@ -24,6 +25,7 @@ const WHAT_IF_BUDGET_MS: u64 = 5_000;
 /// `POST /v1/rebalance`: computes a plan and, unless it is a dry run, queues its migrations.
 /// The response lists the queued moves, and the next request plans the rest.
 pub(crate) async fn rebalance(State(app): State<Arc<App>>, write: Write<RebalanceRequest>) -> HandlerResult {
+    new_leader::wait_for_contact(&app).await;
     let state = app.linearizable_state().await?;
     if let Some(recorded) = App::recorded_outcome(&state, write.key.as_ref())? {
         return queued(recorded, None);
@@ -54,6 +56,7 @@ fn queued((revision, answer): (Revision, Answer), planned: Option<Plan>) -> Hand
 
 /// `POST /v1/rebalance/what-if`. It plans on another thread, from copies of the state and the leader view, so it holds no lock.
 pub(crate) async fn what_if(State(app): State<Arc<App>>, body: JsonBody<WhatIfRequest>) -> HandlerResult {
+    new_leader::wait_for_contact(&app).await;
     let state = app.linearizable_state().await?;
     let permit = app.limits.what_if_permit()?;
     let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;

@@ -90,7 +90,8 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
     usage.writes_per_s = rate(|held| held.writes_per_s.0);
     usage.vectors = vectors::on_node(state, leader_view, row);
     let soft = NodeSoft {
-        suspect: leader_view.liveness.is_suspect(&row.id, boot_ms),
+        suspect: leader_view.liveness.is_suspect(&row.id, boot_ms)
+            || leader_view.liveness.is_unheard(&row.id),
         size_bytes: heartbeat.filter(|heartbeat| heartbeat.complete).map(|heartbeat| heartbeat.size_bytes()),
         last_heartbeat_ms: heartbeat.map(|heartbeat| heartbeat.last_heartbeat_wall_ms),
         heard_by_gossip: Some(leader_view.heard_of.has(row)),

@@ -16,6 +16,7 @@ use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::handlers::health;
 use crate::api::handlers::health::self_report;
+use crate::api::handlers::new_leader;
 use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
@@ -27,6 +28,7 @@ use crate::metadata::{Metadata, NodeRow};
 use crate::metrics::{Levels, by_status};
 
 pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> HandlerResult {
+    new_leader::wait_for_contact(&app).await;
     let confirmed = tokio::time::timeout(READY_TIMEOUT, app.node.read_index()).await;
     let has_leader = matches!(confirmed, Ok(Ok(_) | Err(ReadError::Overloaded)));
     let mut scrape = Scrape::new("control", app.setup.get().and_then(|setup| DiskSpace::of(&setup.data_dir)));
@@ -156,7 +158,8 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
         Some(leader_view.nodes.get(&row.id)?.disk_free_bytes? as f64)
     });
     each("data_node_disk_stalled", "Whether a live data node reports that its disk is stalled", &|row| {
-        Some(f64::from(u8::from(!row.is_down() && leader_view.is_stalled(&row.id))))
+        let is_known = row.is_down() || !leader_view.liveness.is_unheard(&row.id);
+        is_known.then(|| f64::from(u8::from(!row.is_down() && leader_view.is_stalled(&row.id))))
     });
     each("data_node_starting", "Whether a data node is down and reports that it opens its copies", &|row| {
         Some(f64::from(u8::from(state.starting(row, now_ms).is_some())))

@@ -19,7 +19,7 @@ use ruvector_cluster_protocol::wire::{
 use super::{argument, label};
 use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::storage_reports::StorageReports;
-use crate::health::{Remedy, damage, data_nodes};
+use crate::health::{Remedy, damage, data_nodes, remedy, unheard};
 use crate::leader_view::{Fault, Fitness, LeaderView};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, ShardRow};
@@ -38,6 +38,7 @@ enum Problem {
     BelowMinInSync,
     CopyFailing,
     Degraded,
+    Unheard,
     SlowDisk,
 }
 
@@ -60,6 +61,11 @@ impl Problem {
             Self::Degraded => {
                 (Degraded, "shards_degraded", "with fewer working copies than the replication factor")
             }
+            Self::Unheard => (
+                Degraded,
+                unheard::DATA_NODES,
+                "with a copy on a node that the new leader has not heard from",
+            ),
             Self::SlowDisk => (Degraded, "disks_slow", "with a copy on a very slow disk"),
         }
     }
@@ -112,7 +118,9 @@ impl<'a> Assessor<'a> {
         } else {
             self.state.shard_counts_in(row.id)
         };
-        CollectionHealth::new(reasons, shards)
+        let mut health = CollectionHealth::new(reasons, shards);
+        remedy::bound(&mut health.reasons);
+        health
     }
 
     /// Reports why the collection takes no requests at all.
@@ -188,6 +196,8 @@ impl<'a> Assessor<'a> {
         } else if status == ShardStatus::Degraded || shard.in_sync.iter().any(|node| obstacle(node).is_some())
         {
             Some(Problem::Degraded)
+        } else if shard.in_sync.iter().any(|node| self.view.liveness.is_unheard(node)) {
+            Some(Problem::Unheard)
         } else {
             shard.in_sync.iter().any(|node| self.has_slow_disk(node)).then_some(Problem::SlowDisk)
         }

@@ -31,7 +31,8 @@ pub enum Intent {
 pub enum NodeStatus {
     /// The node's lease is valid, or is assumed to be.
     Alive,
-    /// The node's heartbeats are late. This status is not replicated, so only the leader knows it.
+    /// The node's heartbeats are late, or a new leader has received none yet. This status is not replicated, so only the leader
+    /// knows it.
     Suspect,
     /// The node's lease has expired, and the cluster has declared it down.
     Down,

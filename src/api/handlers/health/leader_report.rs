@@ -11,23 +11,29 @@ use super::stalls;
 use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::handlers::resume::recovery;
-use crate::api::handlers::security;
-use crate::api::parameters::Params;
+use crate::api::handlers::{new_leader, security};
+use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
+use crate::api::peers::leader_wait::LeaderWait;
 use crate::api::response::{self, HandlerResult};
 use crate::health::cluster::LeaderReport;
-use crate::health::restore;
+use crate::health::{restore, unheard};
 use crate::metadata::Metadata;
 
 /// `GET /v1/troubles`. A stale read on a follower returns an empty report.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    new_leader::wait_for_contact(&app).await;
     let state = app.read(&params).await?;
-    response::ok(state.revision(), &local(&app, &state).await)
+    let report = match local(&app, &state).await {
+        None if params.consistency()? == Consistency::Linearizable => Err(HttpError::not_leading_any_more()),
+        report => Ok(report.unwrap_or_default()),
+    };
+    response::ok(state.revision(), &report?)
 }
 
-/// Builds the report locally. It is empty on a follower.
-pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport {
-    let Some(leader_view) = app.leader_view() else { return LeaderReport::default() };
+/// Builds the report locally. Returns `None` on a follower.
+pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> Option<LeaderReport> {
+    let (leader_view, led_for_ms) = (app.leader_view()?, app.coordinator.led_for_ms()?);
     let drains = stalls::drains(app, state, &leader_view).await;
     let (storage, collections) =
         (app.coordinator.storage_reports(state), app.coordinator.collection_reports());
@@ -36,7 +42,8 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport
     report.findings.extend(restore::findings(state, &leader_view, &returns, &refusals));
     report.findings.extend(app.nodes_ahead.finding());
     report.findings.extend(security::data_node_findings(app, state));
-    report
+    report.findings.extend(unheard::of_links(state, &leader_view, led_for_ms));
+    Some(report)
 }
 
 /// Fetches the leader's report. It is empty if the leader's build lacks the endpoint.
@@ -44,8 +51,17 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport
 /// # Errors
 /// 503 if the leader doesn't respond.
 pub(crate) async fn from_leader(app: &Arc<App>) -> Result<LeaderReport, HttpError> {
-    match Peers::new(app).leader_report().await? {
-        Some(report) => Ok(report),
-        None => Ok(local(app, &app.published()).await),
+    let mut wait = LeaderWait::until(app, LeaderWait::deadline());
+    loop {
+        if let Some(report) = Peers::new(app).leader_report().await? {
+            return Ok(report);
+        }
+        new_leader::wait_for_contact(app).await;
+        let state = app.published();
+        match local(app, &state).await {
+            // This node has lost the leadership meanwhile. An empty report would hide all problems.
+            None if state.founded().is_some() => wait.pause(HttpError::stopping).await?,
+            report => return Ok(report.unwrap_or_default()),
+        }
     }
 }
