@@ -25,13 +25,18 @@ mod tests;
 
 use crate::metadata::Rejection;
 
-/// Why a request is not proposed. Each text says what was wrong, and what to do.
+/// Why a request is not proposed. Each text says what was wrong, and what to do. Only the text of a retryable refusal may
+/// advise a retry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// The request is well formed but can't be carried out.
     Invalid(String),
     /// The request conflicts with the cluster's condition.
     Conflict(String),
+    /// Like `Invalid`, but the cause passes by itself, so the client may retry.
+    NotYet(String),
+    /// Like `Conflict`, but the cause passes by itself, so the client may retry.
+    Busy(String),
     /// The request fails with a code of the state machine.
     Rejected(Rejection),
 }

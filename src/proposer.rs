@@ -94,7 +94,7 @@ fn too_new(entry: &LogEntry, in_force: u32) -> Option<Outcome> {
     let detail = || {
         format!(
             "this request needs command version {needed}, and version {in_force} is in force until all control nodes run a \
-             build that knows the newer one: upgrade them, and retry"
+             build that knows the newer one: upgrade them first"
         )
     };
     // The bootstrapping nodes have connected over TLS, so all their builds support this command.

@@ -1,18 +1,35 @@
 //! Admits an operator's requests about one shard: a split, and a forced primary.
 
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::ShardDetails;
 
 use super::Refusal;
 use crate::coordinator::splits::{needs_all_nodes, node_without_space, unable_nodes};
 use crate::health::{must_stop, newest_copy};
 use crate::leader_view::LeaderView;
-use crate::metadata::{Metadata, Rejection, RejectionCode, ShardRow};
+use crate::metadata::{Metadata, ShardRow};
 use crate::text::some;
 
 /// Returns whether the request could queue a new split. Otherwise the state machine's response is the accurate one.
 pub(crate) fn needs_split_check(state: &Metadata, shard: ShardId) -> bool {
     state.split_of(shard).is_none() && !state.is_suspended()
+}
+
+/// Refuses to split or move a shard that is about to be initialized. The state machine would reject that too, but not as
+/// retryable. Leaves all other rejections to it.
+pub(crate) fn check_initialized(
+    state: &Metadata,
+    id: ShardId,
+    if_epoch: Option<Epoch>,
+) -> Result<(), Refusal> {
+    let is_pending = |row: &ShardRow| {
+        let is_unused = || state.collection_of(id).is_default() && state.is_default_unused();
+        !row.was_opened() && if_epoch.is_none_or(|epoch| epoch == row.epoch) && !is_unused()
+    };
+    if state.shard(id).is_some_and(is_pending) && !state.is_suspended() {
+        return Err(Refusal::NotYet(format!("shard {id} is not initialized yet: retry in a few seconds")));
+    }
+    Ok(())
 }
 
 /// Refuses a split unless the data nodes support it, and have the memory and the disk space for it.
@@ -25,12 +42,16 @@ pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow)
     }
     let unable = unable_nodes(state, view);
     if needs_all_nodes(state, id) && !state.requires_splits() && !unable.is_empty() {
-        let detail = format!(
-            "these data nodes have not reported that they can split shards: {}. Upgrade them to 0.1.7 or later. A node that is \
-             built on `ShardHandler` can't split. If they or the leader have just started, retry",
-            some(&unable)
-        );
-        return Err(Refusal::Rejected(Rejection { code: RejectionCode::Conflict, detail }));
+        let detail =
+            format!("these data nodes have not reported that they can split shards: {}", some(&unable));
+        return Err(if unable.iter().any(|node| view.nodes.contains_key(*node)) {
+            let advice = "Upgrade them to 0.1.7 or later. A node that is built on `ShardHandler` can't split";
+            Refusal::Conflict(format!("{detail}. {advice}"))
+        } else {
+            Refusal::Busy(format!(
+                "{detail}. This leader has no heartbeats from them yet: retry once they are up"
+            ))
+        });
     }
     match node_without_space(view, shard) {
         Some((node, amounts)) => {
@@ -42,7 +63,7 @@ pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow)
 
 /// Returns the refusal of a split that would have to guess which partition to spread.
 pub(crate) fn unreported_partitions(shard: ShardId) -> Refusal {
-    Refusal::Conflict(format!(
+    Refusal::Busy(format!(
         "the primary of shard {shard} has not reported whether one partition dominates it: retry once the primary is up and \
          sends heartbeats"
     ))

@@ -38,7 +38,7 @@ pub(crate) enum ErrorCode {
     Rejected(RejectionCode),
     /// The name or an address is taken.
     Conflict,
-    /// Another membership change is in progress.
+    /// Like `Conflict`, but the cause is transient, such as another membership change.
     InProgress,
     /// The control cluster would lose its quorum.
     QuorumLost,
@@ -92,7 +92,7 @@ impl ErrorCode {
             }
             Self::Rejected(code) => rejection_row(code),
             Self::Conflict => (StatusCode::CONFLICT, "conflict", "Conflict", false),
-            Self::InProgress => (StatusCode::CONFLICT, "conflict", "Another change is in progress", true),
+            Self::InProgress => (StatusCode::CONFLICT, "conflict", "Not possible yet", true),
             Self::QuorumLost => (StatusCode::CONFLICT, "quorum_lost", "Quorum would be lost", false),
             Self::Compacted => (StatusCode::GONE, "compacted", "History compacted", false),
             Self::PreconditionFailed => rejection_row(RejectionCode::PreconditionFailed),
@@ -328,6 +328,8 @@ impl From<Refusal> for HttpError {
         match refusal {
             Refusal::Invalid(detail) => Self::invalid(detail),
             Refusal::Conflict(detail) => Self::new(ErrorCode::Conflict, detail),
+            Refusal::NotYet(detail) => Self::new(ErrorCode::NotYet, detail),
+            Refusal::Busy(detail) => Self::new(ErrorCode::InProgress, detail),
             Refusal::Rejected(rejection) => rejection.into(),
         }
     }
@@ -460,6 +462,11 @@ mod tests {
     fn refusals_get_their_status() {
         assert_eq!(HttpError::from(Refusal::Invalid(String::new())).status().as_u16(), 422);
         assert_eq!(HttpError::from(Refusal::Conflict(String::new())).status().as_u16(), 409);
+        for (refusal, status) in [(Refusal::NotYet(String::new()), 422), (Refusal::Busy(String::new()), 409)]
+        {
+            let problem = HttpError::from(refusal).problem("");
+            assert_eq!((problem.status, problem.retryable), (status, true));
+        }
     }
 
     #[test]

@@ -14,12 +14,22 @@ use super::collections::{argument, has_named, label};
 use crate::coordinator::release;
 use crate::leader_view::{Fitness, LeaderView, Unreached};
 use crate::metadata::collections::Exclusion;
-use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};
+use crate::metadata::{Metadata, NodeRow, RejectionCode, ShardRow};
 use crate::placement::{self, LoadMoves, PlanOptions, Room};
 use crate::text::{bytes_needed, share};
 
 /// The maximum number of shards, and of nodes per obstacle, that a rejection lists.
 const MAX_LISTED: usize = 20;
+
+/// Why a drain can't start.
+#[derive(Debug, thiserror::Error)]
+#[error("{detail}")]
+pub(crate) struct Undrainable {
+    pub(crate) code: RejectionCode,
+    pub(crate) detail: String,
+    /// Whether the drain only has to wait for shards that are initializing or failing over.
+    pub(crate) is_transient: bool,
+}
 
 /// Plans the drain of `node`. `now_ms` is in milliseconds since the Unix epoch.
 ///
@@ -30,10 +40,10 @@ pub(crate) fn plan(
     leader_view: &LeaderView,
     node: &NodeId,
     now_ms: u64,
-) -> Result<Plan, Rejection> {
+) -> Result<Plan, Undrainable> {
     if state.node(node).is_none() {
         let detail = format!("there is no data node {node}");
-        return Err(Rejection { code: RejectionCode::NotFound, detail });
+        return Err(Undrainable { code: RejectionCode::NotFound, detail, is_transient: false });
     }
     let policy = state.policy();
     let options = PlanOptions {
@@ -57,10 +67,14 @@ pub(crate) fn plan(
         let detail = format!(
             "cannot drain {node}: no copy moves until the restored cluster is resumed. See `cluster resume --dry-run`"
         );
-        return Err(Rejection { code: RejectionCode::Invalid, detail });
+        return Err(Undrainable { code: RejectionCode::Invalid, detail, is_transient: false });
     }
-    let detail = Shortage::of(state, leader_view, node, &plan, &stuck).describe();
-    Err(Rejection { code: RejectionCode::Invalid, detail })
+    let shortage = Shortage::of(state, leader_view, node, &plan, &stuck);
+    Err(Undrainable {
+        code: RejectionCode::Invalid,
+        detail: shortage.describe(),
+        is_transient: shortage.is_transient(),
+    })
 }
 
 /// Why a node can't take a copy of a shard.
@@ -214,6 +228,10 @@ impl<'a> Shortage<'a> {
         }
     }
 
+    fn is_transient(&self) -> bool {
+        self.busy.len() == self.stuck.len()
+    }
+
     fn describe(&self) -> String {
         let held = self.state.shards_of(self.draining).count();
         let mut sentences = vec![format!(
@@ -243,7 +261,8 @@ impl<'a> Shortage<'a> {
         }
         if !self.busy.is_empty() {
             let shards = listed(self.busy.iter(), self.busy.len());
-            sentences.push(format!("Shard {shards} is initializing or failing over: retry in a few seconds"));
+            let advice = if self.is_transient() { ": retry in a few seconds" } else { "" };
+            sentences.push(format!("Shard {shards} is initializing or failing over{advice}"));
         }
         let stuck = listed(self.stuck.iter().map(|shard| shard.id), self.stuck.len());
         sentences.push(format!("Affected shards: {stuck}"));

@@ -2,6 +2,7 @@
 
 mod damage;
 mod partitions;
+mod retries;
 mod splits;
 mod starts;
 

@@ -98,9 +98,10 @@ impl Subscription {
         }
         match view::changed_assignments(state, &self.node, since) {
             Ok(body) => body.ok_or_else(unknown),
-            Err(compacted) => {
-                Err(HttpError::new(ErrorCode::Compacted, format!("{compacted}: retry without `delta`")))
-            }
+            Err(compacted) => Err(HttpError::new(
+                ErrorCode::Compacted,
+                format!("{compacted}: request all assignments, without `delta`"),
+            )),
         }
     }
 }

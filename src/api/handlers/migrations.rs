@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::ids::{MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{MigrateRequest, Phase};
 
 use crate::admission::migrations;
+use crate::admission::shards::check_initialized;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
@@ -41,6 +42,7 @@ pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<MigrateReque
     let rejection = match recorded {
         Some(_) => None,
         None => {
+            check_initialized(&state, write.body.shard, write.body.if_epoch)?;
             let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
             migrations::check_target(&state, &leader_view, app.clock.wall_ms(), &write.body).err()
         }

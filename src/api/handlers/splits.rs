@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 use super::rows;
 use super::shards::no_shard;
-use crate::admission::shards::{check_split, needs_split_check, unreported_partitions};
+use crate::admission::shards::{check_initialized, check_split, needs_split_check, unreported_partitions};
 use crate::api::app::App;
-use crate::api::error::HttpError;
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::shard_id;
 use crate::api::response::{self, HandlerResult};
 use crate::coordinator::splits::NewSplit;
-use crate::metadata::{Answer, Op, SplitCommand};
+use crate::metadata::{Answer, Op, RejectionCode, SplitCommand};
 
 /// After a cut, a handover or an election, the report arrives with a later heartbeat. This is three default intervals.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +37,12 @@ pub(crate) async fn start(
     let is_new =
         needs_split_check(&state, shard) && App::recorded_outcome(&state, write.key.as_ref())?.is_none();
     let command = if is_new { admit(&app, &split).await? } else { split.plain() };
-    let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await?;
+    let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await;
+    // A split conflicts only with a recent cut of its shard, or with the limit on splits in progress. Both pass.
+    let outcome = outcome.map_err(|error| match error.code {
+        ErrorCode::Rejected(RejectionCode::Conflict) => HttpError { code: ErrorCode::InProgress, ..error },
+        _ => error,
+    })?;
     accepted(&app, shard, outcome)
 }
 
@@ -47,6 +52,7 @@ async fn admit(app: &App, split: &NewSplit) -> Result<SplitCommand, HttpError> {
     loop {
         let state = app.published();
         let row = state.shard(split.shard).ok_or_else(|| no_shard(&state, split.shard))?;
+        check_initialized(&state, split.shard, split.if_epoch)?;
         let planned =
             app.coordinator.look(|view| check_split(&state, view, row).map(|()| split.plan(&state, view)));
         match planned.ok_or_else(HttpError::no_leader)?? {

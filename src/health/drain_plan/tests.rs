@@ -86,7 +86,7 @@ impl Cluster {
         apply_log_entry(&mut self.state, self.index, NOW_MS, &entry).outcome.result.unwrap()
     }
 
-    fn drain(&self, name: &str) -> Result<Plan, Rejection> {
+    fn drain(&self, name: &str) -> Result<Plan, Undrainable> {
         plan(&self.state, &self.leader_view, &id(name), NOW_MS)
     }
 
@@ -94,6 +94,7 @@ impl Cluster {
     fn refusal(&self, name: &str) -> String {
         let refused = self.drain(name).expect_err("the drain can't finish");
         assert_eq!(refused.code, RejectionCode::Invalid);
+        assert_eq!(refused.is_transient, refused.detail.contains("retry"), "{refused:?}");
         refused.detail
     }
 }
@@ -237,6 +238,18 @@ fn shards_without_a_source_are_listed_separately() {
     assert_says(&cluster.refusal("a"), &["1 of its 2 copies", "Shard 1 is initializing or failing over"]);
     cluster.apply(Command::Coordinate { changes: vec![down("a")] });
     assert_says(&cluster.refusal("a"), &["Shard 0, 1 has no live in-sync copy to copy from"]);
+}
+
+#[test]
+fn drain_is_retryable_only_if_a_failover_is_its_only_obstacle() {
+    let nodes = [("a", "r", None), ("b", "r", None), ("c", "r", None)];
+    for (nodes, is_transient) in [(&nodes[..], true), (&nodes[..2], false)] {
+        let mut cluster = Cluster::of(nodes, &[&["a", "b"], &["b", "a"]]);
+        let down = Change::Down { node: id("b"), incarnation: Incarnation(1) };
+        cluster.apply(Command::Coordinate { changes: vec![down] });
+        assert_says(&cluster.refusal("a"), &["Shard 1 is initializing or failing over"]);
+        assert_eq!(cluster.drain("a").unwrap_err().is_transient, is_transient);
+    }
 }
 
 #[test]

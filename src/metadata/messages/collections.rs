@@ -188,7 +188,7 @@ impl CollectionReason {
                 format!("no data node may hold this collection; for example, {node} {exclusion}")
             }
             Self::NoEligibleNode { example: None } => {
-                "no data node can take copies: start one, or end a drain, and retry".to_owned()
+                "no data node can take copies: start one, or end a drain".to_owned()
             }
             Self::TooFewNodes { factor, nodes } => too_few_nodes(*factor, *nodes),
             Self::Unwritable { min_in_sync, nodes } => unwritable(*min_in_sync, *nodes),

@@ -19,7 +19,7 @@ pub(super) const CURRENT: &[(&str, &str)] = &[
     ("control node {} no longer votes", "control node {} is now a learner"),
     (
         "header `If-Match` names revision {}, and the row is at {}: read it again, and repeat with its ETag",
-        "header `If-Match` names revision {}, but the resource is at revision {}: read it again, and retry with its ETag",
+        "header `If-Match` names revision {}, but the resource is at revision {}: read it again, and send its new ETag",
     ),
     (
         "{} {stored} are too many for one command: at most {}",

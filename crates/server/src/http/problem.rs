@@ -131,8 +131,9 @@ impl ApiError {
         }
         let why = self.detail.trim_end_matches("; nothing was done");
         let advice = match self.status {
-            StatusCode::PAYLOAD_TOO_LARGE => "exclude that point, and repeat the request for the rest",
-            _ => "repeat the request for the rest",
+            StatusCode::PAYLOAD_TOO_LARGE => "the rest need a request that excludes that point",
+            _ if self.is_retryable() => "repeat the request for the rest",
+            _ => "the rest need a new request once the cause is fixed",
         };
         let detail = format!("{why}; matching points {verb} so far: about {points}; {advice}");
         match self.status {
@@ -141,6 +142,10 @@ impl ApiError {
             }
             _ => Self { detail, ..self },
         }
+    }
+
+    fn is_retryable(&self) -> bool {
+        matches!(self.status.as_u16(), 408 | 429 | 503 | 504)
     }
 
     /// Rewrites the error's text with `reword`.
@@ -202,7 +207,7 @@ impl From<PathRejection> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let retryable = matches!(self.status.as_u16(), 408 | 429 | 503 | 504);
+        let retryable = self.is_retryable();
         let problem = Problem {
             r#type: format!("urn:ruvector-cluster:problem:{}", self.code),
             title: self.code.replace('_', " "),
@@ -239,4 +244,18 @@ impl IntoResponse for ApiError {
 /// Returns a random request id, or 0 if the system has no randomness. The id only serves to find a log line.
 fn random_id() -> u64 {
     getrandom::u64().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_retryable_error_advises_repeating_the_request() {
+        for status in [403, 409, 413, 429, 502, 503] {
+            let error = ApiError::new(StatusCode::from_u16(status).unwrap(), "code", String::new());
+            let error = error.after_changing(1, "deleted");
+            assert_eq!(error.is_retryable(), error.detail.contains("repeat"), "{status}");
+        }
+    }
 }
