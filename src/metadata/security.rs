@@ -61,7 +61,7 @@ pub struct TokenRow {
     pub role: Role,
     /// The hash of the secret.
     pub sha256: Digest,
-    /// Its expiry in wall-clock milliseconds since 1970. `apply` never checks it.
+    /// Its expiry in wall-clock milliseconds since 1970. `apply` reads it only to make room for a new token.
     pub expires_ms: Option<u64>,
 }
 

@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::security::Digest;
 
 use super::reject;
 use super::tx::{About, Tx};
+use crate::metadata::messages::Message;
 use crate::metadata::outcome::Rejection;
 use crate::metadata::outcome::RejectionCode::{Conflict, Invalid, NotFound};
 use crate::metadata::rows::RowId;
@@ -22,6 +23,8 @@ const MAX_TOKENS: usize = 1_000;
 const MAX_KEYS: usize = 10_000;
 /// Maximum number of former trust ids retained.
 const MAX_FORMER: usize = 64;
+/// The first command version in which a new token replaces an expired one.
+const REPLACES_EXPIRED_TOKENS: u32 = 11;
 
 impl Tx<'_> {
     pub(super) fn secure(&mut self, change: &SecurityChange) -> Result<(), Rejection> {
@@ -74,20 +77,43 @@ impl Tx<'_> {
     }
 
     fn create_token(&mut self, token: &TokenRow) -> Result<(), Rejection> {
-        let security = &self.state.security;
-        if let Some(other) =
-            security.tokens().find(|other| other.name == token.name || other.sha256 == token.sha256)
-        {
+        let (security, replaced) = (&self.state.security, self.replaced_by(token));
+        let is_taken = |other: &&TokenRow| {
+            other.sha256 == token.sha256
+                || (other.name == token.name && replaced.as_ref() != Some(&other.name))
+        };
+        if let Some(other) = security.tokens().find(is_taken) {
             return Err(reject(
                 Conflict,
                 format!("token {} exists: revoke it, or make one of another name", other.name),
             ));
         }
-        if security.tokens.len() >= MAX_TOKENS {
+        if let Some(name) = replaced {
+            self.state.security.tokens.remove(&name);
+            self.rows.extend(self.state.tables.token_scopes.delete(&name));
+            self.rows.insert(RowId::Token(name.clone()));
+            self.emit(About::default(), Message::ExpiredTokenRemoved { name });
+        } else if security.tokens.len() >= MAX_TOKENS {
             return Err(reject(Invalid, format!("a cluster has at most {MAX_TOKENS} tokens: revoke some")));
         }
         self.put_token(token);
         Ok(())
+    }
+
+    /// Returns the name of the expired token that is in the way of `token`: the one with its name, or at the limit the one that
+    /// expired first. The others stay, so that their holders learn why they are refused, and so that a leader with a wrong clock
+    /// can't delete them all.
+    fn replaced_by(&self, token: &TokenRow) -> Option<String> {
+        if self.state.command_version() < REPLACES_EXPIRED_TOKENS {
+            return None;
+        }
+        let (security, wall_ms) = (&self.state.security, self.state.day_ms(self.now_ms()));
+        let is_full = security.tokens.len() >= MAX_TOKENS;
+        let expired = security.tokens().filter(|other| other.expires_ms.is_some_and(|ms| ms <= wall_ms));
+        let candidates = expired.filter(|other| is_full || other.name == token.name);
+        candidates
+            .min_by_key(|other| (other.name != token.name, other.expires_ms))
+            .map(|other| other.name.clone())
     }
 
     fn put_token(&mut self, token: &TokenRow) {

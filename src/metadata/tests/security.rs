@@ -92,3 +92,45 @@ fn tokens_are_bounded_and_secrets_are_unique() {
     (1..1_000).try_for_each(&mut create).unwrap();
     assert_eq!(create(1_000), Err(RejectionCode::Invalid));
 }
+
+fn expiring(name: &str, hash: u32, expires_ms: u64) -> Value {
+    let mut token = token(name, "join", hash);
+    token["expires_ms"] = expires_ms.into();
+    json!({"create_token": token})
+}
+
+#[test]
+fn expired_tokens_make_room_by_the_wall_clock_from_version_11() {
+    let mut stored = Stored::founded();
+    // Log time is the index of the entry, so only `a1` and `a2` expire in this test.
+    let expires_ms = |n: u32| [5_002, 5_001].get(n as usize - 1).copied().unwrap_or(1_000_000);
+    (1..1_000).for_each(|n| stored.change(expiring(&format!("a{n}"), n, expires_ms(n))).unwrap());
+    let rescue = |hash: u32| json!({"create_token": token(&format!("rescue{hash}"), "admin", hash)});
+    let set_day = |ahead_ms: i64| json!({"type": "set_day", "from_ms": 0, "ahead_ms": ahead_ms});
+    stored.index = 6_000;
+    stored.state.command_version = 10;
+    assert_eq!(stored.change(rescue(1_000)), Err(RejectionCode::Invalid));
+    stored.state.command_version = 11;
+    stored.run(set_day(2_000)).unwrap();
+    assert_eq!(stored.change(rescue(1_000)), Err(RejectionCode::Invalid), "log time is ahead");
+    stored.run(set_day(0)).unwrap();
+    stored.change(rescue(1_000)).unwrap();
+    let has = |name: &str| stored.state.security().tokens().any(|token| token.name == name);
+    assert_eq!([has("a1"), has("a2"), has("rescue1000")], [true, false, true]);
+    assert_eq!([1_001, 1_002].map(|hash| stored.change(rescue(hash))), [Ok(()), Err(RejectionCode::Invalid)]);
+}
+
+#[test]
+fn expired_token_gives_up_its_name_and_scope_but_not_its_secret() {
+    let mut cluster = super::collections::Cluster::new();
+    let secure = |change| Command::Secure { change };
+    cluster.apply(secure(SecurityChange::Begin(serde_json::from_value(first("t1")).unwrap()))).unwrap();
+    let row = |hash| serde_json::from_value::<TokenRow>(token("job", "reader", hash)).unwrap();
+    let token = TokenRow { expires_ms: Some(cluster.now_ms + 1), ..row(1) };
+    cluster.ok(collections::CollectionCommand::CreateToken { token, collections: vec!["docs".to_owned()] });
+    assert!(cluster.apply(secure(SecurityChange::CreateToken(row(2)))).is_err(), "it is still valid");
+    cluster.now_ms += 1;
+    assert!(cluster.apply(secure(SecurityChange::CreateToken(row(1)))).is_err());
+    cluster.apply(secure(SecurityChange::CreateToken(row(2)))).unwrap();
+    assert_eq!(cluster.state.scope_of(&row(2)), None);
+}
