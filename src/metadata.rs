@@ -31,6 +31,7 @@ mod outcome;
 mod promotion;
 mod read;
 mod recovery;
+pub(crate) mod removals;
 pub(crate) mod restarts;
 mod restore;
 mod rows;
@@ -44,6 +45,7 @@ mod state;
 mod state_id;
 mod stops;
 mod tables;
+pub(crate) mod timeout;
 pub mod view;
 mod wall_clock;
 

@@ -1,13 +1,15 @@
 //! `nodes`: lists, updates and removes data nodes.
 
+use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
+use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use serde_json::json;
+use ruvector_cluster_protocol::wire::{Intent, NodeStatus};
+use serde_json::{Value, json};
 
 use super::caveats;
-use super::connected::{filtered, typed};
+use super::connected::{Connected, filtered, typed};
 use super::drain::{self, Drain};
 use super::failure::Failure;
 use super::maintenance::Maintenance;
@@ -15,7 +17,10 @@ use super::node_edit::Fields;
 use super::output::{View, list, maybe, time, word};
 use super::repeated::Removal;
 use super::target::Target;
-use crate::text::{bytes, percent, some};
+use crate::text::{bytes, counted, percent, some};
+
+/// The number of concurrent requests of `nodes remove --dead`. They share the log's syncs.
+const REMOVALS_IN_FLIGHT: usize = 8;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
@@ -53,8 +58,11 @@ pub(super) enum Verb {
     /// Remove data nodes that are drained, or down with in-sync copies of their shards elsewhere; stop them first
     Remove {
         /// The data nodes
-        #[arg(required = true, value_name = "ID")]
+        #[arg(required_unless_present = "dead", value_name = "ID")]
         ids: Vec<NodeId>,
+        /// Remove all nodes that are down and hold no copies, unless they are starting or in maintenance
+        #[arg(long, conflicts_with = "ids")]
+        dead: bool,
     },
     /// Revoke a data node's lost or leaked key; the node then needs a join token to get a new one
     Rekey {
@@ -107,10 +115,11 @@ impl Verb {
                 Ok(())
             }
             Self::Maintenance(maintenance) => maintenance.run(target, &cluster).await,
-            Self::Remove { ids } => {
+            Self::Remove { dead: true, .. } => remove_dead(target, &cluster).await,
+            Self::Remove { ids, .. } => {
                 for id in &ids {
                     let json = Removal::DataNode(id).send(&cluster).await?;
-                    done(json, id, "is removed. If it is still running, it will register again")?;
+                    done(json, id, "is removed. If it is still running, it will register again, as drained")?;
                 }
                 Ok(())
             }
@@ -127,6 +136,34 @@ impl Verb {
             caveats::note_release(&cluster).await;
         }
         result
+    }
+}
+
+async fn remove_dead(target: &Target, cluster: &Connected) -> Result<(), Failure> {
+    let (_, mut nodes) = cluster.list::<NodeDetails>("nodes", &Call::get("/v1/nodes")).await?;
+    nodes.retain(|NodeDetails { node, starting, .. }| {
+        let is_expected = starting.is_some() || node.intent == Intent::Maintenance;
+        node.status == NodeStatus::Down && node.shards.is_empty() && !is_expected
+    });
+    let removals = stream::iter(nodes).map(|details| remove_if_unchanged(cluster, details));
+    let removed: Vec<Option<NodeId>> = removals.buffered(REMOVALS_IN_FLIGHT).try_collect().await?;
+    let removed: Vec<NodeId> = removed.into_iter().flatten().collect();
+    let text = match removed.len() {
+        0 => "No data node is down and empty, so nothing was changed.".to_owned(),
+        count => format!("Removed {}: {}.", counted(count, "data node"), some(&removed)),
+    };
+    let rows = removed.iter().map(|id| vec![id.to_string()]).collect();
+    target.output.print(&json!({ "removed": removed }), &View { rows, ..View::text(&text) })
+}
+
+/// Returns `None` if the node has changed since it was listed, as it does when it returns.
+async fn remove_if_unchanged(cluster: &Connected, details: NodeDetails) -> Result<Option<NodeId>, Failure> {
+    let node = details.node;
+    let call = Call::write(Method::DELETE, format!("/v1/nodes/{}", node.id), &json!({}))?;
+    match cluster.control.send::<Value>(&call.if_match(node.revision)).await.map_err(Failure::from) {
+        Ok(_) => Ok(Some(node.id)),
+        Err(failure) if failure.is("precondition_failed") || failure.is("not_found") => Ok(None),
+        Err(failure) => Err(failure),
     }
 }
 

@@ -34,7 +34,7 @@ fn needs_comparison(view: &LeaderView, node: &NodeId) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct PeerDisks(Option<Ranking>);
 
-/// The disks of the nodes that are not committed as down.
+/// The disks of the nodes that are not committed as down. A retired node's idle disk is no measure for the others.
 #[derive(Debug)]
 struct Ranking {
     at_ms: u64,
@@ -66,7 +66,7 @@ impl PeerDisks {
 impl Ranking {
     fn new(state: &Metadata, view: &LeaderView, now_ms: u64) -> Self {
         let (mut heard, mut unheard) = (Vec::new(), Vec::new());
-        for row in state.nodes().filter(|row| !row.is_down()) {
+        for row in state.nodes_in_use().filter(|row| !row.is_down()) {
             let has_reported =
                 view.nodes.get(&row.id).is_some_and(|last| last.incarnation == row.incarnation);
             if has_reported && !view.liveness.is_suspect(&row.id, now_ms) {

@@ -28,7 +28,7 @@ const MIN_DIVIDING_LIMIT: usize = 3;
 
 /// Returns the number of dividing nodes at which no further split starts.
 fn dividing_limit(state: &Metadata) -> usize {
-    let live = state.nodes().filter(|row| !row.is_down()).count();
+    let live = state.nodes_in_use().filter(|row| !row.is_down()).count();
     (live / NODES_PER_DIVIDING).max(MIN_DIVIDING_LIMIT)
 }
 

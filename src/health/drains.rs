@@ -12,6 +12,7 @@ use super::Remedy;
 use super::collections::shard_label;
 use crate::coordinator::{explain, release};
 use crate::leader_view::{LeaderView, Now};
+use crate::metadata::removals::DrainNotice;
 use crate::metadata::view::awaited;
 use crate::metadata::{Metadata, MigrationRow, view};
 use crate::text::{duration, some};
@@ -210,6 +211,27 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
             "Fix the cause, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
         finding.remedy(advice, &format!("shards explain {shard}"))
     })
+}
+
+/// Reports the live nodes that take no copies, although no operator has drained their stores. `nodes_down` has the others.
+pub(super) fn unexpected(state: &Metadata) -> impl Iterator<Item = Finding> {
+    let finding = |notice, code: &str, what: &str| {
+        let nodes: Vec<&NodeId> =
+            state.nodes_with_notice(notice).filter(|node| state.is_alive(node)).collect();
+        nodes.first()?;
+        let detail =
+            format!("data nodes that are drained and take no copies, because {what}: {}", some(&nodes));
+        Some(Finding::new(HealthStatus::Healthy, code, detail).about(nodes))
+    };
+    // Their machines may be about to be deleted, so the remedy gives them no copies.
+    let removed =
+        finding(DrainNotice::Removed, "removed_nodes_back", "they registered again after their removal");
+    let advice = "If they should take copies, run `nodes undrain`. Otherwise stop them once they are empty, and then run";
+    let removed = removed.map(|finding| finding.remedy_for_nodes(advice, "nodes remove"));
+    let replaced =
+        finding(DrainNotice::NewStore, "new_disks_drained", "their drain outlasted a change of their disk");
+    let advice = "If they should stay empty, `nodes drain` ends this notice. To let them take copies";
+    removed.into_iter().chain(replaced.map(|finding| finding.remedy_for_nodes(advice, "nodes undrain")))
 }
 
 /// Reports the migrations that have waited for a report for [`QUIET_MS`] or longer.

@@ -1,5 +1,7 @@
 //! Adds two things to the description of a health problem (a `Finding`): the affected nodes, and the admin command that fixes the
-//! problem.
+//! problem. Also bounds the findings of a response.
+
+use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::ShardStatus;
@@ -13,6 +15,11 @@ use crate::text::MAX_NAMED;
 
 /// The remedy's arguments for disks that are over the watermark but still have free space.
 pub(super) const RAISE_WATERMARK: &str = "rebalance policy set disk_watermark=0.99";
+
+/// The maximum number of nodes in a finding of a response.
+const MAX_NODES: usize = 100;
+/// The maximum number of findings with one code in a response.
+const MAX_PER_CODE: usize = 16;
 
 /// What keeps copies from moving to other nodes. It must be fixed first, since a remedy that moves copies can't work until then.
 /// Later variants are harder to fix.
@@ -77,6 +84,23 @@ pub(super) fn defer_until_resume(state: &Metadata, findings: &mut [Finding]) {
             finding.advice +=
                 &format!(" `{arguments}`, once the cluster is resumed. To see what the resume needs:");
             finding.remedy = "ruvector-cluster cluster resume --dry-run".to_owned();
+        }
+    }
+}
+
+/// Keeps the first findings of each code, and the first nodes of each finding. Call this last, since other steps need all nodes.
+pub(super) fn bound(findings: &mut Vec<Finding>) {
+    let mut counts = BTreeMap::<String, usize>::new();
+    findings.retain(|finding| {
+        let count = counts.entry(finding.code.clone()).or_default();
+        *count += 1;
+        *count <= MAX_PER_CODE
+    });
+    for finding in findings.iter_mut().rev() {
+        finding.nodes.truncate(MAX_NODES);
+        if let Some(count) = counts.remove(&finding.code).filter(|count| *count > MAX_PER_CODE) {
+            finding.detail +=
+                &format!("; reasons with this code that are not listed: {}", count - MAX_PER_CODE);
         }
     }
 }

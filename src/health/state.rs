@@ -56,6 +56,7 @@ pub(crate) fn assess(
     health.extend(control_nodes::gone(&gone, links));
     health.extend(links.slow());
     health.extend(paused(state));
+    health.extend(super::drains::unexpected(state));
     health.extend(without_quorum_unset(state));
     health
         .extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
@@ -90,20 +91,24 @@ fn not_serving(state: &Metadata) -> Option<Finding> {
 
 fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> Option<Finding> {
     down.first()?;
-    let names: Vec<&str> = down.iter().map(|row| row.id.as_str()).collect();
+    // The lists are bounded, so the nodes that matter come first.
+    let mut down = down.to_vec();
+    down.sort_by_key(|row| (state.copies_of(&row.id) == 0, row.intent == Intent::Drained));
+    let names = some(down.iter().map(|row| &row.id));
     let are_drained = down.iter().all(|row| row.intent == Intent::Drained);
     let status = if are_drained { Healthy } else { Degraded };
-    let finding = Finding::new(status, "nodes_down", format!("data nodes down: {}", names.join(", ")));
+    let finding = Finding::new(status, "nodes_down", format!("data nodes down: {names}"));
     let finding = finding.about(down.iter().map(|row| &row.id));
     let addresses = some(down.iter().map(|row| format!("{} at {}", row.id, row.addr)));
     let start = format!("Check the network of {addresses}, or start or resume them if they have stopped");
+    let remove = |finding: Finding, advice: &str| match down.len() {
+        ..=MAX_NAMED => finding.remedy_for_nodes(advice, "nodes remove"),
+        _ => finding.remedy(advice, "nodes remove --dead"),
+    };
     Some(if are_drained {
-        finding.remedy_for_nodes("They are drained. Unless they will come back", "nodes remove")
+        remove(finding, "They are drained. Unless they will come back")
     } else if down.iter().all(|row| state.copies_of(&row.id) == 0) {
-        finding.remedy_for_nodes(
-            &format!("{start}. They hold no copies; if they are permanently lost"),
-            "nodes remove",
-        )
+        remove(finding, &format!("{start}. They hold no copies; if they are permanently lost"))
     } else if down.iter().any(|row| row.intent == Intent::Maintenance) || state.shard_counts().unavailable > 0
     {
         finding.remedy(&format!("{start}. Then"), "health --wait healthy")

@@ -71,6 +71,11 @@
 //! 19. Each shard belongs to one collection, which exists and has all its first shards. No purged id is a collection's.
 //! 20. A node that holds only named collections has no copy of `default`.
 //! 21. Only an existing collection has a last backup. Its time is at most the log time, and never decreases.
+//!
+//! Invariants of removals:
+//!
+//! 22. Only a draining or drained node has a drain notice. The removed stores are bounded. Both exist only from command version
+//!     11 on.
 
 mod collections;
 mod derived;
@@ -86,6 +91,8 @@ pub use step::check_step;
 
 use super::effects::{Effects, Modified};
 use super::entry::Op;
+use super::node::NodeRow;
+use super::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS};
 use super::state::Metadata;
 
 /// A violated invariant.
@@ -132,7 +139,20 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     collections::check_names(state, &mut findings);
     collections::check_shards(state, &mut findings);
     collections::check_backups(state, &mut findings);
+    check_removals(state, &mut findings);
     findings.0
+}
+
+fn check_removals(state: &Metadata, findings: &mut Findings) {
+    let (notices, stores) = (&state.tables.drain_notices, state.tables.removed_stores.len());
+    for (node, _) in notices.iter() {
+        let is_leaving = state.node(node).is_some_and(NodeRow::is_leaving);
+        findings.require(is_leaving, 22, || format!("{node} has a drain notice, but no drain"));
+    }
+    let is_known = state.command_version() >= REMEMBERS_REMOVALS || notices.len() + stores == 0;
+    findings.require(is_known && stores <= MAX_REMOVED_STORES, 22, || {
+        format!("the state has {stores} removed stores in command version {}", state.command_version())
+    });
 }
 
 /// Returns the violations among the rows that a command changed. The cost is proportional to the changes.

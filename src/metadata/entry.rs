@@ -18,6 +18,7 @@ use super::restarts::RecordStart;
 use super::runtime_settings::SettingsCommand;
 use super::splits::SplitCommand;
 use super::stops::CoordinateStops;
+use super::timeout::SettleTimeout;
 
 /// An operation on the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,8 @@ pub enum Op {
     RecordStart(RecordStart),
     /// Changes the run-time settings.
     Settings(SettingsCommand),
+    /// Shortens the wait for data nodes after the failure timeout was lowered.
+    SettleTimeout(SettleTimeout),
     /// Splits a shard.
     Split(SplitCommand),
     /// Records damaged data, or starts or ends a verification.

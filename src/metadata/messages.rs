@@ -23,7 +23,11 @@ pub(super) enum Message {
     NodeStopped { node: NodeId },
     LabelsRestored { node: NodeId },
     PartitionsEnabled { node: NodeId },
+    RemovedStoreReturned { node: NodeId },
+    RemovedStoreReplaced { node: NodeId },
+    ExpiredTokenRemoved { name: String },
     SettingsChanged,
+    TimeoutSettled { timeout_ms: u64, except_nodes: usize },
     VerificationStarted { id: Revision },
     VerificationDone { id: Revision, copies: u64, verified: u64, repaired: u64, left: UnresolvedRows },
     DamageFound { rows: u64, files: u64, finding: String },
@@ -45,7 +49,25 @@ impl Message {
             Self::PartitionsEnabled { node } => {
                 ("partitions_supported", format!("{node} supports partitions"))
             }
+            Self::RemovedStoreReturned { node } => {
+                ("node_intent", format!("{node} takes no copies, because it was removed within the last day"))
+            }
+            Self::RemovedStoreReplaced { node } => {
+                ("node_intent", format!("{node} is schedulable, because it no longer has the removed store"))
+            }
+            // The command line reads the name from the second word.
+            Self::ExpiredTokenRemoved { name } => {
+                ("token_revoked", format!("token {name} had expired, and was removed for a new one"))
+            }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
+            Self::TimeoutSettled { timeout_ms, except_nodes } => {
+                let mut text = format!("the failure timeout of {timeout_ms} ms is in force");
+                if *except_nodes > 0 {
+                    text +=
+                        &format!("; data nodes with a longer one until they register again: {except_nodes}");
+                }
+                ("failure_timeout_lowered", text)
+            }
             Self::VerificationStarted { id } => ("verification_started", format!("verification {id}")),
             Self::VerificationDone { id, copies, verified, repaired, left } => {
                 let UnresolvedRows { damaged, lost, differing } = left;
@@ -82,6 +104,7 @@ pub(super) enum Reason {
     TooManyLabels { labels: usize, limit: usize },
     OtherKind { kind: String, other: NodeId, its_kind: String },
     DurationOutOfRange { name: String, value_ms: u64, min_ms: u64, max_ms: u64 },
+    TimeoutOutOfRange { value_ms: u64, min_ms: u64, max_ms: u64, heartbeat_ms: u64 },
     NodeNeedsPartitions { node: NodeId, name: String },
     PartitionsUnreported { shard: ShardId },
     Collection(CollectionReason),
@@ -107,6 +130,13 @@ impl Reason {
             }
             Self::DurationOutOfRange { name, value_ms, min_ms, max_ms } => {
                 (Invalid, format!("{name} must be from {min_ms} to {max_ms}, not {value_ms}"))
+            }
+            Self::TimeoutOutOfRange { value_ms, min_ms, max_ms, heartbeat_ms } => {
+                let text = format!(
+                    "failure_timeout_ms must be from {min_ms} to {max_ms}, not {value_ms}; a lease is 0.8 of it, and must \
+                     span two heartbeat intervals of {heartbeat_ms} ms"
+                );
+                (Invalid, text)
             }
             Self::TooManyVerifications { limit } => {
                 (Conflict, format!("{limit} verifications are running, which is the limit"))

@@ -213,7 +213,9 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         restart_settings: backup
             .restart_settings
             .map(|(settings, revision)| (*settings, raise.revision(*revision))),
+        timeout: backup.timeout.map(|row| row.restored(|revision| raise.revision(revision))),
         // These name incarnations, which the restore raises.
+        registered_leases: backup.registered_leases.emptied(),
         stores: backup.stores.emptied(),
         fenced: backup.fenced.emptied(),
         capable: backup.capable.emptied(),
@@ -233,6 +235,8 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         backups: backup.backups.clone(),
         purged: backup.purged.emptied(),
         token_scopes: backup.token_scopes.clone(),
+        removed_stores: backup.removed_stores.clone(),
+        drain_notices: backup.drain_notices.clone(),
     }
 }
 

@@ -19,10 +19,12 @@ use super::cow::CowMap;
 use super::integrity::IntegrityRow;
 use super::labels::OwnedKeys;
 use super::members::MembersRow;
+use super::removals::{DrainNotice, RemovedStore};
 use super::restarts::{RestartRow, RestartSettings};
 use super::rows::{Row, RowId, value};
 use super::runtime_settings::RuntimeSettingsRow;
 use super::splits::SplitRow;
+use super::timeout::TimeoutRow;
 
 macro_rules! tables {
     ($($(#[$doc:meta])* $field:ident: $key:ty => $value:ty = $name:literal;)*) => {
@@ -76,6 +78,10 @@ tables! {
     restarts: NodeId => RestartRow = "restart";
     /// The settings for restarts, and the revision of their last change.
     restart_settings: () => (RestartSettings, Revision) = "restart_settings";
+    /// The failure timeout, once an operator has changed it.
+    timeout: () => TimeoutRow = "timeout";
+    /// An incarnation that may still use the lease length of its registration, and the longest that this can be.
+    registered_leases: NodeId => (Incarnation, u64) = "registered_lease";
     /// The named collections, and `default` once it has had an alias or placement rules.
     collections: CollectionId => Arc<CollectionRow> = "collection";
     /// The highest shard id that a named collection has used. `last_shard` would lock out nodes that can't split.
@@ -96,6 +102,10 @@ tables! {
     named_only: NodeId => () = "named_only";
     /// The collections that a token is limited to, by the token's name.
     token_scopes: String => Arc<Vec<String>> = "token_scope";
+    /// The stores of the nodes that were removed last, by store id.
+    removed_stores: String => RemovedStore = "removed_store";
+    /// The draining or drained nodes that no operator has drained with their current store.
+    drain_notices: NodeId => DrainNotice = "drain_notice";
 }
 
 impl Tables {

@@ -15,12 +15,14 @@ mod messages;
 mod partitions;
 mod properties;
 mod recovery;
+mod removals;
 mod replication_factor;
 mod restored;
 mod runtime_settings;
 mod script;
 mod security;
 mod sharing;
+mod timeout;
 mod wall_clock;
 
 pub(crate) use properties::states_of;

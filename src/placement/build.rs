@@ -49,12 +49,12 @@ pub(super) fn is_mass_cut_off(
     leader_view: &LeaderView,
     policy: &RebalancePolicy,
 ) -> bool {
-    let cut_off = metadata.nodes().filter(|node| {
+    let cut_off = metadata.nodes_in_use().filter(|node| {
         let unreached_ms = leader_view.unreached(&node.id).map(|unreached| unreached.age_ms);
         let mut ages_ms = unreached_ms.into_iter().chain(leader_view.stalled_for_ms(&node.id));
         ages_ms.any(|age_ms| age_ms < policy.mass_failure_hold_ms)
     });
-    is_share(cut_off.count() as u64, metadata.num_nodes() as u64, policy)
+    is_share(cut_off.count() as u64, metadata.nodes_in_use().count() as u64, policy)
 }
 
 fn is_share(gone: u64, all: u64, policy: &RebalancePolicy) -> bool {
@@ -63,9 +63,10 @@ fn is_share(gone: u64, all: u64, policy: &RebalancePolicy) -> bool {
 }
 
 /// Returns whether so many nodes went down within `mass_failure_hold_ms` that a partition is likely. Rebuilding then waits.
+/// Nodes that neither hold nor take copies don't count.
 pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u64) -> bool {
     let (mut all, mut gone) = (0_u64, 0_u64);
-    for node in metadata.nodes() {
+    for node in metadata.nodes_in_use() {
         all += 1;
         gone += match node.verdict {
             Verdict::Down { since_ms } if node.intent != Intent::Maintenance => u64::from(

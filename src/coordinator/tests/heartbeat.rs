@@ -258,6 +258,15 @@ fn slow_disk_is_compared_with_the_lower_median_of_the_heard_nodes() {
 }
 
 #[test]
+fn idle_disk_of_a_drained_node_is_not_in_the_median() {
+    let mut leader = Leader::new();
+    leader.world.wish("d2", crate::metadata::Wish::Drain);
+    leader.send("d2", &json!({"disk": {"slowest_ms": 1}})).unwrap();
+    leader.send("d3", &json!({"disk": {"slowest_ms": 90}})).unwrap();
+    assert_eq!(leader.response("d1", &json!({"disk": {"slowest_ms": 3_000}}))["peer_disk_ms"], 90);
+}
+
+#[test]
 fn node_with_a_slow_disk_learns_which_others_have_stalled() {
     let (mut leader, stalled) = (Leader::new(), json!({"disk": {"slowest_ms": 3_000, "stalled": true}}));
     assert_eq!(leader.response("d1", &stalled)["stalled_disks"], Value::Null);

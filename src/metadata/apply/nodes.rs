@@ -17,6 +17,7 @@ use crate::metadata::messages::Message;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
+use crate::metadata::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS, RemovedStore};
 use crate::metadata::settings::Settings;
 use crate::metadata::shard::ShardRow;
 use crate::metadata::state::Founded;
@@ -164,6 +165,8 @@ impl Tx<'_> {
         let copies = Edit::of("copies", Some(self.state.copies_of(id)), Some(0));
         let copies = copies.filter(|_| changed.is_some() && intent == Intent::Draining);
         let row = NodeRow { intent, maintenance_until_ms, ..row };
+        // The operator has ended the drain, or confirmed it.
+        self.rows.extend(self.state.tables.drain_notices.delete(id));
         self.put_node(row.clone());
         self.event("node_intent", About { node: Some(id), ..About::default() }, detail);
         self.with_changes(changed.into_iter().chain(copies));
@@ -308,7 +311,28 @@ impl Tx<'_> {
         self.remove_node(id);
         self.event("node_deleted", About { node: Some(id), ..About::default() }, format!("{id} was deleted"));
         self.clear_key(id);
+        self.remember_removal(&row);
         Ok(())
+    }
+
+    /// Records the store of a deleted node. Forgets the expired records, or else the oldest if the table is full.
+    fn remember_removal(&mut self, row: &NodeRow) {
+        if self.state.command_version() < REMEMBERS_REMOVALS {
+            return;
+        }
+        let state = &*self.state;
+        let stores = &state.tables.removed_stores;
+        let expired = stores.iter().filter(|(_, removed)| !state.is_recent(removed));
+        let mut forgotten: Vec<String> = expired.map(|(store, _)| store.clone()).collect();
+        if forgotten.is_empty() && stores.len() >= MAX_REMOVED_STORES {
+            let oldest = stores.iter().min_by_key(|(_, removed)| removed.at_ms);
+            forgotten.extend(oldest.map(|(store, _)| store.clone()));
+        }
+        let removed = RemovedStore { node: row.id.clone(), at_ms: self.now_ms() };
+        let tables = &mut self.state.tables;
+        self.rows.extend(forgotten.iter().filter_map(|store| tables.removed_stores.delete(store)));
+        self.rows.insert(tables.removed_stores.put(row.store_id.clone(), removed));
+        self.rows.extend(tables.drain_notices.delete(&row.id));
     }
 
     /// Sets the rebalance policy.

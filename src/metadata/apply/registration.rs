@@ -16,10 +16,11 @@ use super::{check_match, reject};
 use crate::metadata::command::Register;
 use crate::metadata::events::Edit;
 use crate::metadata::labels::Labels;
-use crate::metadata::messages::Reason;
+use crate::metadata::messages::{Message, Reason};
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
+use crate::metadata::removals::{DrainNotice, REMEMBERS_REMOVALS};
 use crate::metadata::shard::ShardRow;
 
 /// Maximum length of a zone, a rack or a label key.
@@ -52,7 +53,7 @@ impl Tx<'_> {
             self.put_node(row.clone());
             self.note_new_node(&request.node);
             self.event("node_registered", about, format!("{} joined at {}", request.node, request.addr));
-            return Ok(Answer::Registered { node: row });
+            return Ok(Answer::Registered { node: self.review_intent(row) });
         };
         let labels = self.state.labels_after_registration(&known, &request.labels);
         if labels.len() > MAX_LABELS {
@@ -91,7 +92,41 @@ impl Tx<'_> {
             );
         }
         self.with_changes(Edit::of_node(&known, &row));
-        Ok(Answer::Registered { node: row })
+        Ok(Answer::Registered { node: if same_store { row } else { self.review_intent(row) } })
+    }
+
+    /// Sets the intent of a node that is new, or has a new store (`metadata/removals.rs`). Returns its row.
+    fn review_intent(&mut self, row: NodeRow) -> NodeRow {
+        if self.state.command_version() < REMEMBERS_REMOVALS {
+            return row;
+        }
+        let node = row.id.clone();
+        let notices = &self.state.tables.drain_notices;
+        let (intent, message) = if self.state.has_removed_store(&row) {
+            self.rows.insert(self.state.tables.drain_notices.put(node.clone(), DrainNotice::Removed));
+            // The resume of a restored cluster may find the newest copies on this node.
+            let is_empty = self.state.is_emptied(&row) && !self.state.is_suspended();
+            (
+                if is_empty { Intent::Drained } else { Intent::Draining },
+                Message::RemovedStoreReturned { node },
+            )
+        } else if notices.get(&node) == Some(&DrainNotice::Removed) {
+            // That drain was only for the removed store, so this is a new node.
+            self.rows.extend(self.state.tables.drain_notices.delete(&node));
+            (Intent::Schedulable, Message::RemovedStoreReplaced { node })
+        } else {
+            if row.is_leaving() {
+                self.rows.insert(self.state.tables.drain_notices.put(node, DrainNotice::NewStore));
+            }
+            return row;
+        };
+        self.emit(About { node: Some(&row.id), ..About::default() }, message);
+        self.with_changes(Edit::of_intent(row.intent, intent));
+        // The row in the state may have changed since, with the roles of the previous store.
+        let current = self.state.node(&row.id).cloned().unwrap_or(row);
+        let row = NodeRow { intent, maintenance_until_ms: None, ..current };
+        self.put_node(row.clone());
+        row
     }
 
     /// Checks that a new store may take over the node id. The old lease must have expired. The old store must not have held a

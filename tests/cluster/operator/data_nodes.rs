@@ -203,3 +203,41 @@ async fn a_new_cluster_opens_although_all_its_disks_are_over_the_watermark() {
     world.nodes = ["d1", "d2", "d3"].map(|name| DataNode::start(&world.cluster, name, None)).into();
     world.until("health", 0, &["8 active"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_node_that_still_runs_takes_no_copies() {
+    let mut world = World::start(1, 4).await;
+    world.until("nodes drain d4 --wait", 0, &["safe to stop"]).await;
+    world.run("nodes remove d4", 0, &["is removed"]).await;
+    world.until("health", 0, &["notice [removed_nodes_back]", "nodes undrain", "nodes remove"]).await;
+    let node = world.json("nodes show d4").await;
+    assert_eq!((&node["intent"], &node["shards"]), (&json!("drained"), &json!([])));
+
+    // After this confirmation, the drain belongs to the name, and outlasts the disk.
+    world.run("nodes drain d4", 0, &[]).await;
+    world.reason("removed_nodes_back", false).await;
+    world.nodes[3].kill();
+    world.nodes[3].wipe();
+    world.nodes[3].spawn();
+    world.run_remedy("new_disks_drained").await;
+    world.reason("new_disks_drained", false).await;
+    assert_eq!(world.json("nodes show d4").await["intent"], "schedulable");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_removes_all_dead_nodes_without_copies() {
+    let mut world = World::start(1, 3).await;
+    world.run("rebalance pause", 0, &[]).await;
+    for number in 0..20 {
+        let body = json!({"addr": "127.0.0.1:1", "store_id": format!("s{number}")});
+        world.cluster.any().put_as::<Value>(&format!("/v1/nodes/x{number}"), &body).await.unwrap();
+    }
+    let maintenance = json!({"duration_ms": 600_000});
+    world.cluster.any().post_as::<Value>("/v1/nodes/x0/maintenance", &maintenance).await.unwrap();
+    world.nodes[0].kill();
+    world.until("health", 3, &["2 of 23 data nodes alive", "data nodes down: d1, x0"]).await;
+    world.run("nodes remove --dead d1", 2, &[]).await;
+    world.run("nodes remove --dead", 0, &["Removed 19 data nodes"]).await;
+    world.run("nodes remove --dead", 0, &["nothing was changed"]).await;
+    assert_eq!(world.run("nodes list -o name", 0, &[]).await, "d1\nd2\nd3\nx0\n");
+}
