@@ -13,6 +13,7 @@ mod sidecar;
 mod splits;
 mod stored;
 mod stored_collections;
+mod stored_partitions;
 mod traffic;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ use std::path::{Path, PathBuf};
 use ruvector_cluster_local::skip;
 
 /// Each release's commit and its command version, oldest first. scripts/test-upgrade.sh reads the commits from here.
-const RELEASES: [(&str, u32); 4] = [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9)];
+const RELEASES: [(&str, u32); 5] =
+    [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9), ("12ee7d1", 10)];
 
 /// Returns a directory for each release, with `ruvector-cluster`, `vector-node`, and in `stored` what they wrote. Without
 /// them, reports the test as skipped and returns none.
@@ -73,4 +75,9 @@ fn has_current_format(release: &Path) -> bool {
 /// Whether the release has named collections. It then also has `ruvector-sidecar` and `stored-collections`.
 fn has_collections(release: &Path) -> bool {
     command_version(release) >= 9
+}
+
+/// Whether the release has partitioned collections. It then also has conditional writes, and `stored-partitions`.
+fn has_partitions(release: &Path) -> bool {
+    command_version(release) >= 10
 }

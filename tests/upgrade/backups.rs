@@ -28,11 +28,19 @@ async fn back_up_at_each_step_of_an_upgrade(kind: Kind, release: &Path) {
         kind.run(0, "backup", &backup, &options).await;
         kind.run(0, "restore", &backup, &format!("{options} --as copy-{step}")).await;
         assert_eq!(kind.read_all(&api, &format!("copy-{step}")).await, rows);
-        // A released primary has no conditional write, so it must get no write at all.
-        kind.delete(&api, &format!("copy-{step}"), &keys(0..50)).await;
-        let output = kind.run(1, "restore", &backup, &format!("{options} --as copy-{step} --missing")).await;
-        assert!(output.contains("upgrade"), "{output}");
-        assert_eq!(kind.count(&api, &format!("copy-{step}")).await, 150);
+        let (copy, missing) = (format!("copy-{step}"), format!("{options} --as copy-{step} --missing"));
+        if super::has_partitions(release) {
+            kind.delete(&api, &copy, &keys(0..50)).await;
+            kind.run(0, "restore", &backup, &missing).await;
+            assert_eq!(kind.read_all(&api, &copy).await, rows);
+        }
+        kind.delete(&api, &copy, &keys(0..50)).await;
+        if !super::has_partitions(release) {
+            // A released primary has no conditional write, so it must get no write at all.
+            let output = kind.run(1, "restore", &backup, &missing).await;
+            assert!(output.contains("upgrade"), "{output}");
+        }
+        assert_eq!(kind.count(&api, &copy).await, 150);
 
         if step == 0 {
             cluster.kill(0);

@@ -15,7 +15,9 @@ use crate::upgrade::splits::{assert_exits_with, split};
 
 /// Returns the releases that have collections, but no partitions.
 fn releases() -> impl Iterator<Item = PathBuf> {
-    super::sampled_releases().into_iter().filter(|release| super::command_version(release) == 9)
+    let lacks_partitions =
+        |release: &PathBuf| super::has_collections(release) && !super::has_partitions(release);
+    super::sampled_releases().into_iter().filter(lacks_partitions)
 }
 
 /// Returns 5 keys for each of 4 tenants. verify/released/partitioned.py expects the same.

@@ -39,7 +39,7 @@ def names_in(line: str) -> Iterator[tuple[str, str]]:
         yield from ((owner, f"{variant}.{field}") for field in re.findall(r"(\w+): a\d+", match[3]))
     elif match := re.search(rf"struct P<U>.*? ({PATH}) for P<(.*)", line):
         yield from ((match[1], name) for name in re.findall(r"\b(?:fn|type|const) (\w+)", match[2]))
-    elif match := re.search(rf"[{{=] <({PATH})(?:<.*>)?>::(\w+)", line):
+    elif match := re.search(rf"[{{=] <(?:\w+ as )?({PATH})(?:<.*>)?>::(\w+)", line):
         yield match[1], match[2]
 
 

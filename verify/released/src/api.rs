@@ -12,3 +12,4 @@ use ruvector_cluster_storage as storage;
 include!("../api/443464f.api");
 include!("../api/296cfed.api");
 include!("../api/ed5a948.api");
+include!("../api/12ee7d1.api");
