@@ -77,11 +77,14 @@ part() {
         tool == "model" && /all properties hold|VIOLATED/ { count++; size += $3; violations += /VIOLATED/ }
         tool == "chaos" && /^faults / { count += $2 }
         tool == "chaos" && /^operations / { size += $2 }
+        tool == "chaos" && /^  timeout / { timeouts += $2 }
+        tool == "simulation" && match($0, /FailureTimeout [0-9]+/) { timeouts += substr($0, RSTART + 15, RLENGTH - 15) }
         tool == "chaos" && /^violations / { violations += $2 }
         END {
             if (!count && result == "passed") result = "empty"
             split(tool == "model" ? "scenarios states" : tool == "chaos" ? "faults operations" : "seeds operations", units)
-            printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d\n", title, seconds, violations, result, units[1], count, units[2], size
+            printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d%s\n", title, seconds, violations, result, units[1], count, units[2], size,
+                timeouts ? ", changes of the timeout: " timeouts : ""
         }' "$log" >>"$work/summary"
 }
 
@@ -95,8 +98,8 @@ whole_part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=14
-if [ -n "$beside" ]; then kinds=15; fi
+failed=0 total_s=$((minutes * 60)) kinds=15
+if [ -n "$beside" ]; then kinds=17; fi
 chaos_s=$((total_s * 55 / 100 / kinds))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -108,6 +111,9 @@ part "chaos with collections" chaos $chaos_s --vector-nodes --collections
 part "chaos with sidecars" chaos $chaos_s --sidecars --collections
 part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
 part "chaos, stalled disks" chaos $chaos_s --vector-nodes --only disk-hang,disks-slow
+# With `stop`, a primary serves only while it has a lease.
+timeouts=(--vector-nodes --without-quorum stop --only "timeout,timeout,timeout,kill-data,pause-data,kill-leader,pause-leader,move")
+part "chaos, timeouts" chaos $chaos_s "${timeouts[@]}"
 part "chaos, slow starts" chaos $chaos_s --vector-nodes --only slow-start
 part "chaos, index transfers" chaos $chaos_s --vector-nodes --only index-damage
 part "chaos, broken collection" chaos $chaos_s --vector-nodes --broken-collection
@@ -115,7 +121,10 @@ part "chaos, broken index" chaos $chaos_s --sidecars --broken-collection
 part "chaos with tenants" chaos $chaos_s --vector-nodes --partitions
 part "chaos, sidecar tenants" chaos $chaos_s --sidecars --partitions
 part "damaged files" chaos $chaos_s --sweep 324
-if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
+if [ -n "$beside" ]; then
+    part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"
+    part "chaos, older data nodes" chaos $chaos_s "${timeouts[@]}" --beside "$beside" --new-control-nodes
+fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"
 if [ "$minutes" -ge $mutants_from_minutes ]; then
     whole_part mutants verify/mutants.sh "$built"

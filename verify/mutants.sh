@@ -61,6 +61,8 @@ while read -r mutant package target name; do
     printf '%-28s %s %s\n' "$mutant" "$result" "$name" | tee -a "$results"
 done <<'MUTANTS'
 unfenced-proposals ruvector-cluster-raft --lib a_proposal_fenced_by_an_earlier_term
+settle-unchecked ruvector-cluster --lib wait_is_not_shortened_after_another_change
+grant-from-later-state ruvector-cluster --lib grant_is_no_longer_than_the_timeout_allowed
 name-unfenced ruvector-cluster --test=integration gateway_that_is_cut_off_cannot_use_a_name
 name-not-rechecked ruvector-cluster-data-node --lib name_is_checked_again_after_the_call
 settled-before-successor ruvector-cluster --lib change_settles_after_a_failover
@@ -77,6 +79,12 @@ restore-forgets-cuts ruvector-cluster --test=integration restore_of_an_older_bac
 restore-keeps-deadlines ruvector-cluster --lib backup_of_a_dropped_collection_purges_nothing
 restore-forgets-collections ruvector-cluster --test=integration restore_recovers_a_later_collection
 MUTANTS
+
+say "== phases that the simulation's first 100 seeds lack"
+for mutant in raised-wait-ignored lowered-wait-at-once new-leader-waits-granted-lease registered-lease-ignored \
+    unheard-{node,voter}-is-healthy; do
+    "$built/ruvector-cluster-simulation" --mutant $mutant --from 101 | tee -a "$results" || true
+done
 
 # The simulation spends minutes on each mutant that it misses, and it misses most of those above.
 say "== simulation"

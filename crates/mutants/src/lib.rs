@@ -64,6 +64,18 @@ mutants! {
     LeaseForgottenByNewLeader = "lease-forgotten-by-new-leader",
     /// A node is declared down although its lease may still be valid.
     LeaseNotWaitedFor = "lease-not-waited-for",
+    /// The sitting leader grants longer leases after the failure timeout was raised, but waits as before.
+    RaisedWaitIgnored = "raised-wait-ignored",
+    /// The leader shortens its wait as soon as the failure timeout is lowered.
+    LoweredWaitAtOnce = "lowered-wait-at-once",
+    /// The wait is shortened although the failure timeout has changed again since the leader began to wait.
+    SettleUnchecked = "settle-unchecked",
+    /// A new leader waits only for the lease length that it grants.
+    NewLeaderWaitsGrantedLease = "new-leader-waits-granted-lease",
+    /// A lowered failure timeout also applies to a node that may keep the lease length of its registration.
+    RegisteredLeaseIgnored = "registered-lease-ignored",
+    /// A grant has a length that was committed only after its read-index round began.
+    GrantFromLaterState = "grant-from-later-state",
     /// A data node uses a lease grant before it has installed the assignments that the grant requires.
     GrantBeforeInstalled = "grant-before-installed",
     /// An in-sync set is accepted regardless of the version that it was based on.
@@ -160,6 +172,10 @@ mutants! {
     RestoreKeepsDeadlines = "restore-keeps-deadlines",
     /// A restored cluster ignores the data nodes' records of collections.
     RestoreForgetsCollections = "restore-forgets-collections",
+    /// A new leader counts a data node as healthy before it has heard from it.
+    UnheardNodeIsHealthy = "unheard-node-is-healthy",
+    /// A new leader counts a control node as healthy before it has heard from it.
+    UnheardVoterIsHealthy = "unheard-voter-is-healthy",
 }
 
 impl Mutant {

@@ -7,6 +7,7 @@ mod outage;
 mod sidecars;
 mod splits;
 mod starts;
+mod timeout;
 mod transfers;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,8 @@ pub(crate) enum Kind {
     Transfer,
     /// Request shard migrations.
     Move,
+    /// Raise or lower the failure timeout, or both.
+    Timeout,
     /// Add a control node.
     MemberAdded,
     /// Remove the control node that was added.
@@ -229,6 +232,8 @@ pub(crate) struct Faults {
     shards: Vec<ShardId>,
     /// The API path of the drain in progress.
     drain: Option<String>,
+    /// The failure timeout to set again when the faults are healed.
+    usual_timeout_ms: Option<u64>,
     last_key: u64,
 }
 
@@ -247,6 +252,7 @@ impl Faults {
             cuts: None,
             shards: (0..SHARDS).map(ShardId).collect(),
             drain: None,
+            usual_timeout_ms: None,
             last_key: 0,
         }
     }
@@ -271,6 +277,7 @@ impl Faults {
             Kind::DiskFull => self.fill_disk(cluster).await?,
             Kind::Transfer => self.transfer(cluster).await,
             Kind::Move => self.move_shards(cluster, &mut Vec::new()).await,
+            Kind::Timeout => self.change_timeout(cluster).await,
             Kind::MemberAdded => self.add_member(cluster).await?,
             Kind::MemberRemoved => self.remove_member(cluster).await?,
             Kind::MemberReplaced => self.replace_member(cluster).await?,

@@ -30,7 +30,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 const OUTAGE_DURATION: Duration = Duration::from_secs(13);
 
 /// Faults that an older build can't tolerate. They are skipped in a mixed-version cluster, with the reason.
-const NOT_IN_MIXED: [(Kind, &str); 2] = [
+const NOT_IN_MIXED: [(Kind, &str); 3] = [
+    (Kind::Timeout, "control nodes before 0.1.16 keep the failure timeout from changing"),
     (
         Kind::MemberReplaced,
         "while the older node is removed, the cluster enables commands that the older build does not support",
@@ -228,6 +229,7 @@ impl Run {
         if self.cluster.wait_until_serving().await {
             self.faults.end_drain(&self.cluster).await;
             self.cluster.recorder.recovered();
+            self.faults.restore_timeout(&self.cluster).await;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, retry_until};
 
-const PATH: &str = "/v1/settings";
+pub(crate) const PATH: &str = "/v1/settings";
 /// A cluster without faults must respond within this time, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The down grace of a run whose faults have to outlast it. A restarted node must be able to report within it.

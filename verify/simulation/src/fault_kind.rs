@@ -93,4 +93,6 @@ kinds! {
     Split,
     /// An operator sets the replication factor to a value from 1 to 4.
     ReplicationFactor,
+    /// An operator sets the failure timeout to a half to three times its first value.
+    FailureTimeout,
 }

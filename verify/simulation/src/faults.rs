@@ -91,6 +91,7 @@ impl Faults {
             FaultKind::Migration => self.migrate().await,
             FaultKind::Drain => self.drain().await,
             FaultKind::Rebalance => self.rebalance().await,
+            FaultKind::FailureTimeout => self.change_timeout().await,
             FaultKind::Split => self.split().await,
             FaultKind::ReplicationFactor => self.change_replication_factor().await,
         };

@@ -16,7 +16,7 @@
 //! - The network is partitioned. Messages are dropped, delayed, duplicated and reordered.
 //! - In two runs of ten, the round trip between control nodes is 50 or 200 ms, and all timeouts have their defaults.
 //! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.
-//! - Operators drain nodes, rebalance, and start and cancel migrations.
+//! - Operators drain nodes, rebalance, change the failure timeout, and start and cancel migrations.
 //! - Operators split shards and change the replication factor. Disks stall before or within a cut. Backups lack cuts.
 //! - Operators create, drop and purge collections, and switch an alias between them ([`gateway`]). Backups lack collections.
 //!

@@ -106,6 +106,7 @@ impl Plan {
         let resizes = |kind: &FaultKind| matches!(kind, FaultKind::Split | FaultKind::ReplicationFactor);
         let mut faults: Vec<FaultKind> =
             FaultKind::ALL.iter().copied().filter(|kind| some(kind) && !resizes(kind)).collect();
+        faults.retain(|kind| *kind != FaultKind::FailureTimeout || is_recent(seed));
         let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
         let mixes_transports = comes("mixed-transports", 300);
         if mixes_transports && without_quorum == WithoutQuorum::Serve {
@@ -170,7 +171,7 @@ impl Plan {
     /// reports no broken link.
     #[must_use]
     pub fn breaks_links(&self) -> bool {
-        self.seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&self.seed) && !self.mixes_transports
+        is_recent(self.seed) && !self.mixes_transports
     }
 
     /// Returns the run's lasting fault of the control nodes. Any eight consecutive seeds cover all, and each meets each
@@ -182,7 +183,17 @@ impl Plan {
             2 => VoterFault::SlowDisks,
             _ => VoterFault::LeaderBlocked,
         };
-        (self.seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&self.seed)).then_some(fault)
+        is_recent(self.seed).then_some(fault)
+    }
+
+    /// Whether the run checks health right after an election.
+    pub(crate) fn checks_new_leader(&self) -> bool {
+        is_recent(self.seed)
+    }
+
+    /// Whether the run checks leases while the failure timeout rises and falls.
+    pub(crate) fn checks_timeouts(&self) -> bool {
+        is_recent(self.seed) && self.seed % 3 == 2
     }
 
     /// Whether the run creates, drops and purges collections, and switches an alias between them.
@@ -231,6 +242,11 @@ impl Plan {
     }
 }
 
+/// Whether the seed gets the faults and phases that the first seeds and the regressions lack.
+fn is_recent(seed: u64) -> bool {
+    seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&seed)
+}
+
 /// Decides whether the seed enables the named option. Each option has its own generator, so adding one doesn't change the others.
 fn comes(seed: u64, name: &str, per_mille: u32) -> bool {
     SharedRng::new(hash_of(&[&seed.to_le_bytes(), name.as_bytes()])).per_mille(per_mille)
@@ -239,7 +255,7 @@ fn comes(seed: u64, name: &str, per_mille: u32) -> bool {
 /// One seed in ten has each slow round trip, so that any ten consecutive seeds cover both.
 fn control_round_trip_ms(seed: u64) -> u64 {
     match seed % 10 {
-        _ if seed <= LAST_LOCAL_SEED || REGRESSIONS.contains(&seed) => 0,
+        _ if !is_recent(seed) => 0,
         7 => 50,
         9 => 200,
         _ => 0,

@@ -2,9 +2,11 @@
 
 mod broken_links;
 mod collections;
+mod new_leader;
 mod outage;
 mod repair;
 mod restore;
+mod timeouts;
 mod unfit_voters;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +27,7 @@ use crate::control::{End, World};
 use crate::data::client::{ClientParts, DataClient, Mix, read_all};
 use crate::data::keys::{self, PlacedKey};
 use crate::data::record::{Events, Recorder as DataRecorder};
+use crate::fault_kind::FaultKind;
 use crate::faults::Faults;
 use crate::gateway::AliasHistory;
 use crate::judge;
@@ -130,6 +133,12 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     let mut run = Run::new(world);
     run.cluster.start();
     run.found().await;
+    if run.world().plan.checks_timeouts() && !recorder.is_broken() {
+        run.change_timeouts().await;
+    }
+    if run.world().plan.checks_new_leader() && !recorder.is_broken() {
+        run.elect_after_death().await;
+    }
     if !recorder.is_broken() {
         run.work().await;
         run.meet_faults().await;
@@ -383,6 +392,9 @@ impl Run {
                 "the cluster did not become healthy, with its copies spread over racks, after everything had healed",
             )
             .await;
+        }
+        if self.world().plan.faults.contains(&FaultKind::FailureTimeout) {
+            self.restore_timeout().await;
         }
         if self.world().plan.has_collections()
             && !self.world().recorder.is_broken()

@@ -73,6 +73,14 @@ impl Faults {
         is_swapped
     }
 
+    /// Leaves the new value in force. The run restores the first one when it heals.
+    pub(super) async fn change_timeout(&self) -> bool {
+        let first_ms = self.cluster.world.plan.settings.failure_timeout_ms;
+        let body = json!({ "failure_timeout_ms": self.between(first_ms / 2, first_ms * 3) });
+        let ask = ApiRequest::write(Method::PATCH, "/v1/settings", Some(body));
+        self.cluster.operate(&ask).await.is_some_and(|reply| reply.status == 200)
+    }
+
     pub(super) async fn rebalance(&self) -> bool {
         let ask = ApiRequest::write(Method::POST, "/v1/rebalance", Some(json!({})));
         self.cluster.operate(&ask).await.is_some_and(|reply| reply.status == 202)
