@@ -135,7 +135,7 @@ impl LeaderView {
             let reported = self.nodes.get(primary)?;
             let assigned_at = metadata.assignment_changed_at(primary, shard.id)?;
             let is_present = reported.incarnation == metadata.node(primary)?.incarnation;
-            let timeout_ms = metadata.founded()?.settings.failure_timeout_ms;
+            let timeout_ms = metadata.timeout().timeout_ms;
             let lists_none = || reported.complete && reported.held.is_empty();
             let was_filled = |row: &MigrationRow| {
                 row.has_arrived(shard) && row.target_incarnation == Some(reported.incarnation)
@@ -246,6 +246,7 @@ impl LeaderView {
                 self.observe_registration(&row.id, row.incarnation, boot_ms);
             }
         }
+        self.liveness.observe_timeout(metadata, boot_ms);
         self.liveness.observe_reach(metadata, boot_ms);
         self.transfer_loads_of_down_nodes(metadata);
         self.observe_migrations(metadata, boot_ms);

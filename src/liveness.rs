@@ -17,6 +17,7 @@
 //!    [`Liveness::is_lease_over_below`] says whether all such grants have expired.
 //! 4. An incarnation releases its lease when it announces that it has stopped serving. That incarnation never gets another grant,
 //!    even if more of its messages arrive later.
+//! 5. `lease_ms` above is the longest lease that the node may hold, which can be longer than the last grant (`waits.rs`).
 //!
 //! Caveats:
 //! - This module doesn't change a node's status. The coordinator decides on such a change and proposes it. The proposal is valid
@@ -28,10 +29,12 @@
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
 //! no lease depends on those reports.
 
+mod lease;
 mod reach;
 mod stalls;
 mod suspicion;
 mod trouble;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,19 +46,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
 use crate::node_report::NodeReport;
+use lease::NodeLease;
 use reach::LastContact;
 use suspicion::Contact;
+use waits::Waits;
 
 pub(crate) use reach::{Complaint, Unreached};
 pub(crate) use stalls::Stalls;
 pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicion, Suspicions};
 pub(crate) use trouble::{Failing, Troubles};
 
-/// The maximum number of grants retained per node. Beyond that, the oldest are merged conservatively.
-const MAX_REMEMBERED_GRANTS: usize = 32;
-
 /// The silence after which a node is suspect, in half heartbeat intervals. 2.5 intervals allow for two lost heartbeats.
 const SUSPECT_AFTER_HALF_BEATS: u64 = 5;
+
+/// A node that is silent for this many heartbeat intervals, and this many milliseconds, counts as unheard again. That is the default
+/// failure timeout, so a longer one delays failovers, but hides no failure from health.
+const UNHEARD_AFTER: (u64, u64) = (5, 5_000);
 
 /// While another store takes over a name, the old holder gets no grant for this many leases. That is longer than a proposal
 /// takes.
@@ -64,8 +70,10 @@ const HOLD_LEASES: u64 = 4;
 /// All data nodes' leases, as the leader tracks them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Liveness {
-    /// The length of a lease on the node's side.
+    /// The longest that a lease can be on the node's side, unless `waits` has an exception.
     lease_ms: u64,
+    #[serde(default, skip_serializing_if = "Waits::is_unchanged")]
+    waits: Waits,
     /// How often nodes send heartbeats.
     heartbeat_interval_ms: u64,
     nodes: BTreeMap<NodeId, NodeLease>,
@@ -76,35 +84,6 @@ pub struct Liveness {
     suspicions: Suspicions,
     #[serde(default, skip_serializing_if = "Stalls::is_empty")]
     stalls: Stalls,
-}
-
-/// One node's lease.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct NodeLease {
-    incarnation: Incarnation,
-    /// When the last heartbeat or registration was received, or when this leadership began.
-    heard_ms: u64,
-    /// The start of the leader's lease timer: the last grant, a registration, a return, or the start of this leadership.
-    counted_ms: u64,
-    /// For each granted `assigned_revision`, when the last such heartbeat was received. Sorted by revision.
-    grants: Vec<(Revision, u64)>,
-    /// The oldest assigned revision that the node has not installed, and when the leader first noticed.
-    behind: Option<(Revision, u64)>,
-    /// Set while the leader grants nothing and waits for the lease to expire.
-    expiring: bool,
-    /// When an up-to-date heartbeat arrived while the node was committed as down.
-    returned_ms: Option<u64>,
-    /// No grants until this time, because another store is taking over the name.
-    held_until_ms: u64,
-    /// The incarnation has released its lease, so there is nothing to wait for.
-    #[serde(default)]
-    has_stopped: bool,
-    /// Opaque to this module. It is stored here because it ends with the lease entry, and `LeaderView` is frozen.
-    #[serde(flatten)]
-    report: Arc<NodeReport>,
-    /// When a connection last broke while the node waited for assignments.
-    #[serde(default)]
-    poll_broke_ms: Option<u64>,
 }
 
 /// A heartbeat as received.
@@ -142,63 +121,18 @@ pub enum Grant {
     Expiring,
 }
 
-impl NodeLease {
-    fn counted_from(incarnation: Incarnation, now_ms: u64) -> Self {
-        Self {
-            incarnation,
-            heard_ms: now_ms,
-            counted_ms: now_ms,
-            grants: Vec::new(),
-            behind: None,
-            expiring: false,
-            returned_ms: None,
-            held_until_ms: 0,
-            has_stopped: false,
-            report: Arc::default(),
-            poll_broke_ms: None,
-        }
-    }
-
-    /// Records that the incarnation has stopped serving and released its lease.
-    fn stop(&mut self) {
-        self.has_stopped = true;
-        self.expiring = true;
-        self.grants.clear();
-        self.behind = None;
-        self.returned_ms = None;
-    }
-
-    fn remember_grant(&mut self, revision: Revision, received_ms: u64, forget_before_ms: u64) {
-        self.grants.retain(|(_, at_ms)| *at_ms >= forget_before_ms);
-        match self.grants.binary_search_by_key(&revision, |grant| grant.0) {
-            Ok(at) => self.grants[at].1 = self.grants[at].1.max(received_ms),
-            Err(at) => self.grants.insert(at, (revision, received_ms)),
-        }
-        if self.grants.len() > MAX_REMEMBERED_GRANTS {
-            // The merged grant names the lower revision and the later time, so it can only delay a cut-over.
-            let (_, at_ms) = self.grants.remove(1);
-            self.grants[0].1 = self.grants[0].1.max(at_ms);
-        }
-    }
-
-    fn note_installed(&mut self, beat: &Beat<'_>, assigned: Revision) -> bool {
-        let is_behind = beat.installed_revision < assigned;
-        self.behind = match self.behind {
-            _ if !is_behind => None,
-            Some((needed, since_ms)) if beat.installed_revision < needed => Some((needed, since_ms)),
-            _ => Some((assigned, beat.received_ms)),
-        };
-        is_behind
-    }
-}
-
 impl Liveness {
     /// Returns the length of a lease on the leader's side: 1.05 times the node's, rounded up.
     pub fn leader_lease_ms(&self) -> u64 {
         if is_on(Mutant::LeaseNotWaitedFor) {
             return self.heartbeat_interval_ms;
         }
-        self.lease_ms.saturating_add(self.lease_ms.div_ceil(20))
+        with_drift(self.lease_ms)
+    }
+
+    /// Returns how long the leader waits for this lease of `node`.
+    fn wait_ms(&self, node: &NodeId, lease: &NodeLease) -> u64 {
+        self.waits.of(node, lease.incarnation, self.leader_lease_ms())
     }
 
     /// Resets all leases for a new leader, which assumes that every node was granted a lease just now, below every revision. Call
@@ -212,6 +146,7 @@ impl Liveness {
     ) {
         let assume = |(node, incarnation): (&'a NodeId, Incarnation)| {
             let mut lease = NodeLease::counted_from(incarnation, now_ms);
+            lease.is_unheard = true;
             if is_on(Mutant::LeaseForgottenByNewLeader) {
                 lease.counted_ms = 0;
             } else {
@@ -247,12 +182,12 @@ impl Liveness {
     pub fn observe_heartbeat(&mut self, beat: &Beat<'_>, committed: Committed) -> Grant {
         self.observe_registration(beat.node, beat.incarnation, beat.received_ms);
         self.observe_quorum(beat.received_ms);
-        let leader_lease_ms = self.leader_lease_ms();
+        let wait_ms = self.waits.of(beat.node, beat.incarnation, self.leader_lease_ms());
         let Some(lease) = self.nodes.get_mut(beat.node).filter(|lease| lease.incarnation == beat.incarnation)
         else {
             return Grant::Expiring;
         };
-        lease.heard_ms = lease.heard_ms.max(beat.received_ms);
+        (lease.heard_ms, lease.is_unheard) = (lease.heard_ms.max(beat.received_ms), false);
         if lease.has_stopped {
             // The heartbeat was in flight when the node stopped, or repeats the stop.
             return Grant::Expiring;
@@ -275,7 +210,7 @@ impl Liveness {
         }
         lease.returned_ms = None;
         lease.counted_ms = lease.counted_ms.max(beat.received_ms);
-        let forget_before_ms = beat.received_ms.saturating_sub(leader_lease_ms);
+        let forget_before_ms = beat.received_ms.saturating_sub(wait_ms);
         lease.remember_grant(committed.assigned_revision, beat.received_ms, forget_before_ms);
         Grant::Granted(committed.assigned_revision)
     }
@@ -398,21 +333,24 @@ impl Liveness {
     /// Marks as expiring each node that was silent for the leader's lease length, or behind for a lease.
     pub fn stop_granting(&mut self, now_ms: u64) {
         let (lease_ms, leader_lease_ms) = (self.lease_ms, self.leader_lease_ms());
-        for lease in self.nodes.values_mut() {
-            let is_silent = has_passed(lease.counted_ms, leader_lease_ms, now_ms);
+        let (least_beats, least_ms) = UNHEARD_AFTER;
+        let unheard_ms = self.heartbeat_interval_ms.saturating_mul(least_beats).max(least_ms);
+        for (node, lease) in &mut self.nodes {
+            let wait_ms = self.waits.of(node, lease.incarnation, leader_lease_ms);
+            let is_silent = has_passed(lease.counted_ms, wait_ms, now_ms);
             let is_behind = lease.behind.is_some_and(|(_, since_ms)| has_passed(since_ms, lease_ms, now_ms));
             lease.expiring |= is_silent || is_behind;
+            lease.is_unheard |= !lease.expiring && has_passed(lease.counted_ms, unheard_ms, now_ms);
         }
     }
 
     /// Returns the nodes that get no more grants and whose last lease has expired or was released, sorted by node. The caller may
     /// propose `down` for these incarnations, unless that is already committed.
     pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
-        let leader_lease_ms = self.leader_lease_ms();
         self.nodes
             .iter()
-            .filter(move |(_, lease)| {
-                let is_over = || has_passed(lease.counted_ms, leader_lease_ms, now_ms);
+            .filter(move |(node, lease)| {
+                let is_over = || has_passed(lease.counted_ms, self.wait_ms(node, lease), now_ms);
                 lease.has_stopped || (lease.expiring && is_over())
             })
             .map(|(node, lease)| (node, lease.incarnation))
@@ -431,21 +369,19 @@ impl Liveness {
     /// Returns whether all of `node`'s grants below revision `taken` have expired, so that it no longer serves what that revision
     /// took from it. Returns `false` for an unknown node.
     pub fn is_lease_over_below(&self, node: &NodeId, taken: Revision, now_ms: u64) -> bool {
-        let leader_lease_ms = self.leader_lease_ms();
-        let is_over = |&(revision, at_ms): &(Revision, u64)| {
-            revision >= taken || has_passed(at_ms, leader_lease_ms, now_ms)
-        };
-        self.nodes.get(node).is_some_and(|lease| lease.grants.iter().all(is_over))
+        let Some(lease) = self.nodes.get(node) else { return false };
+        let wait_ms = self.wait_ms(node, lease);
+        lease.grants.iter().all(|&(revision, at_ms)| revision >= taken || has_passed(at_ms, wait_ms, now_ms))
     }
 
     /// Checks whether another store may take over the name of `node`. Returns the incarnation whose lease has expired, which the
     /// registration must name. Denies that incarnation grants for a while, so that the result holds until the registration
     /// commits.
     pub fn hold_if_over(&mut self, node: &NodeId, is_down: bool, now_ms: u64) -> Option<Incarnation> {
-        let leader_lease_ms = self.leader_lease_ms();
-        let hold_ms = leader_lease_ms.saturating_mul(HOLD_LEASES);
+        let wait_ms = self.wait_ms(node, self.nodes.get(node)?);
+        let hold_ms = self.leader_lease_ms().saturating_mul(HOLD_LEASES);
         let lease = self.nodes.get_mut(node)?;
-        if !is_down && !lease.has_stopped && !has_passed(lease.counted_ms, leader_lease_ms, now_ms) {
+        if !is_down && !lease.has_stopped && !has_passed(lease.counted_ms, wait_ms, now_ms) {
             return None;
         }
         lease.expiring = true;
@@ -457,6 +393,11 @@ impl Liveness {
     /// Whether the node has sent a heartbeat or registered after `at_ms`, which is a time during this leadership.
     pub(crate) fn is_heard_after(&self, node: &NodeId, at_ms: u64) -> bool {
         self.nodes.get(node).is_some_and(|lease| lease.heard_ms > at_ms)
+    }
+
+    /// Returns whether this leader has had no contact with the node yet, or none for long. No lease or verdict depends on this.
+    pub(crate) fn is_unheard(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|lease| lease.is_unheard) && !is_on(Mutant::UnheardNodeIsHealthy)
     }
 
     /// Returns whether the node has missed more than two heartbeats, or is suspected of having failed. No lease or verdict depends
@@ -474,15 +415,20 @@ impl Liveness {
 
     /// Returns when the next lease timer expires, if any is running. Decisions can change at that time without any event.
     pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
-        let leader_lease_ms = self.leader_lease_ms();
-        let ends = |lease: &NodeLease| {
-            let counts = lease.grants.iter().map(|(_, at_ms)| at_ms.saturating_add(leader_lease_ms));
+        let ends = |(node, lease): (&NodeId, &NodeLease)| {
+            let wait_ms = self.wait_ms(node, lease);
+            let counts = lease.grants.iter().map(|(_, at_ms)| at_ms.saturating_add(wait_ms));
             let behind = lease.behind.map(|(_, since_ms)| since_ms.saturating_add(self.lease_ms));
-            let all = counts.chain([lease.counted_ms.saturating_add(leader_lease_ms)]).chain(behind);
+            let all = counts.chain([lease.counted_ms.saturating_add(wait_ms)]).chain(behind);
             all.filter(|at_ms| *at_ms > now_ms).min()
         };
-        self.nodes.values().filter_map(ends).min()
+        self.nodes.iter().filter_map(ends).min()
     }
+}
+
+/// Returns how long the leader counts a lease: 1.05 times as long as the node, rounded up.
+fn with_drift(lease_ms: u64) -> u64 {
+    lease_ms.saturating_add(lease_ms.div_ceil(20))
 }
 
 fn has_passed(since_ms: u64, length_ms: u64, now_ms: u64) -> bool {

@@ -49,6 +49,9 @@ pub(crate) struct NodeReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskReport>,
     pub(crate) limits: ReportedLimits,
+    /// Whether the node uses the lease length of each heartbeat response.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) follows_lease: bool,
     /// Present once the node has reported that its searches use an index.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) indexes: Option<Backlogs>,
@@ -99,6 +102,7 @@ impl NodeReport {
                 memory: beat.memory.take().filter(|memory| memory.total_bytes > 0),
                 ignores_min_in_sync: !beat.enforces_min_in_sync,
             },
+            follows_lease: beat.follows_lease,
             indexes: beat
                 .index_backlogs
                 .as_ref()
@@ -132,6 +136,7 @@ impl NodeReport {
             disk_total_bytes,
             disk: _,
             limits: _,
+            follows_lease: _,
             indexes,
             index_bytes: _,
             lists_copies,

@@ -24,7 +24,7 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::unstable::{SwapPolicy, announce_stop, loaded_state, replace_dead_voters};
+use ruvector_cluster_raft::unstable::{announce_stop, loaded_state, replace_dead_voters};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
@@ -117,9 +117,7 @@ pub async fn start_with(
         node.shutdown().await;
         return Err(ServerError::Setup(error.into()));
     }
-    if let Some(after_ms) = extras.replace_voter_after_ms {
-        replace_dead_voters(&node, SwapPolicy { after_ms, since_version: REPLACES_VOTERS });
-    }
+    replace_dead_voters(&node, extras.replace_voter_after_ms, REPLACES_VOTERS);
     let ending = CancellationToken::new();
     let host =
         Arc::new(ControlNode { node: node.clone(), clock: log_clock.clone(), security: security.clone() });

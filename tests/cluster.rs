@@ -3,6 +3,7 @@
 mod apart;
 mod bootstrap;
 mod collections;
+mod failure_timeout;
 mod fencing;
 mod gossip;
 mod hundred_lines;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::Node;
 pub use crate::fitness::Fault;
-pub use crate::membership::steps::SwapPolicy;
+use crate::membership::steps::SwapPolicy;
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
 pub use crate::runtime::blocking;
@@ -26,9 +26,12 @@ pub async fn is_reachable(node: &Node) -> bool {
     node.is_reachable().await
 }
 
-/// Lets spares replace dead voters while this node leads. Only the first call has an effect.
-pub fn replace_dead_voters(node: &Node, policy: SwapPolicy) {
-    node.core.swap_policy.get_or_init(|| policy);
+/// Lets spares replace dead voters after `after_ms` of silence, while this node leads and the command version `since_version` is
+/// in force. `None` means never. Only the first call with a time has an effect.
+pub fn replace_dead_voters(node: &Node, after_ms: Option<u64>, since_version: u32) {
+    if let Some(after_ms) = after_ms {
+        node.core.swap_policy.get_or_init(|| SwapPolicy { after_ms, since_version });
+    }
 }
 
 /// Announces that the client port closes for a graceful stop, so that the node doesn't report it as blocked.

@@ -17,6 +17,7 @@ use super::node_edit::Fields;
 use super::output::{View, list, maybe, time, word};
 use super::repeated::Removal;
 use super::target::Target;
+use super::terminal::note;
 use crate::text::{bytes, counted, percent, some};
 
 /// The number of concurrent requests of `nodes remove --dead`. They share the log's syncs.
@@ -141,15 +142,20 @@ impl Verb {
 
 async fn remove_dead(target: &Target, cluster: &Connected) -> Result<(), Failure> {
     let (_, mut nodes) = cluster.list::<NodeDetails>("nodes", &Call::get("/v1/nodes")).await?;
-    nodes.retain(|NodeDetails { node, starting, .. }| {
-        let is_expected = starting.is_some() || node.intent == Intent::Maintenance;
-        node.status == NodeStatus::Down && node.shards.is_empty() && !is_expected
-    });
+    nodes.retain(|details| details.node.status == NodeStatus::Down);
+    let (kept, nodes): (Vec<_>, Vec<_>) =
+        nodes.into_iter().partition(|NodeDetails { node, starting, .. }| {
+            starting.is_some() || node.intent == Intent::Maintenance || !node.shards.is_empty()
+        });
     let removals = stream::iter(nodes).map(|details| remove_if_unchanged(cluster, details));
     let removed: Vec<Option<NodeId>> = removals.buffered(REMOVALS_IN_FLIGHT).try_collect().await?;
     let removed: Vec<NodeId> = removed.into_iter().flatten().collect();
+    if !kept.is_empty() {
+        let kept = some(kept.iter().map(|details| &details.node.id));
+        note(&format!("Kept the down nodes that hold copies, are starting, or are in maintenance: {kept}."));
+    }
     let text = match removed.len() {
-        0 => "No data node is down and empty, so nothing was changed.".to_owned(),
+        0 => "No data node was removed.".to_owned(),
         count => format!("Removed {}: {}.", counted(count, "data node"), some(&removed)),
     };
     let rows = removed.iter().map(|id| vec![id.to_string()]).collect();

@@ -18,6 +18,7 @@ use crate::text::{bytes, duration, share};
 const PATH: &str = "/v1/settings";
 const WITHOUT_QUORUM: &str = "without_quorum";
 const REPLICATION_FACTOR: &str = "replication_factor";
+const FAILURE_TIMEOUT_MS: &str = "failure_timeout_ms";
 const MIN_IN_SYNC: &str = "min_in_sync";
 const MEMORY_WATERMARK: &str = "memory_watermark";
 const SPLIT_BYTES: &str = "split_bytes";
@@ -26,7 +27,7 @@ const SPLIT_INTERVAL_MS: &str = "split_interval_ms";
 const STOP_GRACE_MS: &str = "stop_grace_ms";
 const START_LIMIT_MS: &str = "start_limit_ms";
 const START_STALL_MS: &str = "start_stall_ms";
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     WITHOUT_QUORUM,
     REPLICATION_FACTOR,
     SPLIT_BYTES,
@@ -34,6 +35,7 @@ const KEYS: [&str; 10] = [
     SPLIT_INTERVAL_MS,
     MIN_IN_SYNC,
     MEMORY_WATERMARK,
+    FAILURE_TIMEOUT_MS,
     STOP_GRACE_MS,
     START_LIMIT_MS,
     START_STALL_MS,
@@ -46,6 +48,7 @@ pub(super) enum Verb {
     /// Change settings
     #[command(after_help = "\
 Settings:
+  failure_timeout_ms=5s      declare a data node down after this long without a heartbeat
   memory_watermark=90%       data nodes that use this much of their memory take no new copies
   min_in_sync=2              refuse writes to shards with fewer in-sync copies (1 to replication_factor)
   replication_factor=3       add or remove copies until each shard has this many (1 to 7)
@@ -81,6 +84,7 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
         SPLIT_BYTES => (SPLIT_BYTES, size_bytes(value).map_err(|why| format!("{why}, or off"))?.into()),
         SPLIT_HOT => (SPLIT_HOT, switch(value)?.into()),
         SPLIT_INTERVAL_MS | "split_interval" => (SPLIT_INTERVAL_MS, millis()?.into()),
+        FAILURE_TIMEOUT_MS | "failure_timeout" => (FAILURE_TIMEOUT_MS, millis()?.into()),
         STOP_GRACE_MS | "stop_grace" => (STOP_GRACE_MS, millis()?.into()),
         START_LIMIT_MS | "start_limit" => (START_LIMIT_MS, millis()?.into()),
         START_STALL_MS | "start_stall" => (START_STALL_MS, millis()?.into()),
@@ -146,6 +150,13 @@ fn rows(settings: &RuntimeSettings) -> Vec<Vec<String>> {
             ),
             row(SPLIT_INTERVAL_MS, interval_ms.to_string(), &interval),
         ]);
+    }
+    if let Some(timeout_ms) = settings.failure_timeout_ms {
+        let mut meaning = format!("a silent data node is declared down after {}", duration(timeout_ms));
+        if let Some(longest_ms) = settings.longest_failure_timeout_ms.filter(|ms| *ms > timeout_ms) {
+            meaning += &format!("; still {} for some, whose leases may be that long", duration(longest_ms));
+        }
+        rows.push(row(FAILURE_TIMEOUT_MS, timeout_ms.to_string(), &meaning));
     }
     for (key, value_ms, meaning) in [
         (STOP_GRACE_MS, settings.stop_grace_ms, "a gracefully stopped data node keeps its copies for"),

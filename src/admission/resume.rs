@@ -250,7 +250,8 @@ fn purge_advice(state: &Metadata, plan: &ResumePlan) -> String {
     )
 }
 
-/// Returns all absent nodes. The backup can't say which of them still serve, because `without_quorum` may have changed since.
+/// Returns all absent nodes. The backup can't say which of them still serve, because `without_quorum` or the failure timeout
+/// may have changed since.
 pub(crate) fn nodes_to_stop(plan: &ResumePlan) -> Vec<NodeId> {
     plan.without.iter().chain(&plan.missing).cloned().collect()
 }

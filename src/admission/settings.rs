@@ -14,9 +14,11 @@ pub(crate) fn plan_change(
     let PatchSettingsRequest { without_quorum, replication_factor, min_in_sync, memory_watermark, .. } =
         *request;
     let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
-    let PatchSettingsRequest { stop_grace_ms, start_limit_ms, start_stall_ms, .. } = *request;
+    let PatchSettingsRequest { failure_timeout_ms, stop_grace_ms, start_limit_ms, start_stall_ms, .. } =
+        *request;
     let restarts = RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms };
     let has_others = replication_factor.is_some()
+        || failure_timeout_ms.is_some()
         || !restarts.is_empty()
         || min_in_sync.is_some()
         || memory_watermark.is_some()
@@ -24,7 +26,7 @@ pub(crate) fn plan_change(
     match (without_quorum, has_others) {
         (None, false) => Err(Refusal::invalid(
             "the request has no setting: set `replication_factor`, `min_in_sync`, `memory_watermark`, \
-             `stop_grace_ms`, `start_limit_ms`, `start_stall_ms`, \
+             `failure_timeout_ms`, `stop_grace_ms`, `start_limit_ms`, `start_stall_ms`, \
              `split_bytes`, `split_hot` or `split_interval_ms`, or set `without_quorum` to `serve` \
              or `stop`",
         )),
@@ -32,6 +34,7 @@ pub(crate) fn plan_change(
         (Some(value), false) => Ok(SettingsCommand::SetWithoutQuorum { value, if_match }),
         (_, true) => Ok(SettingsCommand::Set {
             without_quorum,
+            failure_timeout_ms,
             restarts,
             replication_factor,
             min_in_sync,

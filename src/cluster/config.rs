@@ -57,7 +57,7 @@ pub struct ClusterConfig {
     /// How often a data node sends a heartbeat, 10 ms to 10 min. Fixed at bootstrap. Default: 1 s.
     pub heartbeat_interval: Duration,
     /// After this long without a heartbeat, a data node is declared down and its primaries fail over. At least 2.5 times
-    /// `heartbeat_interval`. Fixed at bootstrap. Default: 5 s.
+    /// `heartbeat_interval`. Applies at bootstrap; the cluster setting `failure_timeout_ms` changes it later. Default: 5 s.
     pub failure_timeout: Duration,
 
     /// Like `seeds`, but as `host:port` names, which are resolved again for each connection.

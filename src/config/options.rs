@@ -71,7 +71,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         "failure-timeout",
         "DURATION",
         Some("5s"),
-        "A data node is declared down after this long without a heartbeat; fixed at bootstrap",
+        "A data node is declared down after this long without a heartbeat; `settings set` changes it after bootstrap",
     ),
     option(
         "heartbeat-interval",

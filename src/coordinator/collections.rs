@@ -181,7 +181,7 @@ fn plan_support(
 fn is_purge_due(state: &Metadata, view: &LeaderView, row: &CollectionRow, now: Now) -> bool {
     let now_ms = now.wall_ms.max(state.log_time_ms());
     let Some(late_ms) = row.purge_at_ms.and_then(|at_ms| now_ms.checked_sub(at_ms)) else { return false };
-    let timeout_ms = state.founded().map_or(0, |founded| founded.settings.failure_timeout_ms);
+    let timeout_ms = state.timeout().timeout_ms;
     let may_serve = !state.is_suspended() && state.shards_in(row.id).any(ShardRow::was_opened);
     !may_serve || late_ms >= timeout_ms || unsettled_primaries(state, view, row).is_empty()
 }

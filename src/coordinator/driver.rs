@@ -180,7 +180,7 @@ impl Coordinator {
         let (observed, reported) = (Mutex::default(), Notify::new());
         let shared =
             Arc::new(Shared { host, published, clock, leading, wake_up, reported, heard_of, observed });
-        let driver = Driver { shared: shared.clone(), planner };
+        let driver = Driver { shared: shared.clone(), planner, failed_proposals: Default::default() };
         let task = async move {
             shutdown.run_until_cancelled(driver.run()).await;
         };
@@ -212,6 +212,8 @@ impl Coordinator {
         let received = shared.now();
         let leadership = shared.leading().as_ref().map(|leading| leading.leadership);
         let Some(leadership) = leadership else { return Err(shared.not_leader()) };
+        // The state after the confirmation may have a timeout that a later leader has raised, after it waited for a shorter lease.
+        let longest_ms = shared.published.borrow().timeout().granted_lease_ms;
         if !mutants::is_on(mutants::Mutant::LeaseWithoutRound) {
             shared.host.confirm(leadership).await.map_err(HeartbeatError::Unconfirmed)?;
         }
@@ -224,9 +226,12 @@ impl Coordinator {
         };
         let (state, now_ms) = (shared.state(), shared.clock.boot_ms());
         leading.observe_confirmation(now_ms);
-        let HeartbeatOutcome { response, has_new_trouble, wakes_driver, .. } =
+        let HeartbeatOutcome { mut response, has_new_trouble, wakes_driver, .. } =
             handle_heartbeat(&state, &mut leading.leader_view, &mut shared.observed(), heartbeat, now_ms)?;
         drop(guard);
+        if !mutants::is_on(mutants::Mutant::GrantFromLaterState) {
+            response.lease.lease_ms = response.lease.lease_ms.min(longest_ms);
+        }
         if has_new_trouble {
             shared.reported.notify_one();
         }

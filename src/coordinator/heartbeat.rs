@@ -181,6 +181,8 @@ pub fn handle_heartbeat(
         return Err(HeartbeatError::NotFound);
     }
 
+    // A raised wait must be in force before the first longer grant.
+    view.liveness.observe_timeout(state, now_ms);
     // This compares with the previous heartbeat, so it comes first.
     let may_end_handover = view.may_complete_migration(heartbeat.node, &heartbeat.request)
         && state.active_migrations().any(|row| row.phase == Phase::HandingOver);
@@ -193,7 +195,7 @@ pub fn handle_heartbeat(
     let lease_ms = match grant {
         // After a restore the primaries are not chosen yet. The lease timer runs as if granted, which is safe.
         Grant::Granted(_) if state.is_suspended() => 0,
-        Grant::Granted(_) => founded.settings.lease_ms,
+        Grant::Granted(_) => state.timeout().granted_lease_ms,
         Grant::Returning | Grant::Behind(_) | Grant::Expiring => 0,
     };
     let lease = HeartbeatResponse {

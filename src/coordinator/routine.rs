@@ -75,6 +75,7 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     ops.extend(members.map(Op::RecordMembers));
     ops.extend(clock_offset.map(|offset| Op::from(Command::SetDay(offset))));
     ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
+    ops.extend(view.liveness.plan_settlement(state, now.boot_ms).map(Op::SettleTimeout));
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
     ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
     ops.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Op::Integrity));

@@ -28,7 +28,7 @@ pub(crate) struct LeaderReport {
     /// Nodes that announced their shutdown and have not returned.
     #[serde(default)]
     pub(crate) stopped: Vec<NodeId>,
-    /// Live nodes that have sent this leader no heartbeat.
+    /// Live nodes that have sent this leader no recent heartbeat.
     #[serde(default)]
     pub(crate) unheard: Vec<NodeId>,
     #[serde(default)]
@@ -54,7 +54,7 @@ impl LeaderReport {
     ) -> Self {
         let mut findings = data_nodes::findings(state, leader_view);
         let unheard: Vec<_> = unheard::data_nodes(state, leader_view).collect();
-        findings.extend(unheard::of_data_nodes(&unheard));
+        findings.extend(unheard::of_data_nodes(state, &unheard));
         findings.extend(data_nodes::behind(state, leader_view, now.wall_ms));
         for (node, drain) in draining {
             findings.extend(drains::stalled(state, node, &drain.blocked));

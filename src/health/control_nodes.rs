@@ -73,7 +73,10 @@ fn describe(members: &[&Member]) -> String {
 
 /// Returns the findings for the members with which the leader has lost contact.
 pub(super) fn gone(gone: &[&Member], links: &ControlLinks) -> impl Iterator<Item = Finding> + use<> {
-    let (running, silent): (Vec<&Member>, _) = gone.iter().partition(|member| links.is_running(&member.id));
+    let (running, mut silent): (Vec<&Member>, _) =
+        gone.iter().partition(|member| links.is_running(&member.id));
+    // The remedy is for the first, and removing a learner does nothing for the quorum.
+    silent.sort_by_key(|member| member.role != MemberRole::Voter);
     unresponsive(&silent).into_iter().chain(cut_off(&running))
 }
 

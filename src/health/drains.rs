@@ -226,7 +226,7 @@ pub(super) fn unexpected(state: &Metadata) -> impl Iterator<Item = Finding> {
     // Their machines may be about to be deleted, so the remedy gives them no copies.
     let removed =
         finding(DrainNotice::Removed, "removed_nodes_back", "they registered again after their removal");
-    let advice = "If they should take copies, run `nodes undrain`. Otherwise stop them once they are empty, and then run";
+    let advice = "If one should take copies, run `nodes undrain` with its name. Otherwise stop them first, and once they are empty run";
     let removed = removed.map(|finding| finding.remedy_for_nodes(advice, "nodes remove"));
     let replaced =
         finding(DrainNotice::NewStore, "new_disks_drained", "their drain outlasted a change of their disk");

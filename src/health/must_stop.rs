@@ -51,14 +51,15 @@ pub(crate) fn for_new_store(state: &Metadata, node: &NodeRow) -> Option<String> 
     (state.serves_when_cut_off(node) && shards.any(is_last_copy)).then(|| node.addr.clone())
 }
 
-/// Returns two sentences that tell the operator to stop `nodes`, each ended by a full stop and the first preceded by a space.
+/// Returns sentences that tell the operator to stop `nodes`, each ended by a full stop and the first preceded by a space.
 /// Returns an empty string if there are no nodes.
 pub(crate) fn warning(nodes: impl IntoIterator<Item = impl Display>) -> String {
     match some(nodes) {
         nodes if nodes.is_empty() => nodes,
         nodes => format!(
-            " Before you accept the loss of data, stop {nodes}. If the setting without_quorum is or was serve, a data node that \
-             is only cut off from the control nodes may still acknowledge writes, and those would be lost too."
+            " Before you accept the loss of data, stop {nodes}. A data node that is only cut off from the control nodes may still \
+             acknowledge writes while its lease lasts, or beyond that if the setting without_quorum is or was serve. Those \
+             writes would be lost too."
         ),
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct RosterProgress {
 impl Returns {
     /// Returns whether the node has reported all its copies and still sends heartbeats.
     pub(crate) fn has_returned(&self, state: &Metadata, leader_view: &LeaderView, row: &NodeRow) -> bool {
-        let timeout_ms = state.founded().map_or(0, |founded| founded.settings.failure_timeout_ms);
+        let timeout_ms = state.timeout().timeout_ms;
         leader_view.nodes.get(&row.id).is_some_and(|last| {
             let silent_ms = self.now_ms.saturating_sub(last.last_heartbeat_wall_ms);
             last.incarnation == row.incarnation && last.complete && silent_ms <= timeout_ms

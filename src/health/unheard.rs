@@ -1,7 +1,8 @@
-//! Reports the nodes that a new leader knows nothing about yet.
+//! Reports the nodes that the leader knows nothing recent about.
 //!
 //! A leader starts with no memory of failures. So a node counts as healthy only once this leader has heard from it. Otherwise
-//! each election would hide a dead node, and a rolling restart would stop the next one.
+//! each election would hide a dead node, and a rolling restart would stop the next one. A data node also counts as unheard during
+//! the rest of a long failure timeout.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::NodeId;
@@ -12,7 +13,7 @@ use ruvector_cluster_protocol::wire::{Intent, Member, MemberRole};
 use super::{Remedy, control_nodes};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, NodeRow};
-use crate::text::some;
+use crate::text::{duration, some};
 
 pub(super) const DATA_NODES: &str = "nodes_unheard";
 pub(super) const CONTROL_NODES: &str = "control_nodes_unheard";
@@ -21,19 +22,22 @@ pub(super) const CONTROL_NODES: &str = "control_nodes_unheard";
 /// for them to persist, one for the heartbeat that confirms them, and one for delays.
 const LINKS_JUDGED_INTERVALS: u64 = 5;
 
-/// Returns the data nodes that count as alive only because an earlier leader found them so.
+/// Returns the data nodes that count as alive only because an earlier leader found them so, or their failure timeout is long.
 pub(crate) fn data_nodes<'a>(state: &'a Metadata, view: &'a LeaderView) -> impl Iterator<Item = &'a NodeRow> {
     // A suspended cluster reports its missing nodes itself.
     state.nodes().filter(|row| !state.is_suspended() && !row.is_down() && view.liveness.is_unheard(&row.id))
 }
 
-pub(super) fn of_data_nodes(rows: &[&NodeRow]) -> Option<Finding> {
+pub(super) fn of_data_nodes(state: &Metadata, rows: &[&NodeRow]) -> Option<Finding> {
     rows.first()?;
     let status = if rows.iter().all(|row| row.intent == Intent::Drained) { Healthy } else { Degraded };
     let names = || rows.iter().map(|row| &row.id);
-    let detail = format!("data nodes that have sent the new leader no heartbeat yet: {}", some(names()));
-    let advice = "Stop no other node. Within the failure timeout they respond, or are declared down. To wait";
-    Some(Finding::new(status, DATA_NODES, detail).about(names()).remedy(advice, "health --wait healthy"))
+    let detail = format!("data nodes that have sent this leader no recent heartbeat: {}", some(names()));
+    let advice = format!(
+        "Stop no other node, and check that these are running. They are declared down after at most {} of silence. To wait",
+        duration(state.longest_timeout_ms())
+    );
+    Some(Finding::new(status, DATA_NODES, detail).about(names()).remedy(&advice, "health --wait healthy"))
 }
 
 /// Reports the members that `leader` has no contact with, and doesn't count as gone yet. Also reports the voters whose log it

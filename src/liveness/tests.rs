@@ -136,7 +136,7 @@ fn excess_grants_are_merged_conservatively() {
         let committed = Committed { down: false, assigned_revision: Revision(step) };
         beat(&mut liveness, 10_000 + step, step, committed);
     }
-    assert!(liveness.nodes[&id("a")].grants.len() <= MAX_REMEMBERED_GRANTS);
+    assert!(liveness.nodes[&id("a")].grants.len() <= lease::MAX_REMEMBERED_GRANTS);
     assert!(!liveness.is_lease_over_below(&id("a"), Revision(2), 10_001 + LEADER_LEASE_MS - 1));
     assert!(liveness.is_lease_over_below(&id("a"), Revision(201), 10_200 + LEADER_LEASE_MS));
 }

@@ -34,6 +34,7 @@ mod security;
 mod shards;
 mod splits;
 mod stops;
+mod timeout;
 mod tx;
 mod wall_clock;
 
@@ -75,7 +76,8 @@ pub const MAX_BATCH: usize = 1_000;
 ///   create its copy.
 /// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection. It has the time
 ///   of each collection's last backup.
-pub const COMMAND_VERSION: u32 = 10;
+/// - Version 11: the failure timeout can change. A removed node's store is remembered, and expired tokens make room for new ones.
+pub const COMMAND_VERSION: u32 = 11;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_log_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
@@ -218,6 +220,7 @@ impl Tx<'_> {
             Op::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(done),
             Op::CoordinateStops(command) => self.coordinate_stops(command),
             Op::Settings(command) => self.change_settings(command),
+            Op::SettleTimeout(command) => self.settle_timeout(command).map(done),
             Op::Split(command) => self.run_split(command),
             Op::RecordStart(command) => {
                 self.record_start(command);

@@ -133,8 +133,8 @@ impl Reason {
             }
             Self::TimeoutOutOfRange { value_ms, min_ms, max_ms, heartbeat_ms } => {
                 let text = format!(
-                    "failure_timeout_ms must be from {min_ms} to {max_ms}, not {value_ms}; a lease is 0.8 of it, and must \
-                     span two heartbeat intervals of {heartbeat_ms} ms"
+                    "failure_timeout_ms must be from {min_ms} ms (at least 2.5 heartbeat intervals of {heartbeat_ms} ms) to \
+                     {max_ms} ms, not {value_ms} ms"
                 );
                 (Invalid, text)
             }

@@ -47,6 +47,9 @@ pub enum SettingsCommand {
     Set {
         /// The new value, if any.
         without_quorum: Option<WithoutQuorum>,
+        /// The new failure timeout, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        failure_timeout_ms: Option<u64>,
         /// The new settings for restarts of data nodes.
         #[serde(default, skip_serializing_if = "super::RestartSettings::is_empty")]
         restarts: super::RestartSettings,
@@ -136,6 +139,7 @@ impl Metadata {
         let RuntimeSettingsRow { quorum, replication, splits, limits } = self.runtime_settings();
         (quorum.map(|row| row.revision))
             .max(self.restart_settings_revision())
+            .max(self.tables.timeout.row().map(|row| row.set_at))
             .max(replication.map(|row| row.revision))
             .max(splits.map(|row| row.revision))
             .max(limits.map(|row| row.revision))
@@ -158,9 +162,14 @@ impl Metadata {
         self.runtime_settings().replication.map_or_else(at_bootstrap, |row| row.factor)
     }
 
-    /// Returns the bootstrap settings, with the current replication factor.
+    /// Returns the bootstrap settings, with the current replication factor and failure timeout.
     pub(crate) fn settings_in_force(&self) -> Option<Settings> {
-        Some(Settings { replication_factor: self.replication_setting(), ..self.founded()?.settings.clone() })
+        Some(Settings {
+            replication_factor: self.replication_setting(),
+            failure_timeout_ms: self.timeout().timeout_ms,
+            lease_ms: self.timeout().granted_lease_ms,
+            ..self.founded()?.settings.clone()
+        })
     }
 
     /// Returns the revision at which the replication factor last changed, if it ever did.
@@ -178,8 +187,7 @@ impl Metadata {
     /// A node learns the setting from heartbeat responses. So a node that was cut off before the change to `stop` still serves.
     /// The leader declares such a node down within one failure timeout of the change, or within two if the leader changes.
     pub(crate) fn serves_when_cut_off(&self, node: &NodeRow) -> bool {
-        let margin_ms =
-            self.founded().map_or(0, |founded| founded.settings.failure_timeout_ms.saturating_mul(2));
+        let margin_ms = self.timeout().highest_ms.saturating_mul(2);
         let has_missed_stop = self.serve_ended_ms().is_some_and(|ended_ms| match node.verdict {
             Verdict::Down { since_ms } => {
                 since_ms <= self.timeout_start_ms(ended_ms).saturating_add(margin_ms)

@@ -1,4 +1,4 @@
-//! The cluster settings that are fixed at bootstrap, such as the number of shards, the first replication factor and the lease length.
+//! The cluster settings that are fixed at bootstrap, such as the number of shards, and the first replication factor and failure timeout.
 
 use serde::{Deserialize, Serialize};
 

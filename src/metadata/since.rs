@@ -25,6 +25,7 @@ use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS,
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use super::splits::{KNOWS_SPLITS, SplitCommand};
 use super::stops::{CoordinateStops, RECORDS_STOPS};
+use super::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 impl Op {
@@ -39,10 +40,13 @@ impl Op {
                 if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
             }
             Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
+            Self::SettleTimeout(SettleTimeout { set_at: _, following: _ })
+            | Self::Settings(SettingsCommand::Set { failure_timeout_ms: Some(_), .. }) => CHANGES_TIMEOUT,
             Self::Settings(SettingsCommand::Set { restarts, .. }) if !restarts.is_empty() => KNOWS_RESTARTS,
             Self::Settings(SettingsCommand::SetWithoutQuorum { value: _, if_match: _ }) => KNOWS_SETTINGS,
             Self::Settings(SettingsCommand::Set {
                 without_quorum: _,
+                failure_timeout_ms: None,
                 restarts: _,
                 replication_factor: _,
                 min_in_sync,

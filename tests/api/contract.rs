@@ -256,7 +256,7 @@ async fn control_cluster(served: &Served) {
     has(&cluster, "leader", "id url");
     has(&cluster, "members[]", MEMBER);
     let settings = "without_quorum replication_factor min_in_sync memory_watermark \
-        stop_grace_ms start_limit_ms start_stall_ms \
+        failure_timeout_ms longest_failure_timeout_ms stop_grace_ms start_limit_ms start_stall_ms \
         split_bytes split_hot split_interval_ms revision";
     has(&get(served, "/v1/settings").await, "", settings);
     let members = get(served, "/v1/members").await;

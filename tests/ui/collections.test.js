@@ -11,7 +11,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 const cluster = new Cluster();
 
 before(async () => {
-  await cluster.startControls(1, { options: ["--failure-timeout", "1h"] });
+  await cluster.startControls(1, { options: ["--failure-timeout", "1h", "--heartbeat-interval", "10m"] });
   await cluster.ask("PUT", "nodes/d1", {
     addr: await freeAddress(), store_id: "d1", labels: { disk: MARKUP }, splits: true, collections: true, named_only: true,
     partitions: true,

@@ -66,6 +66,10 @@ class Operating(unittest.TestCase):
         self.assertEqual((changed.min_in_sync, changed.memory_watermark), (2, 0.95))
         self.assertEqual(self.client.settings(), changed)
 
+    def test_the_failure_timeout_is_a_setting(self) -> None:
+        settings = self.client.set_settings(failure_timeout_ms=2_500)
+        self.assertEqual((settings.failure_timeout_ms, settings.longest_failure_timeout_ms), (2_500, 2_500))
+
     def test_settings_are_changed(self) -> None:
         before = self.client.settings()
         self.addCleanup(self.client.set_settings, without_quorum=before.without_quorum)

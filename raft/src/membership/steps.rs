@@ -18,11 +18,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// When a spare takes the slot of a dead voter.
 #[derive(Clone, Copy, Debug)]
-pub struct SwapPolicy {
+pub(crate) struct SwapPolicy {
     /// How long the voter must have been silent.
-    pub after_ms: u64,
+    pub(crate) after_ms: u64,
     /// The command version that must be in force. An older leader that completes a swap removes the voter.
-    pub since_version: u32,
+    pub(crate) since_version: u32,
 }
 
 /// Measures how long a leader has had a quorum without interruption.

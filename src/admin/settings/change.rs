@@ -6,7 +6,8 @@ use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Runtime
 use serde_json::{Value, json};
 
 use super::{
-    MIN_IN_SYNC, PATH, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS, print, setting,
+    FAILURE_TIMEOUT_MS, MIN_IN_SYNC, PATH, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS,
+    print, setting,
 };
 use crate::admin::caveats;
 use crate::admin::collections::catalog::Catalog;
@@ -15,7 +16,7 @@ use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::word;
 use crate::admin::target::Target;
 use crate::admin::terminal::{Consent, note};
-use crate::text::some;
+use crate::text::{duration, some};
 
 /// The settings that a collection copies when it is created.
 const INHERITED: [&str; 5] = [REPLICATION_FACTOR, MIN_IN_SYNC, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS];
@@ -36,7 +37,7 @@ impl Change {
     pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let request = Value::from_iter(self.settings.clone());
         if inherited(&request).next().is_none() {
-            return print(target, &cluster.write(Method::PATCH, PATH, &request).await?);
+            return write(target, cluster, &request).await;
         }
         let is_suspended = caveats::is_suspended(cluster).await;
         if self.all_collections && is_suspended {
@@ -46,7 +47,7 @@ impl Change {
         }
         let catalog = Catalog::fetch(cluster).await?;
         self.confirm_fewer_copies(cluster, &catalog, &request).await?;
-        print(target, &cluster.write(Method::PATCH, PATH, &request).await?)?;
+        write(target, cluster, &request).await?;
         if inherited(&request).any(|(key, _)| key != MIN_IN_SYNC) {
             caveats::note_pause(target, cluster).await;
         }
@@ -95,6 +96,21 @@ impl Change {
             .collect();
         if lines.is_empty() { Ok(()) } else { self.consent.confirm(&lines.join("\n")) }
     }
+}
+
+async fn write(target: &Target, cluster: &Connected, request: &Value) -> Result<(), Failure> {
+    let settings = cluster.write(Method::PATCH, PATH, request).await?;
+    print(target, &settings)?;
+    let longest_ms = settings["longest_failure_timeout_ms"].as_u64();
+    if let Some((new_ms, old_ms)) = request[FAILURE_TIMEOUT_MS].as_u64().zip(longest_ms)
+        && new_ms < old_ms
+    {
+        note(&format!(
+            "Warning: the previous timeout of {} applies until its leases have expired. The event failure_timeout_lowered says when.",
+            duration(old_ms)
+        ));
+    }
+    Ok(())
 }
 
 /// A collection that refuses the change doesn't keep it from the others.

@@ -43,7 +43,7 @@ pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Hand
         members,
         num_shards: founded.settings.num_shards,
         replication_factor: state.replication_setting(),
-        lease_ms: founded.settings.lease_ms,
+        lease_ms: state.timeout().granted_lease_ms,
         suspended: state.is_suspended(),
         state_hash,
     };

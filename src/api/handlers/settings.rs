@@ -31,6 +31,7 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     let mut settings = settings_of(&app.published());
     settings.without_quorum = request.without_quorum.unwrap_or(settings.without_quorum);
     settings.replication_factor = request.replication_factor.or(settings.replication_factor);
+    settings.failure_timeout_ms = request.failure_timeout_ms.or(settings.failure_timeout_ms);
     settings.stop_grace_ms = request.stop_grace_ms.or(settings.stop_grace_ms);
     settings.start_limit_ms = request.start_limit_ms.or(settings.start_limit_ms);
     settings.start_stall_ms = request.start_stall_ms.or(settings.start_stall_ms);
@@ -46,6 +47,8 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
 fn settings_of(state: &Metadata) -> RuntimeSettings {
     let mut settings = RuntimeSettings::new(state.without_quorum(), state.settings_revision());
     settings.replication_factor = Some(state.replication_setting());
+    settings.failure_timeout_ms = Some(state.timeout().timeout_ms);
+    settings.longest_failure_timeout_ms = Some(state.longest_timeout_ms());
     let restarts = state.restart_settings();
     settings.stop_grace_ms = Some(restarts.stop_grace_ms(state.policy()));
     settings.start_limit_ms = Some(restarts.start_limit_ms());

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_raft::{Leadership, ProposeError};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
@@ -44,6 +45,9 @@ const ROUND_AT_LEAST_EVERY: Duration = Duration::from_millis(100);
 /// a quorum has confirmed the leadership after the heartbeat was due.
 const CONFIRM_REPORTED_MS: u64 = 50;
 
+/// The longest pause between two looks at the lease length, which an operator may have lowered.
+const RECHECK_LEASE_EVERY: Duration = Duration::from_secs(1);
+
 /// The pause between routine decisions. No request waits for one, and it limits checkpoints to 10 log entries per
 /// second.
 const ROUTINE_EVERY: Duration = Duration::from_millis(100);
@@ -51,6 +55,7 @@ const ROUTINE_EVERY: Duration = Duration::from_millis(100);
 pub(super) struct Driver {
     pub(super) shared: Arc<Shared>,
     pub(super) planner: Planner,
+    pub(super) failed_proposals: Recurring,
 }
 
 /// The input of a background decision.
@@ -120,7 +125,7 @@ impl Driver {
                     self.shared.wake_up.notify_one();
                 }
             }
-            let wait = Duration::from_millis(wait_ms.unwrap_or(0)).max(ROUND_EVERY);
+            let wait = Duration::from_millis(wait_ms.unwrap_or(0)).clamp(ROUND_EVERY, RECHECK_LEASE_EVERY);
             drop(tokio::time::timeout(wait, self.shared.reported.notified()).await);
         }
     }
@@ -188,6 +193,7 @@ impl Driver {
                 settings.heartbeat_interval_ms,
                 nodes,
             );
+            leader_view.liveness.observe_timeout(metadata, since_ms);
         }
         let mut leading = self.shared.leading();
         leader_view.heard_of = self.shared.heard_of().clone();
@@ -261,7 +267,9 @@ impl Driver {
         let succeeds = async |op| match self.propose(leadership, op).await {
             Ok(rejections) => rejections == 0,
             Err(error) => {
-                warn!(%error, "a coordinator proposal failed or timed out; the next round decides again");
+                if let Some(times) = self.failed_proposals.came(self.shared.clock.boot_ms()) {
+                    warn!(%error, times, "a coordinator proposal failed or timed out; the next round decides again");
+                }
                 false
             }
         };

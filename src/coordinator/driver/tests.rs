@@ -199,6 +199,24 @@ async fn unconfirmed_or_deposed_leader_grants_no_lease() {
     shutdown.cancel();
 }
 
+/// A deposed leader may apply its successor's entries before it responds.
+#[tokio::test]
+async fn grant_is_no_longer_than_the_timeout_allowed_before_its_confirmation() {
+    let (alone, coordinator, shutdown) = Alone::start(60_000);
+    let node = alone.register("a");
+    alone.confirms.send_replace(false);
+    alone.lead(Some(1));
+    until_leading(&coordinator).await;
+    let mut beat = std::pin::pin!(coordinator.respond_to_heartbeat(&node, request()));
+    assert!(futures::poll!(&mut beat).is_pending());
+    let raise = serde_json::json!({"set": {"failure_timeout_ms": 500_000}});
+    alone.apply(Op::Settings(serde_json::from_value(raise).unwrap())).unwrap();
+    alone.confirms.send_replace(true);
+    assert_eq!(beat.await.unwrap().lease.lease_ms, 60_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease.lease_ms, 400_000);
+    shutdown.cancel();
+}
+
 #[tokio::test]
 async fn stop_releases_the_lease_before_a_quorum_confirms() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);

@@ -149,6 +149,7 @@ impl World {
 
     pub(crate) fn set_replication_factor(&mut self, factor: u32) {
         let set = SettingsCommand::Set {
+            failure_timeout_ms: None,
             restarts: Default::default(),
             without_quorum: None,
             min_in_sync: None,

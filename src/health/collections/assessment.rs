@@ -61,11 +61,9 @@ impl Problem {
             Self::Degraded => {
                 (Degraded, "shards_degraded", "with fewer working copies than the replication factor")
             }
-            Self::Unheard => (
-                Degraded,
-                unheard::DATA_NODES,
-                "with a copy on a node that the new leader has not heard from",
-            ),
+            Self::Unheard => {
+                (Degraded, unheard::DATA_NODES, "with a copy on a node that has sent no recent heartbeat")
+            }
             Self::SlowDisk => (Degraded, "disks_slow", "with a copy on a very slow disk"),
         }
     }

@@ -8,7 +8,9 @@ fn data_node_is_unheard_until_it_sends_a_heartbeat_or_registers() {
     let (state, mut view) = cluster();
     view.observe_registration(&id("d2"), Incarnation(2), 1);
     let rows: Vec<_> = unheard::data_nodes(&state, &view).collect();
-    assert!(one(unheard::of_data_nodes(&rows).as_slice(), "nodes_unheard").ends_with("yet: d1, d3"));
+    assert!(
+        one(unheard::of_data_nodes(&state, &rows).as_slice(), "nodes_unheard").ends_with("heartbeat: d1, d3")
+    );
     beat(&state, &mut view, &[], 10);
     assert_eq!(unheard::data_nodes(&state, &view).count(), 0);
 }

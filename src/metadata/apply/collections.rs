@@ -216,6 +216,7 @@ impl Tx<'_> {
         let SettingsChange { replication_factor, min_in_sync, splits, split_auto: _ } = change;
         let (without_quorum, memory_watermark, if_match) = (None, None, None);
         let command = SettingsCommand::Set {
+            failure_timeout_ms: None,
             restarts: Default::default(),
             without_quorum,
             replication_factor,

@@ -25,6 +25,7 @@ impl Tx<'_> {
             }
             SettingsCommand::Set {
                 without_quorum,
+                failure_timeout_ms,
                 restarts,
                 replication_factor,
                 min_in_sync,
@@ -34,6 +35,7 @@ impl Tx<'_> {
             } => {
                 check_match(if_match, self.state.settings_revision())?;
                 check_restart_settings(restarts)?;
+                failure_timeout_ms.map_or(Ok(()), |timeout_ms| self.check_timeout(timeout_ms))?;
                 let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
                 let limits = LimitsRow {
                     min_in_sync: min_in_sync.unwrap_or(self.state.min_in_sync()),
@@ -47,6 +49,9 @@ impl Tx<'_> {
                 }
                 if let Some(value) = without_quorum {
                     self.set_without_quorum(value);
+                }
+                if let Some(timeout_ms) = failure_timeout_ms {
+                    self.set_timeout(timeout_ms);
                 }
                 self.set_split_policy(splits);
                 self.set_limits(limits);

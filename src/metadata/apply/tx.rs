@@ -140,6 +140,7 @@ impl<'a> Tx<'a> {
         self.unversioned.extend(self.state.tables.fenced.delete(id));
         self.unversioned.extend(self.state.tables.restarts.delete(id));
         self.rows.extend(self.state.tables.owned_labels.delete(id));
+        self.rows.extend(self.state.tables.registered_leases.delete(id));
         self.forget_support(id);
         self.before.nodes.entry(id.clone()).or_insert(before);
     }

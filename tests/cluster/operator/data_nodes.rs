@@ -238,6 +238,6 @@ async fn one_command_removes_all_dead_nodes_without_copies() {
     world.until("health", 3, &["2 of 23 data nodes alive", "data nodes down: d1, x0"]).await;
     world.run("nodes remove --dead d1", 2, &[]).await;
     world.run("nodes remove --dead", 0, &["Removed 19 data nodes"]).await;
-    world.run("nodes remove --dead", 0, &["nothing was changed"]).await;
+    world.run("nodes remove --dead", 0, &["No data node was removed"]).await;
     assert_eq!(world.run("nodes list -o name", 0, &[]).await, "d1\nd2\nd3\nx0\n");
 }

@@ -96,6 +96,7 @@ class Writes:
         replication_factor: Optional[int] = None,
         min_in_sync: Optional[int] = None,
         memory_watermark: Optional[float] = None,
+        failure_timeout_ms: Optional[int] = None,
         stop_grace_ms: Optional[int] = None,
         start_limit_ms: Optional[int] = None,
         start_stall_ms: Optional[int] = None,
@@ -112,7 +113,8 @@ class Writes:
         A shard with fewer than `min_in_sync` in-sync copies refuses writes. A data node takes no new copies
         once it uses the fraction `memory_watermark` of its memory.
 
-        A data node's copies are not rebuilt for `stop_grace_ms` after a graceful stop, nor while it starts. A start may take
+        A data node is declared down after `failure_timeout_ms` without a heartbeat.
+        Its copies are not rebuilt for `stop_grace_ms` after a graceful stop, nor while it starts. A start may take
         `start_limit_ms`, and make no progress for `start_stall_ms`.
 
         Shards with more than `split_bytes` are split, and `split_bytes=None` turns that off. With `split_hot`, a shard is split if it
@@ -123,6 +125,7 @@ class Writes:
             "replication_factor": replication_factor,
             "min_in_sync": min_in_sync,
             "memory_watermark": memory_watermark,
+            "failure_timeout_ms": failure_timeout_ms,
             "stop_grace_ms": stop_grace_ms,
             "start_limit_ms": start_limit_ms,
             "start_stall_ms": start_stall_ms,

@@ -245,6 +245,7 @@ impl Session<'_> {
         request.enforces_min_in_sync = self.agent.host.enforces_min_in_sync();
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
+        request.follows_lease = true;
         request.splits = self.agent.host.split_report();
         request.collections = self.agent.collections.as_ref().map(|host| {
             let mut report = host.report();

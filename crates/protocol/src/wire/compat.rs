@@ -92,6 +92,7 @@ impl From<Heartbeat> for FullHeartbeat {
             disk_total_bytes: None,
             stored_incarnation: None,
             fenced_by_copies: false,
+            follows_lease: false,
             trouble,
         }
     }

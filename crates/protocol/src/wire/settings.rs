@@ -35,6 +35,13 @@ impl fmt::Display for WithoutQuorum {
 pub struct RuntimeSettings {
     /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
     pub without_quorum: WithoutQuorum,
+    /// A data node is declared down after this long without a heartbeat. Control nodes before 0.1.16 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_timeout_ms: Option<u64>,
+    /// The longest failure timeout that still applies to a live data node. It is above `failure_timeout_ms` until a lowered
+    /// timeout is in force for all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub longest_failure_timeout_ms: Option<u64>,
     /// The wanted number of copies per shard. Control nodes before 0.1.7 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
@@ -70,6 +77,8 @@ impl RuntimeSettings {
     pub fn new(without_quorum: WithoutQuorum, revision: Revision) -> Self {
         Self {
             without_quorum,
+            failure_timeout_ms: None,
+            longest_failure_timeout_ms: None,
             replication_factor: None,
             min_in_sync: None,
             stop_grace_ms: None,
@@ -93,6 +102,9 @@ pub struct PatchSettingsRequest {
     /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_quorum: Option<WithoutQuorum>,
+    /// A data node is declared down after this long without a heartbeat. From 2.5 heartbeat intervals to one hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_timeout_ms: Option<u64>,
     /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,

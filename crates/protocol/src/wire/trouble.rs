@@ -43,6 +43,10 @@ pub struct FullHeartbeat {
     /// node's lease. The value must not change within an incarnation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub fenced_by_copies: bool,
+    /// Whether the node counts each lease with the `lease_ms` of its heartbeat response, and not with that of the registration. A
+    /// lowered failure timeout then applies to it without a new registration. The value must not change within an incarnation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub follows_lease: bool,
     /// Present if the node can split its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splits: Option<super::SplitReport>,
@@ -84,6 +88,7 @@ impl FullHeartbeat {
             enforces_min_in_sync: false,
             stored_incarnation: None,
             fenced_by_copies: false,
+            follows_lease: false,
             splits: None,
             collections: None,
             integrity: None,

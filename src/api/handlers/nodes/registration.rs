@@ -123,7 +123,7 @@ pub(crate) async fn register(
     let response = RegisterResponse {
         node: rows::node_now(&app, &state, &row).node,
         incarnation: row.incarnation,
-        lease_ms: founded.settings.lease_ms,
+        lease_ms: state.timeout().granted_lease_ms,
         heartbeat_interval_ms: founded.settings.heartbeat_interval_ms,
         generation: founded.generation,
         revision,

@@ -40,6 +40,7 @@ kinds! { Kind of Op:
     Integrity, 8 = Op::Integrity(_),
     Collection, 9 = Op::Collection(_),
     RecordStart, 10 = Op::RecordStart(_),
+    SettleTimeout, 11 = Op::SettleTimeout(_),
 }
 
 kinds! { CommandKind of Command:
@@ -167,6 +168,7 @@ fn names_of(op: &Op) -> Vec<String> {
         Op::Command(_)
         | Op::RecordMembers(_)
         | Op::RecordStart(_)
+        | Op::SettleTimeout(_)
         | Op::RaiseCheckpoints(_)
         | Op::CoordinateStops(_)
         | Op::Settings(_) => {}

@@ -14,6 +14,7 @@ use super::kinds::*;
 use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, VerificationResult};
 use crate::metadata::members::{MemberChange, SeenMember, SeenMembers};
 use crate::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
+use crate::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use crate::metadata::*;
 
 const WITHOUT_QUORUM: [WithoutQuorum; 2] = [WithoutQuorum::Serve, WithoutQuorum::Stop];
@@ -56,6 +57,9 @@ impl Generator<'_> {
             Kind::SetSettings => {
                 let change = self.settings_change();
                 Op::Settings(SettingsCommand::Set {
+                    failure_timeout_ms: (self.version >= CHANGES_TIMEOUT)
+                        .then(|| self.dice.maybe([1, 3_000, 4_000, 60_000]))
+                        .flatten(),
                     restarts: self.restart_settings(),
                     without_quorum: self.dice.maybe(WITHOUT_QUORUM),
                     replication_factor: change.replication_factor,
@@ -63,6 +67,13 @@ impl Generator<'_> {
                     memory_watermark: self.dice.maybe([0, 333, 800, 1_000]).map(Thousandths),
                     splits: change.splits,
                     if_match: self.dice.if_match(self.state.settings_revision()),
+                })
+            }
+            Kind::SettleTimeout => {
+                let (node, set_at) = (self.dice.node(), self.state.timeout().set_at);
+                Op::SettleTimeout(SettleTimeout {
+                    set_at: self.dice.if_match(set_at).unwrap_or(set_at),
+                    following: vec![(node.clone(), incarnation_of(self.state, &node))],
                 })
             }
             Kind::Split => Op::Split(self.any(SplitKind::up_to, Self::split)),

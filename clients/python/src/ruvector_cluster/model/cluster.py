@@ -183,3 +183,7 @@ class Settings:
     start_limit_ms: Optional[int] = None
     #: How long a start may make no progress before that delay ends. None from older control nodes.
     start_stall_ms: Optional[int] = None
+    #: A data node is declared down after this long without a heartbeat. None from control nodes before 0.1.16.
+    failure_timeout_ms: Optional[int] = None
+    #: The longest failure timeout that still applies to a live data node. It is higher until a lowered one is in force for all.
+    longest_failure_timeout_ms: Optional[int] = None
