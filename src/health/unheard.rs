@@ -67,5 +67,8 @@ pub(crate) fn of_links(state: &Metadata, view: &LeaderView, led_for_ms: u64) -> 
     links.peek().filter(|_| led_for_ms < judged_ms)?;
     let links = some(links.map(|(by, of)| format!("{by} cannot reach {of}")));
     let detail = format!("the new leader is still checking reports of failing links: {links}");
-    Some(Finding::new(Degraded, "links_broken", detail).remedy("That takes seconds. Then", "health"))
+    Some(
+        Finding::new(Degraded, "links_broken", detail)
+            .remedy("That takes seconds. To wait", "health --wait healthy"),
+    )
 }
