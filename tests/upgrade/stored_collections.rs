@@ -25,11 +25,18 @@ fn spawn_data_node(stored: &Stored, dir: &str) -> Process {
 
 /// Requires each collection to be as the backup's manifest describes it, apart from the fields in `except`.
 async fn assert_definitions(stored: &Stored, except: &[&str]) {
-    let manifest: Value =
-        serde_json::from_slice(&std::fs::read(stored.path("backup/backup.json")).unwrap()).unwrap();
+    let read = |name: &str| -> Value {
+        serde_json::from_slice(&std::fs::read(stored.path("backup").join(name)).unwrap()).unwrap()
+    };
+    let manifest = read("backup.json");
     let collections = manifest["backup"]["collections"].as_array().unwrap();
     assert!(!collections.is_empty());
-    for saved in collections {
+    for listed in collections {
+        // From format 2 on, each collection's plan has its description.
+        let saved = match manifest["format"].as_u64() {
+            Some(1) => listed.clone(),
+            _ => read(&format!("{}.plan.json", listed["id"]))["backup"]["saved"].take(),
+        };
         let path = format!("/v1/collections/{}", saved["collection"]["name"].as_str().unwrap());
         let found = stored.get(&stored.control, &path).await;
         assert_eq!(found["shards"], saved["shards"], "{path}");
