@@ -76,8 +76,10 @@ async fn check(cluster: &Cluster) -> Result<(), String> {
     world.trace.note(&["the failure timeout rises and falls"]);
     set_timeout(cluster, RAISED * first_ms).await;
     let mut holders = Vec::new();
-    for (name, follows) in [("h1", true), ("h2", true), ("h3", true), ("h4", false)] {
-        holders.push(Holder::register(cluster, name, follows).await?);
+    // The state records no longer lease for a node that is fenced by copies, so only the leader's wait protects the second.
+    let (follows, fenced) = (Some("follows_lease"), Some("fenced_by_copies"));
+    for (name, declares) in [("h1", follows), ("h2", fenced), ("h3", follows), ("h4", None)] {
+        holders.push(Holder::register(cluster, name, declares).await?);
     }
     let names: Vec<NodeId> = holders.iter().map(|holder| holder.name.clone()).collect();
 
@@ -124,18 +126,18 @@ struct Holder {
     client: ApiClient<ApiTransport>,
     /// The response to its registration.
     registered: Value,
-    /// Whether it uses the lease length of each heartbeat response.
-    follows: bool,
+    /// The field of its heartbeats that is true. Without one, it keeps the lease length of its registration.
+    declares: Option<&'static str>,
     lease_end: Instant,
 }
 
 impl Holder {
-    async fn register(cluster: &Cluster, name: &str, follows: bool) -> Result<Self, String> {
+    async fn register(cluster: &Cluster, name: &str, declares: Option<&'static str>) -> Result<Self, String> {
         let mut holder = Self {
             name: NodeId::new(name).map_err(|error| error.to_string())?,
             client: ApiClient::new(ApiTransport::new(&cluster.world.net, name)),
             registered: Value::Null,
-            follows,
+            declares,
             lease_end: Instant::now(),
         };
         let body = json!({"addr": format!("{name}:7100"), "store_id": name, "capacity": 0});
@@ -157,14 +159,14 @@ impl Holder {
         let body = json!({
             "incarnation": self.registered["incarnation"],
             "installed_revision": self.registered["revision"],
-            "follows_lease": self.follows,
+            self.declares.unwrap_or("follows_lease"): self.declares.is_some(),
         });
         let request =
             ApiRequest::write(Method::POST, format!("/v1/nodes/{}/heartbeat", self.name), Some(body));
         let sent = Instant::now();
         let granted = self.send(cluster, &request).await.filter(|response| response["lease_ms"] != 0);
         let Some(response) = granted else { return false };
-        let source = if self.follows { &response } else { &self.registered };
+        let source = if self.declares.is_some() { &response } else { &self.registered };
         let lease = Duration::from_millis(source["lease_ms"].as_u64().unwrap_or(0));
         self.lease_end = self.lease_end.max(sent + lease);
         true
