@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Mapping, Optional, cast
+from typing import Mapping, Optional
 
 from ..decode import Extra, HexHash, extra_field
 from .collections import CollectionRecord
@@ -117,7 +117,7 @@ class Route:
     revision: int
     #: By the live in-sync copies: unassigned, active, degraded or unavailable. The map doesn't show that a shard is initializing or
     #: migrating, or that a live node has lost the last copy. `Shard.status` does.
-    status: Open[ShardStatus] = field(default=cast("Open[ShardStatus]", "active"), compare=False)
+    status: ShardStatus = field(default="active", compare=False)
     #: The ids of the route's nodes that are declared down.
     down: tuple[str, ...] = field(default=(), compare=False)
     #: The ids of the route's nodes whose copies may lack acknowledged writes.
