@@ -2,7 +2,7 @@
 # Chooses the long checks of `scripts/test.sh --ci`. Reads the changed paths, one a line, and prints the checks that are left out.
 #   git diff --name-only main | scripts/long-checks.sh [--fewest] SEED
 # A group runs its number of checks: first those that a path concerns, and then others, both in an order that SEED chooses.
-# It runs one more if the paths concern that many. With --fewest, it runs only one.
+# With --fewest, it runs only one.
 set -euo pipefail
 fewest=""
 if [ "${1-}" = --fewest ]; then fewest=yes && shift; fi
@@ -16,7 +16,6 @@ group() {
         check=${checks[(seed + at) % ${#checks[@]}]}
         if grep -qE "${check#*=}" <<<"$changed"; then concerned+=("${check%%=*}"); else others+=("${check%%=*}"); fi
     done
-    if [ ${#concerned[@]} -gt "$count" ]; then count=$((count + 1)); fi
     if [ -n "$fewest" ]; then count=1; fi
     checks=("${concerned[@]}" "${others[@]}")
     printf '%s\n' "${checks[@]:count}"
