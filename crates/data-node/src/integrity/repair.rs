@@ -83,7 +83,8 @@ impl<S: ShardStore> Integrity<S> {
                 if (found > 0 || upto == Stage::Lost) && busy.len() < MAX_REPAIRS && busy.insert(shard) {
                     last_started = shard;
                     running.push(async move {
-                        (shard, upto, self.repair(shard, &store, &members, upto).await.then_some(members))
+                        let repair = self.repair(shard, &store, &members, upto, Kept::search_files_if_due);
+                        (shard, upto, repair.await.then_some(members))
                     });
                 }
             }
@@ -128,13 +129,14 @@ impl<S: ShardStore> Integrity<S> {
     }
 
     /// Tries once to repair each row whose stage is at most `upto`. Returns whether each is repaired or given
-    /// up.
+    /// up. `search_files` looks for the rows that no other copy has.
     pub(super) async fn repair(
         &self,
         shard: ShardId,
         store: &Store<S>,
         members: &Members,
         upto: Stage,
+        search_files: fn(&Kept<S>) -> FileSearch,
     ) -> bool {
         let mut sources = members.others.clone();
         sources.sort_by_cached_key(|at| self.copies.suspects().check(at));
@@ -157,7 +159,7 @@ impl<S: ShardStore> Integrity<S> {
             }
             // This reads whole files, so it comes last, and once for all batches.
             if own_files.is_none() {
-                own_files = store.run(Kept::search_files_if_due).await;
+                own_files = store.run(search_files).await;
                 self.copies.maintain_soon(shard);
             }
             let stage = verdict::stage_of(Evidence {

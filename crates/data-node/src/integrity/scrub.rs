@@ -140,7 +140,8 @@ impl<S: ShardStore> Integrity<S> {
         store.run(Kept::search_files).await;
         self.copies.maintain_soon(shard);
         if let Some(members) = self.members(shard) {
-            self.repair(shard, &store, &members, Stage::Lost).await;
+            // The pause between searches doesn't apply, or the scrub would report a lost row as awaiting its repair.
+            self.repair(shard, &store, &members, Stage::Lost, Kept::search_files).await;
         }
         match &scrubbed {
             Ok(_) => _ = self.scrubbed_copies.fetch_add(1, Ordering::Relaxed),
