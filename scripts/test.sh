@@ -92,7 +92,22 @@ print_times() {
 # Runs an independent step. If it fails, the run continues, so that one run shows all failures.
 check() {
     runs "$1" || return 0
-    (step "$@") 2>&1 | tee -a "$logs/output" || say "$1" >>"$logs/failed"
+    (step "$@") 2>&1 | tee -a "$logs/output" "$logs/$1.step" || say "$1" >>"$logs/failed"
+}
+
+# Repeats the cause of each failure, since the output of later steps buries it, and a CI service may keep only the end.
+print_failures() {
+    local name
+    while read -r name; do
+        [ -e "$logs/$name.step" ] || continue
+        printf '\n== %s failed\n' "$name"
+        {
+            grep -a -m 20 -E '^test .* FAILED$|^  process didn.t exit successfully' "$logs/$name.step" || true
+            grep -a -m 4 -A 8 ' panicked at ' <(sed -n '/^failures:$/,/^test result:/p' "$logs/$name.step") ||
+                tail -n 30 "$logs/$name.step"
+        } | cut -c 1-500
+    done <"$logs/failed"
+    fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
 }
 
 cargo_test() { cargo test --locked --profile "$profile" --no-fail-fast "$@"; }
@@ -233,7 +248,7 @@ summarize() {
         printf 'left out: %s\n' "${!left_out[@]}" | sort
         grep -a '^left out: ' "$logs/output" || true
     fi
-    [ ! -e "$logs/failed" ] || fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
+    [ ! -e "$logs/failed" ] || print_failures
     [ "$tier" = quick ] || [ ${#skipped[@]} = 0 ] || fail "--$tier allows no skipped test"
     if [ "$tier" != quick ] && [ "$RELEASES" = none ]; then say "upgrades were NOT tested, since RELEASES=none"; fi
     say "passed in $SECONDS s"
