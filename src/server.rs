@@ -216,7 +216,7 @@ impl Running {
         self.ending.cancel();
     }
 
-    /// Shuts down the remaining parts: gracefully, or immediately after a fatal error.
+    /// Shuts down the remaining parts: gracefully, or immediately after a failure of Raft or the disk.
     async fn end(mut self, fatal: Option<FatalError>) -> Result<(), ServerError> {
         match fatal {
             Some(_) => self.forwarding.set(None),
@@ -227,16 +227,12 @@ impl Running {
                 tracing::warn!(%error, "the {name} task failed");
             }
         }
-        match fatal {
-            Some(error) => {
-                self.node.abort();
-                Err(error.into())
-            }
-            None => {
-                self.node.shutdown().await;
-                Ok(())
-            }
+        match &fatal {
+            Some(FatalError::Core(_) | FatalError::Storage(_)) => self.node.abort(),
+            // A refused node's disk works. An abort would log the writes that it interrupts as disk errors.
+            Some(FatalError::Refused(_)) | None => self.node.shutdown().await,
         }
+        fatal.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Serves clients on `listener` until `shutdown`. Then transfers leadership, finishes requests and shuts down. The data

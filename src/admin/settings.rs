@@ -88,7 +88,12 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
         STOP_GRACE_MS | "stop_grace" => (STOP_GRACE_MS, millis()?.into()),
         START_LIMIT_MS | "start_limit" => (START_LIMIT_MS, millis()?.into()),
         START_STALL_MS | "start_stall" => (START_STALL_MS, millis()?.into()),
-        _ => return Err(format!("unknown key; the keys are {}", KEYS.join(", "))),
+        _ => {
+            let keys = KEYS.join(", ");
+            return Err(format!(
+                "unknown key; the keys are {keys}; `rebalance policy set` has those for moves"
+            ));
+        }
     })
 }
 

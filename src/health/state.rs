@@ -105,12 +105,12 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
         ..=MAX_NAMED => finding.remedy_for_nodes(advice, "nodes remove"),
         _ => finding.remedy(advice, "nodes remove --dead"),
     };
+    let is_expected_back = down.iter().any(|row| row.intent == Intent::Maintenance);
     Some(if are_drained {
         remove(finding, "They are drained. Unless they will come back")
-    } else if down.iter().all(|row| state.copies_of(&row.id) == 0) {
+    } else if !is_expected_back && down.iter().all(|row| state.copies_of(&row.id) == 0) {
         remove(finding, &format!("{start}. They hold no copies; if they are permanently lost"))
-    } else if down.iter().any(|row| row.intent == Intent::Maintenance) || state.shard_counts().unavailable > 0
-    {
+    } else if is_expected_back || state.shard_counts().unavailable > 0 {
         finding.remedy(&format!("{start}. Then"), "health --wait healthy")
     } else {
         finding.drain(&start, blockers)

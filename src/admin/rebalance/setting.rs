@@ -15,7 +15,7 @@ pub(super) fn set(policy: &mut Value, key: &str, value: &str) -> Result<(), Stri
     let Some(key) = keys(&defaults).find(|name| *name == key || name.strip_suffix("_ms") == Some(&key))
     else {
         return Err(format!(
-            "unknown key; the valid keys are {}",
+            "unknown key; the valid keys are {}; `settings set` has those for timeouts, copies and splits",
             keys(&defaults).collect::<Vec<_>>().join(", ")
         ));
     };

@@ -37,6 +37,18 @@ fn many_dead_nodes_are_counted_and_those_with_copies_come_first() {
 }
 
 #[test]
+fn empty_node_in_maintenance_is_awaited_and_not_removed() {
+    let mut world = World::founded(1, 1);
+    world.join("z", "");
+    world.settle();
+    world.join("empty", "");
+    world.wish("empty", crate::metadata::Wish::Maintain { duration_ms: 60_000 });
+    declare_down(&mut world, &["empty".to_owned()]);
+    let down = health(&world, Vec::new()).reasons.into_iter().find(|one| one.code == "nodes_down");
+    assert_eq!(down.unwrap().remedy, "ruvector-cluster health --wait healthy");
+}
+
+#[test]
 fn reasons_with_one_code_are_bounded() {
     let stalled = |number| Finding::new(HealthStatus::Healthy, "drain_stalled", format!("d{number}"));
     let mut reasons = health(&World::founded(1, 1), (0..50).map(stalled).collect()).reasons;
