@@ -36,6 +36,7 @@ mod registration;
 mod reports;
 mod seen;
 mod shutdown;
+pub(crate) mod slow_peers;
 pub(crate) mod stall;
 #[cfg(test)]
 mod tests;

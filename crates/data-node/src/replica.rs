@@ -264,6 +264,7 @@ impl Replica {
             Input::Confirmed { call, result } => self.on_confirmed(call, result),
             Input::Suspected(nodes) => self.on_suspected(nodes),
             Input::Lossy(nodes) => self.on_lossy(nodes),
+            Input::SetAside(node) => self.on_set_aside(node),
             Input::Stored { op, result } => self.on_stored(op, result),
             Input::StampsRead { op, stamps } => self.on_stamps_read(op, stamps),
             Input::StoreFails => self.on_store_fails(),

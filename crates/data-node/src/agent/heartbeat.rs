@@ -223,6 +223,8 @@ impl Session<'_> {
         self.agent.lease.set_urgent_moves(response.urgent_moves);
         self.agent.lease.compare_disk(response.peer_disk_ms, response.stalled_disks);
         self.agent.lease.faults().on_response(&request.trouble.failing, &response.shared_faults);
+        self.agent.lease.slow_peers().named = response.slow_nodes;
+        self.agent.lease.slow_peers().set_aside = response.set_aside;
         if *self.purged.borrow() != response.purged {
             self.purged.send_replace(response.purged);
         }
@@ -257,6 +259,7 @@ impl Session<'_> {
         request.index_sizes = self.agent.host.index_sizes();
         request.index_version = self.agent.host.index_version();
         request.disk = self.agent.lease.disk().report();
+        request.slow_peers = self.agent.lease.slow_peers().report(self.agent.clock.boot_ms());
         request
     }
 

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::disk_health::DiskHealth;
 use super::fault_verdicts::FaultVerdicts;
+use super::slow_peers::SlowPeers;
 
 /// The maximum number of grants that wait for assignments. Usually there are few: one per heartbeat until the node has caught up,
 /// and only the newest for each revision. Beyond this limit the oldest is dropped, which can only shorten the lease.
@@ -103,6 +104,7 @@ pub struct LeaseWatch {
     urgent_moves: Arc<RwLock<Vec<ShardId>>>,
     disk: Arc<DiskHealth>,
     faults: Arc<FaultVerdicts>,
+    slow_peers: Arc<Mutex<SlowPeers>>,
 }
 
 impl LeaseWatch {
@@ -118,6 +120,7 @@ impl LeaseWatch {
             urgent_moves: Arc::default(),
             disk: Arc::default(),
             faults: Arc::default(),
+            slow_peers: Arc::default(),
         }
     }
 
@@ -198,6 +201,11 @@ impl LeaseWatch {
 
     pub(crate) fn faults(&self) -> &FaultVerdicts {
         &self.faults
+    }
+
+    /// Locks the record of slow peers, which heartbeats report and their responses affect.
+    pub(crate) fn slow_peers(&self) -> MutexGuard<'_, SlowPeers> {
+        self.slow_peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the leader has said that the move of `shard` must not wait for its index.

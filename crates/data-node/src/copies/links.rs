@@ -58,6 +58,7 @@ impl Links {
     pub(super) fn new(parts: Arc<Parts>, generation: u64) -> Arc<Self> {
         let (suspects, generation) = (Suspects::new(parts.clone()), AtomicU64::new(generation));
         let (deletions, fills, batches) = Default::default();
+        parts.lease.slow_peers().is_supported = true;
         let pacing = Arc::new(Semaphore::new(MAX_PACED));
         Arc::new(Self { parts, suspects, deletions, fills, pacing, generation, batches })
     }
@@ -82,6 +83,19 @@ impl Links {
         let addressee = incarnation.map(|incarnation| Addressee { cut, ..self.addressee(incarnation) });
         let call = self.parts.messenger.message_to(to, addressee, shard, &self.parts.node, request);
         self.suspects.watch(to, call, Option::is_some).await
+    }
+
+    /// Measures the round trip to a node, with a request that confirms no shard. [`Messenger::probe`](super::Messenger::probe) would
+    /// not do, since by default it succeeds at once.
+    pub(super) async fn probe_round_trip(self: Arc<Self>, to: NodeAddr) {
+        let Parts { node, clock, lease, messenger, .. } = &*self.parts;
+        let (incarnation, addressee) = (lease.incarnation(), self.addressee(Incarnation(0)));
+        let call = ConfirmCall { from: node.clone(), incarnation, to: addressee, shards: Vec::new() };
+        let sent_ms = clock.boot_ms();
+        if let Ok(Ok(_)) = tokio::time::timeout(CONFIRM_TIMEOUT, messenger.confirm(&to, call)).await {
+            let now_ms = clock.boot_ms();
+            lease.slow_peers().on_round_trip(&to.node, now_ms.saturating_sub(sent_ms), now_ms);
+        }
     }
 
     /// Queues a request for confirmation. Its result is sent to `task`.

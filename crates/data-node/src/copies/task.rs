@@ -12,6 +12,7 @@ mod cuts;
 mod reports;
 mod retiring;
 mod stall;
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,6 +125,7 @@ pub(super) struct CopyTask {
     retirement: retiring::Retirement,
     is_store_failing: bool,
     is_stalled: watch::Receiver<bool>,
+    timing: timing::Timing,
 }
 
 impl CopyTask {
@@ -143,6 +145,7 @@ impl CopyTask {
             retirement: retiring::Retirement::default(),
             is_store_failing: false,
             is_stalled: links.parts.lease.disk().subscribe(),
+            timing: timing::Timing::default(),
             links,
             shard,
             replica,
@@ -293,6 +296,7 @@ impl CopyTask {
             fail_point::pass("assigned", migration.phase.name());
         }
         self.assigned = Some((assignment, cuts));
+        self.restart_timing();
         self.apply_assignment();
         self.follow_stall();
         self.answer(done, ());
@@ -312,6 +316,7 @@ impl CopyTask {
             }
         }
         self.follow_stall();
+        self.follow_set_aside();
         self.step(Input::Tick);
         // The tick may have timed out overdue writes.
         self.acknowledge_ended_writes();
@@ -354,11 +359,14 @@ impl CopyTask {
         if !matches!(input, Input::Tick | Input::LeaseUntil(_)) {
             tracing::trace!(node = %self.parts.node, shard = %self.shard, ?input, "replica input");
         }
-        let outputs = self.replica.handle(self.parts.clock.boot_ms(), input);
+        let now_ms = self.parts.clock.boot_ms();
+        self.time_input(&input, now_ms);
+        let outputs = self.replica.handle(now_ms, input);
         // An output may change the store, or let another copy become primary. No read may use the old permit after that.
         self.published.set_read_permit(self.replica.read_permit());
         for output in outputs {
             tracing::trace!(node = %self.parts.node, shard = %self.shard, ?output, "replica output");
+            self.timing.on_output(&output);
             match output {
                 Output::Store { op, action } => {
                     if action == StoreAction::Create {

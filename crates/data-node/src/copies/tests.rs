@@ -2,6 +2,7 @@
 
 mod fencing;
 mod pacing;
+mod slow_peers;
 pub(crate) mod world;
 
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Counts and logs slow searches, with the node that each has waited for the longest.
+//! Counts and logs slow searches, with the node that each has waited for the longest. That node may itself have
+//! waited for a slow replica, so the log also has the nodes that the leader considers slow.
 //!
 //! The timers record when they are dropped, so a search that fails, or whose client disconnects, is logged too. The log never
 //! has the query, which is the user's data.
@@ -77,11 +78,14 @@ impl<S: ShardStore> Drop for SearchTimer<'_, S> {
         let collection =
             self.gateway.label_of(self.collection).unwrap_or_else(|| format!("@{}", self.collection));
         let (node, wait) = self.waits.longest().unzip();
+        let named: Vec<String> =
+            self.gateway.lease.slow_peers().named.iter().map(NodeId::to_string).collect();
         tracing::warn!(
             %collection,
             took_ms = took.as_millis() as u64,
             slowest_node = node.map(tracing::field::display),
             slowest_node_ms = wait.map(|wait| wait.as_millis() as u64),
+            slow_nodes = (!named.is_empty()).then(|| tracing::field::display(named.join(","))),
             attempts = self.attempts,
             times,
             "slow search"

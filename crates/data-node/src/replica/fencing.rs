@@ -31,9 +31,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{NodeAddr, Role, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{NodeAddr, Phase, Role, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
+use super::assignment::CurrentAssignment;
 use super::output::Output;
 use super::{CallId, Replica};
 
@@ -112,6 +113,7 @@ pub(super) struct Fencing {
     promises: BTreeMap<Option<(NodeId, Incarnation)>, u64>,
     suspected: BTreeSet<NodeId>,
     lossy: BTreeSet<NodeId>,
+    set_aside: Option<NodeId>,
 }
 
 impl Fencing {
@@ -197,6 +199,12 @@ impl Replica {
     pub(super) fn on_lossy(&mut self, nodes: BTreeSet<NodeId>) {
         if let Some(fencing) = &mut self.fencing {
             fencing.lossy = nodes;
+        }
+    }
+
+    pub(super) fn on_set_aside(&mut self, node: Option<NodeId>) {
+        if let Some(fencing) = &mut self.fencing {
+            fencing.set_aside = node;
         }
     }
 
@@ -298,7 +306,7 @@ impl Replica {
         self.fencing.is_some() && (1..=self.out.now_ms).contains(&self.granted_until_ms)
     }
 
-    /// Drops the promises that have expired, and marks the peers that are suspected or down.
+    /// Drops the promises that have expired, and marks the peers that are suspected, set aside or down.
     pub(super) fn update_fencing(&mut self) {
         // Without the control cluster, a required copy that is down can neither be dropped nor be declared alive. The primary
         // therefore calls it again, since the shard can serve only once that copy responds.
@@ -307,6 +315,12 @@ impl Replica {
         fencing.promises.retain(|_, until_ms| self.out.now_ms < *until_ms);
         for (node, peer) in self.lead.iter_mut().flat_map(|lead| &mut lead.peers) {
             peer.is_lossy = fencing.lossy.contains(node);
+            // A migration needs its target in sync.
+            let is_target = |current: &CurrentAssignment| {
+                current.migration_to(node, &[Phase::Admitting, Phase::HandingOver]).is_some()
+            };
+            peer.is_set_aside =
+                fencing.set_aside.as_ref() == Some(node) && !assignment.is_some_and(is_target);
             peer.is_suspected = fencing.suspected.contains(node);
             peer.down = assignment.and_then(|current| current.copies.get(node)).is_some_and(|copy| copy.down);
         }
@@ -365,7 +379,8 @@ impl Replica {
                 continue;
             }
             let left_ms = known.promised_until_ms.saturating_sub(now_ms);
-            let renews = is_required && reads.any_started && left_ms < RENEW_BELOW_MS;
+            // No read waits for a copy that is set aside. Its responses show when its node has recovered.
+            let renews = (is_required || peer.is_set_aside) && reads.any_started && left_ms < RENEW_BELOW_MS;
             let is_wanted = is_needed || renews || known.silent_since_ms.is_some();
             if !is_wanted || known.call.is_some() || now_ms < known.quiet_until_ms {
                 continue;

@@ -109,6 +109,8 @@ pub enum Input {
     Suspected(BTreeSet<NodeId>),
     /// The nodes whose links lose packets.
     Lossy(BTreeSet<NodeId>),
+    /// The slow node that the leader has set aside. A primary leaves it out of the in-sync set, if enough copies remain.
+    SetAside(Option<NodeId>),
 
     // From the store.
     /// An `Output::Store` completed, and its changes are durable.
@@ -165,6 +167,7 @@ impl Input {
                 | Self::RolledBack
                 | Self::Confirm { .. }
                 | Self::Lossy(_)
+                | Self::SetAside(_)
                 | Self::CutsFound(_)
                 | Self::CutSeen(_)
                 | Self::CutMade(_)

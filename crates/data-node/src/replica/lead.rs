@@ -34,6 +34,9 @@ use super::{Key, Limits, Ticket, Value};
 /// A write's timeout is extended by the bytes in flight, at this rate in bytes per millisecond.
 const TIMEOUT_BYTES_PER_MS: u64 = 1 << 10;
 
+/// Mere slowness never takes a shard below this many in-sync copies, nor below `min_in_sync`.
+const KEPT_DESPITE_SLOWNESS: u32 = 2;
+
 /// A write in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
@@ -332,6 +335,7 @@ impl Lead {
         &self,
         node: &NodeId,
         stored: Position,
+        min_in_sync: u32,
         now_ms: u64,
         limits: &Limits,
     ) -> BTreeSet<NodeId> {
@@ -342,7 +346,17 @@ impl Lead {
         let caught_up = |other: &NodeId| self.peers.get(other).is_some_and(|peer| peer.acked.n >= stored.n);
         let stay = self.in_sync.set().iter().filter(|other| *other == node || fit(other));
         // Writes wait for a joining copy already, so once it has caught up it can miss no acknowledged write.
-        stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect()
+        let mut desired: BTreeSet<NodeId> =
+            stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect();
+        // The other copies of a new primary have yet to show that they work.
+        if self.opened && desired.len() > min_in_sync.max(KEPT_DESPITE_SLOWNESS) as usize {
+            desired.retain(|other| !self.is_set_aside(other));
+        }
+        desired
+    }
+
+    fn is_set_aside(&self, node: &NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.is_set_aside)
     }
 
     /// Whether all copies in `desired` exist and are equal, as required to initialize the shard.
@@ -362,7 +376,9 @@ impl Lead {
         let full_copies = assignment.copies.values().filter(|member| member.role != Role::Learner).count();
         let needs_copies = self.in_sync.set().len() < (full_copies / 2 + 1).max(min_in_sync as usize);
         let is_lossy = |node: &NodeId| self.peers.get(node).is_some_and(|peer| peer.is_lossy);
+        let needs_slow_copy = self.in_sync.set().len() < min_in_sync.max(KEPT_DESPITE_SLOWNESS) as usize;
         let admits = |node: &NodeId| match assignment.copies.get(node).map(|member| member.role) {
+            Some(Role::Replica) if self.is_set_aside(node) => needs_slow_copy,
             Some(Role::Replica) => needs_copies || !is_lossy(node),
             Some(Role::Learner) => assignment.migration_to(node, &[Phase::Admitting]).is_some(),
             Some(Role::Primary | Role::Retiring) | None => false,

@@ -39,6 +39,8 @@ pub(super) struct Peer {
     pub(super) is_suspected: bool,
     /// The link to its node loses packets.
     pub(super) is_lossy: bool,
+    /// Its node is slow, so it is in sync only if the shard needs it.
+    pub(super) is_set_aside: bool,
     pub(super) confirmations: Confirmations,
     /// It is a migration's target that is not in sync yet.
     pub(super) learner: bool,
@@ -87,6 +89,7 @@ impl Peer {
             down: false,
             is_suspected: false,
             is_lossy: false,
+            is_set_aside: false,
             confirmations: Confirmations::default(),
             learner: false,
             state: PeerState::Probe,

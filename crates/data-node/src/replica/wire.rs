@@ -93,7 +93,7 @@ impl Request {
     }
 
     /// Returns the bytes of keys and values in the request.
-    pub(super) fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         let writes = match self {
             Self::Align { alignment, .. } => &alignment.writes,
             Self::Forward { writes, .. } => writes,

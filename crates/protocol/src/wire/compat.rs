@@ -81,6 +81,7 @@ impl From<Heartbeat> for FullHeartbeat {
             index_sizes: Vec::new(),
             index_version: None,
             disk: None,
+            slow_peers: None,
             integrity: None,
             memory: None,
             enforces_min_in_sync: false,

@@ -60,6 +60,9 @@ pub struct RuntimeSettings {
     /// The fraction of its memory at which a data node takes no new copies. Older control nodes omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_watermark: Option<Thousandths>,
+    /// Whether the leader takes a slow data node out of service. It reports one either way. Older control nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_aside_slow_nodes: Option<bool>,
     /// Shards with more bytes than this are split. If null, no shard is split for its size.
     pub split_bytes: Option<u64>,
     /// Whether a shard is split if it has more load than any node's share.
@@ -85,6 +88,7 @@ impl RuntimeSettings {
             start_limit_ms: None,
             start_stall_ms: None,
             memory_watermark: None,
+            set_aside_slow_nodes: None,
             split_bytes: None,
             split_hot: false,
             split_interval_ms: None,
@@ -123,6 +127,9 @@ pub struct PatchSettingsRequest {
     /// The fraction of its memory at which a data node takes no new copies. Above 0, and at most 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_watermark: Option<Thousandths>,
+    /// Whether the leader takes a slow data node out of service. It reports one either way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_aside_slow_nodes: Option<bool>,
     /// Shards with more bytes than this are split. Null turns that off.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,

@@ -68,6 +68,9 @@ pub struct FullHeartbeat {
     /// Present if the node measures how long its disk takes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub disk: Option<super::DiskReport>,
+    /// Present if the node's primaries time their peers, and obey the response's `set_aside`. Lists up to 8 slow peers.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub slow_peers: Option<Vec<super::SlowPeer>>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -96,6 +99,7 @@ impl FullHeartbeat {
             index_sizes: Vec::new(),
             index_version: None,
             disk: None,
+            slow_peers: None,
             trouble: Trouble::default(),
         }
     }
@@ -154,6 +158,13 @@ pub struct FullHeartbeatResponse {
     /// should not make the node unready, since no other node would do better.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared_faults: Vec<ShardId>,
+    /// Up to 8 data nodes that the leader considers slow, for the node's logs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slow_nodes: Vec<NodeId>,
+    /// The slow data node that is set aside. Primaries leave it out of each in-sync set that still has two members and
+    /// `min_in_sync` without it. They keep sending it writes and requests for confirmation, to see when it has recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_aside: Option<NodeId>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -170,6 +181,8 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             stalled_disks: Vec::new(),
             edited_labels: None,
             shared_faults: Vec::new(),
+            slow_nodes: Vec::new(),
+            set_aside: None,
         }
     }
 }
