@@ -22,7 +22,7 @@ def serve(_: Asked) -> Reply:
 
 
 class Availability(Scripted):
-    """d1 is the primary, d1 to d3 are in sync, and d4 is catching up."""
+    """d1 is the primary, d1 to d3 are in sync, and d4 is catching up. d2 and d4 are in the zone `a`."""
 
     def setUp(self) -> None:
         self.faults: dict[str, Any] = {}
@@ -38,11 +38,12 @@ class Availability(Scripted):
 
     def map(self, revision: int, primary: str) -> Reply:
         nodes = {name: {"addr": addr, "status": "alive"} for name, addr in self.addrs.items()}
+        nodes["d2"]["zone"] = nodes["d4"]["zone"] = "a"
         replicas = [name for name in self.addrs if name != primary]
         shard = {"epoch": revision, "primary": primary, "replicas": replicas, "in_sync": ["d1", "d2", "d3"]}
         return Reply(200, map_at(revision, nodes=nodes, shards=[shard] * 4))
 
-    def user(self, **options: float) -> Client:
+    def user(self, **options: Any) -> Client:
         client = self.client(self.control.addr, **{"max_map_age": 600.0, **options})
         client.refresh()
         return client
@@ -56,6 +57,32 @@ class Availability(Scripted):
             self.assertEqual(vectors.get("a", consistency="stale"), POINT)
         self.assertEqual(set(self.requests()), {"d1", "d2", "d3"})
         self.assertEqual({asked.target for asked in self.data["d2"].asked}, {"/v1/vectors/a?consistency=stale"})
+
+    def test_stale_reads_stay_in_the_zone_while_its_copy_serves(self) -> None:
+        vectors = self.user(zone="a", timeout=DEADLINE_S).vectors
+        with mock.patch("ruvector_cluster.data_caller._SHORT_S", DEADLINE_S):
+            for _ in range(30):
+                vectors.get("a", consistency="stale")
+        self.assertEqual(self.requests(), {"d2": 30})
+        self.faults["d2"] = problem(503, "unavailable")
+        self.assertEqual(vectors.get("a", consistency="stale"), POINT)
+        self.assertNotIn("d4", self.requests())
+
+    def test_zone_chooses_the_node_of_a_search_but_not_the_primary(self) -> None:
+        async def work() -> None:
+            async with AsyncClient(self.control.addr, zone="a", timeout=DEADLINE_S) as client:
+                for _ in range(30):
+                    await client.vectors.search([1], 1, consistency="stale")
+                self.assertEqual(set(self.requests()), {"d2", "d4"})
+                await client.vectors.get("a")
+
+        asyncio.run(work())
+        self.assertEqual(self.requests()["d1"], 1)
+
+    def test_zone_may_have_no_nodes_but_must_be_a_name(self) -> None:
+        self.assertEqual(self.user(zone="b").vectors.get("a", consistency="stale"), POINT)
+        for zone in ("", 1, ["a"]):
+            self.assertRaisesRegex(ConfigError, "zone", self.user, zone=zone)
 
     def test_vector_reads_are_linearizable_unless_the_call_says_otherwise(self) -> None:
         vectors = self.client(self.control.addr, consistency="stale").vectors

@@ -101,6 +101,16 @@ impl Router {
         nodes
     }
 
+    /// Like [`Router::in_sync_copies`], but the nodes in `zone` come first. Pass the reader's own zone, since traffic between
+    /// zones is slower and often billed. With `None`, no node is preferred.
+    pub fn in_sync_copies_near(&self, shard: ShardId, zone: Option<&str>) -> Vec<RouteNode> {
+        let mut nodes = self.in_sync_copies(shard);
+        if let (Some(zone), Some(map)) = (zone, self.cache.load()) {
+            nodes.sort_by_key(|node| map.node(&node.id).and_then(|node| node.zone()) != Some(zone));
+        }
+        nodes
+    }
+
     /// Waits up to `wait_ms` for a map newer than `seen`, and returns whether there is one. Does not request a map.
     pub async fn newer_than(&self, seen: Option<Revision>, wait_ms: u64) -> bool {
         let mut held = self.cache.subscribe();

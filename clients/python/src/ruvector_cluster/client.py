@@ -40,6 +40,8 @@ class Client(CollectionCalls):
     Durations are positive and in seconds. `timeout` limits one attempt at one control node, `deadline` a call with all its attempts,
     and `max_map_age` the age of the cached map that routes keys.
 
+    `zone` is the zone that the client runs in. Requests that any of several data nodes can take, such as stale reads, prefer one there.
+
     For a secure cluster, `access` is an `Access` or the path of an access file. The client then uses only TLS, regardless of a URL's
     scheme. It takes the seeds from the file unless `seeds` is given.
 
@@ -55,7 +57,10 @@ class Client(CollectionCalls):
         deadline: float = 15.0,
         max_map_age: float = 1.0,
         consistency: Consistency = "linearizable",
+        zone: Optional[str] = None,
     ) -> None:
+        if zone is not None and not (isinstance(zone, str) and zone):
+            raise ConfigError(f"zone is {zone!r:.80}: give the name of a zone, or None")
         if access is not None:
             access = access if isinstance(access, Access) else Access.read(access)
             origins = parse_seeds(access.urls if seeds is None else seeds, "https")
@@ -66,7 +71,7 @@ class Client(CollectionCalls):
             raise ConfigError("seeds is missing: give the address of a node, or an access file as `access`")
         self._consistency = consistency_of(consistency)
         self._router = Router(self._caller, bound("max_map_age", max_map_age))
-        self._data_caller = DataCaller(self._caller, self._router)
+        self._data_caller = DataCaller(self._caller, self._router, zone)
         #: Vector operations on the collection `default`, for clusters whose data nodes run `vector-node`.
         self.vectors = self.vectors_in(DEFAULT_COLLECTION)
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()

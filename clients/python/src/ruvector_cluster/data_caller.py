@@ -1,7 +1,8 @@
 """Sends requests to data nodes: first to the key's primary, and if that fails to other nodes, which forward them.
 
-A stale read goes to a random in-sync copy instead. A node that has recently failed to respond is tried last. Once the client has a
-map, a request waits at most 50 ms for a control node, unless that map lacks its collection or its partitions.
+A stale read goes to a random in-sync copy instead. Wherever there is a choice, a node in the client's zone is preferred. A node that has
+recently failed to respond is tried last. Once the client has a map, a request waits at most 50 ms for a control node, unless that map
+lacks its collection or its partitions.
 
 Requests carry no epoch. A node that has lost the shard then forwards the request instead of rejecting it, so a stale map costs one hop
 and no retry. A response with a newer epoch, and any failure, makes the router reload the map. Requests do carry the node id and the
@@ -103,8 +104,9 @@ _PROBE = DataCall("GET", "/v1/info", None)
 class DataCaller:
     """Sends calls to the data nodes. Thread-safe."""
 
-    def __init__(self, caller: Caller, router: Router) -> None:
+    def __init__(self, caller: Caller, router: Router, zone: Optional[str] = None) -> None:
         self._caller = caller
+        self._zone = zone
         self._router = router
         self._pool = Pool(caller.credentials, "data")
         self._unresponsive = Unresponsive()
@@ -209,7 +211,8 @@ class DataCaller:
         for group in self._candidates(serving, route, space):
             untried = [node for node in group if node not in tried]
             if responsive := [node for node in untried if node not in self._unresponsive]:
-                return self._caller.chance.choice(responsive)
+                near = [] if self._zone is None else held.in_zone(responsive, self._zone)
+                return self._caller.chance.choice(near or responsive)
             unresponsive = unresponsive or untried
         return self._caller.chance.choice(unresponsive) if unresponsive else None
 

@@ -278,6 +278,11 @@ class HeldMap:
             nodes = ((name, self._nodes.get(name)) for name in self._rows[shard].in_sync)
             return [NodeAddr(name, node.addr) for name, node in nodes if node is not None and node.status != "down"]
 
+    def in_zone(self, nodes: Iterable[NodeAddr], zone: str) -> list[NodeAddr]:
+        """Those of `nodes` that are in `zone`."""
+        with self._lock:
+            return [node for node in nodes if (known := self._nodes.get(node.id)) is not None and known.zone == zone]
+
     def holders(self, shards: Iterable[int]) -> list[NodeAddr]:
         """The data nodes that have a full copy of any of `shards`, and are not down."""
         with self._lock:

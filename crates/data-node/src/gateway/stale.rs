@@ -1,9 +1,9 @@
 //! Routes *stale* reads, for which the client accepts an outdated value. Any in-sync copy serves one without asking another
 //! node, so a stale read needs neither a primary nor a control node.
 //!
-//! The node that received the read from the client (the *gateway*) prefers its own copy. It tries the other copies in random
-//! order, and skips nodes that are down or suspected. A node of a build before 0.1.3 treats the read as linearizable, and so
-//! may refuse or delay the read. The gateway then tries the next copy.
+//! The node that received the read from the client (the *gateway*) prefers its own copy, and then those in its zone. It
+//! tries equally near copies in random order, and skips nodes that are down or suspected. A node of a build before 0.1.3 treats
+//! the read as linearizable, and so may refuse or delay the read. The gateway then tries the next copy.
 
 use std::time::Duration;
 
@@ -56,8 +56,11 @@ impl<S: ShardStore> Gateway<S> {
 
     /// Returns the nodes that can serve a stale read of `shard`. The one to try first comes last.
     pub(super) fn copies_to_try(&self, shard: ShardId, attempts: &mut Attempts) -> Vec<NodeAddr> {
-        attempts.seen = self.router.cache().version().map(|version| version.revision);
-        let in_sync = self.router.in_sync_copies(shard).into_iter();
+        let map = self.router.cache().load();
+        attempts.seen = map.as_ref().map(|map| map.version().revision);
+        // An operator may have changed the zone since this node registered.
+        let zone = map.as_ref().and_then(|map| map.node(&self.node)?.zone());
+        let in_sync = self.router.in_sync_copies_near(shard, zone).into_iter().rev();
         let mut nodes: Vec<_> = in_sync.map(|node| NodeAddr { node: node.id, addr: node.addr }).collect();
         nodes.retain(|at| !self.is_suspected(at));
         nodes.sort_by_key(|at| at.node == self.node);

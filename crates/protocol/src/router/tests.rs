@@ -101,14 +101,16 @@ async fn no_request_without_a_waiting_caller() {
 }
 
 /// Starts a router with one shard, whose only control node never responds. d4 is down, and d5 is not in sync.
+/// d1 has no zone, and the others are in the zone `a`.
 async fn router_without_control_nodes() -> Router {
     let node =
-        |status: &str| serde_json::json!({ "addr": "h:1", "zone": null, "rack": null, "status": status });
+        |status: &str| serde_json::json!({ "addr": "h:1", "zone": "a", "rack": null, "status": status });
     let mut map: serde_json::Value = serde_json::from_str(&map_at(1, 10)).unwrap();
     map["num_shards"] = 1.into();
     map["nodes"] = serde_json::json!({
         "d1": node("alive"), "d2": node("alive"), "d3": node("alive"), "d4": node("down"), "d5": node("alive"),
     });
+    map["nodes"]["d1"]["zone"].take();
     map["shards"] = serde_json::json!([
         { "epoch": 1, "primary": "d1", "replicas": ["d2", "d3", "d4", "d5"], "in_sync": ["d1", "d2", "d3", "d4"] },
     ]);
@@ -134,6 +136,21 @@ async fn stale_reads_spread_evenly_over_live_in_sync_copies() {
     assert_eq!(firsts.keys().collect::<Vec<_>>(), ["d1", "d2", "d3"]);
     assert!(firsts.values().all(|count| (850..1_150).contains(count)), "{firsts:?}");
     assert!(router.in_sync_copies(ShardId(1)).is_empty());
+}
+
+#[tokio::test]
+async fn stale_reads_prefer_the_readers_zone_and_fall_back_to_others() {
+    let router = router_without_control_nodes().await;
+    let orders = |zone: Option<&str>| -> std::collections::BTreeSet<String> {
+        let copies = || router.in_sync_copies_near(ShardId(0), zone).into_iter();
+        (0..200).map(|_| copies().map(|node| node.id.to_string()).collect()).collect()
+    };
+    let check = async {
+        assert_eq!(Vec::from_iter(orders(Some("a"))), ["d2d3d1", "d3d2d1"]);
+        // Nodes without a zone are not near each other.
+        assert_eq!((orders(None).len(), orders(Some("b")).len()), (6, 6));
+    };
+    chance::seeded(1, check).await;
 }
 
 #[tokio::test]

@@ -89,6 +89,25 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_reads_stay_in_the_zone_while_its_copy_responds() {
+    let (mut cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
+    for node in [outsider, replica] {
+        cluster.flags.insert(node, "--zone a".to_owned());
+        cluster.nodes.get_mut(node).unwrap().kill();
+        cluster.restart(node);
+        cluster.until_readyz(node, 200).await;
+    }
+    // The replica must first catch up. With a random choice, it would serve 40 reads in a row once in 10^12.
+    let (deadline, mut in_a_row) = (tokio::time::Instant::now() + Duration::from_secs(30), 0);
+    while in_a_row < 40 {
+        assert!(tokio::time::Instant::now() < deadline, "stale reads keep leaving the zone");
+        in_a_row = if cluster.served_by(outsider, "stale").await == replica { in_a_row + 1 } else { 0 };
+    }
+    let _frozen = cluster.freeze(replica).await;
+    assert_eq!(cluster.served_by(outsider, "stale").await, primary);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_reads_prefer_the_local_copy_and_otherwise_spread() {
     let (cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
     let mut servers = BTreeSet::new();

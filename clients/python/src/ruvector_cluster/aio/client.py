@@ -132,9 +132,10 @@ class AsyncClient(Mirror):
         deadline: float = 15.0,
         max_map_age: float = 1.0,
         consistency: Consistency = "linearizable",
+        zone: Optional[str] = None,
     ) -> None:
         self._client = Client(
-            seeds, access=access, timeout=timeout, deadline=deadline, max_map_age=max_map_age, consistency=consistency
+            seeds, access=access, timeout=timeout, deadline=deadline, max_map_age=max_map_age, consistency=consistency, zone=zone
         )
         super().__init__(self._client, Workers(MAX_CALLS), Workers(MAX_WAITS))
         #: Vector operations on the collection `default`, for clusters whose data nodes run `vector-node`.
