@@ -10,7 +10,7 @@
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map, watchers and a lost rack as the shard count grows
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
-#   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
+#   scripts/bench.sh availability data nodes during faults, slowness, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory and disk; exits with 1 on a miss
@@ -29,11 +29,14 @@
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
 #                                 (writes, reads, watch, failover; assignment and mass-failover of scale, which also take --rounds)
-#   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
+#   --compare DIR                 compares reads, writes, searches and one slow node with the ruvector-cluster and vector-node in DIR,
+#                                   which may be .xz files (availability)
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
 #                                 or restarts, moves and splits (operations), or backups and restores (backups), from version 0.1.12 on
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
-#   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
+#   --only NAME,...               some of outage, kill, stop, overload, reads, writes, searches, stale, hand-over, slow-cpu, slow-link,
+#                                   slow-disk, all-slow and far-zone; slow is the last five and 2 minutes of overload, without TLS
+#                                   (availability)
 #                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
 #                                 or of splits, traffic, growth and replication (split)
 #                                 or of one-node, three-nodes and their rows; data only prepares the vectors (search)

@@ -39,6 +39,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),
     ("verify/effort", &[]),
+    ("verify/faults", &["witness"]),
     ("verify/features", &["client", "protocol"]),
     ("verify/interop", &["client"]),
     ("verify/local", &[]),

@@ -37,7 +37,6 @@ mod indexed;
 mod indexes;
 mod isolation;
 mod keys;
-mod links;
 mod monitor;
 mod operator;
 mod points;
@@ -50,7 +49,6 @@ mod rounds;
 mod run;
 mod secure;
 mod settings;
-mod stalls;
 mod summary;
 mod sweep;
 mod tenants;
@@ -93,7 +91,8 @@ struct Options {
     /// does not reproduce a run exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Inject only these kinds of faults. Default: all but those of the data nodes' links, disks, starts and index transfers.
+    /// Inject only these kinds of faults. Default: all but those of the data nodes' links, disks, starts, index transfers,
+    /// slowness and maintenances.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Kind>,
     /// Instead of injecting faults, kill and restart one control node this many times. A third of the kills hit it during startup.
@@ -209,6 +208,10 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         "--beside excludes slow-start and index-damage, because older builds neither report a start nor transfer an index"
     );
     anyhow::ensure!(
+        options.beside.is_none() || !options.only.iter().any(|kind| kind.awaits_judgement()),
+        "--beside excludes slow-node and maintenances, because older builds neither set a node aside nor say when it may stop"
+    );
+    anyhow::ensure!(
         options.vector_nodes || !options.only.contains(&Kind::IndexDamage),
         "--only index-damage requires --vector-nodes"
     );
@@ -222,6 +225,8 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         _ if kind.is_stall() => 0,
         // A short grace would add rebuilds to the other faults.
         _ if kind.needs_short_grace() => 0,
+        // One of these would take up most of a short run.
+        _ if kind.awaits_judgement() => 0,
         _ if kind.needs_sidecars() => usize::from(options.sidecars) * SIDECAR_FAULT_WEIGHT,
         _ => 1,
     };

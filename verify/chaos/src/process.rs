@@ -73,6 +73,10 @@ impl NodeProcess {
         Ok(self.process.insert(process).id())
     }
 
+    pub(crate) fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(Process::id)
+    }
+
     pub(crate) fn is_up(&self) -> bool {
         self.process.is_some()
     }

@@ -122,10 +122,10 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     } else {
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
         let mut nodes = VectorNodes::prepare(DATA_NODES, config, &coordinators, &recorder)?;
-        if kinds.iter().any(|kind| kind.is_lasting()) {
+        if kinds.iter().any(|kind| kind.is_lasting() || *kind == Kind::SlowNode) {
             nodes.add_proxies().await?;
         }
-        if kinds.iter().any(|kind| kind.is_stall() || kind.needs_short_grace()) {
+        if kinds.iter().any(|kind| kind.is_stall() || kind.needs_short_grace() || *kind == Kind::SlowNode) {
             nodes.add_stalls()?;
         }
         if let [_, other] = config.vector_programs.as_slice() {
@@ -211,6 +211,13 @@ impl Run {
             let points = self.rounds.points().context("this fault requires --vector-nodes")?;
             return self.faults.run_stall(&mut self.cluster, points, kind).await;
         }
+        if first == Some(Kind::SlowNode) {
+            let points = self.rounds.points().context("this fault requires --vector-nodes")?;
+            return self.faults.run_slow_node(&mut self.cluster, points).await;
+        }
+        if first == Some(Kind::Maintenances) {
+            return self.faults.run_maintenances(&mut self.cluster).await;
+        }
         if first == Some(Kind::SlowStart) {
             return self.faults.run_slow_start(&mut self.cluster).await;
         }
@@ -256,6 +263,7 @@ impl Run {
                 && !kind.is_lasting()
                 && !kind.is_stall()
                 && !kind.needs_short_grace()
+                && !kind.awaits_judgement()
         })
     }
 

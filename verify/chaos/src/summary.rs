@@ -29,6 +29,8 @@ pub(crate) struct Summary {
     served_with_broken_links: usize,
     served_with_stalled_disk: usize,
     harmed_transfers: BTreeMap<Harm, u64>,
+    set_aside: u64,
+    safe_stops: u64,
     reopened: u64,
     killed_opening: u64,
     outages: OutageCounts,
@@ -59,6 +61,8 @@ impl Summary {
             served_with_stalled_disk: faults.served_with_stalled_disk,
             harmed_transfers: faults.harmed_transfers.clone(),
             faults: faults.counts.clone(),
+            set_aside: faults.set_aside,
+            safe_stops: faults.safe_stops,
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
             outages: faults.outages,
@@ -123,6 +127,12 @@ impl fmt::Display for Summary {
         }
         for (harm, count) in &self.harmed_transfers {
             row(&format!("index transfers hit, {harm:?}"), count.to_string())?;
+        }
+        if let Some(slowed) = self.faults.get(&Kind::SlowNode) {
+            row("slow nodes set aside", format!("{} of {slowed}", self.set_aside))?;
+        }
+        if self.faults.contains_key(&Kind::Maintenances) {
+            row("stops in turn", self.safe_stops.to_string())?;
         }
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;

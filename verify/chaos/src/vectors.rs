@@ -5,17 +5,18 @@ use std::sync::atomic::AtomicU32;
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
+use ruvector_cluster_faults::links::{Endpoint, Links};
+use ruvector_cluster_faults::slowness::{Slowness, Starvation, Target};
+use ruvector_cluster_faults::stalls::Stalls;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 
 use crate::dialect::Dialect;
-use crate::links::{Endpoint, Links};
 use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
 use crate::programs::Programs;
 use crate::run::RunConfig;
-use crate::stalls::Stalls;
 use ruvector_cluster_witness::recorder::Recorder;
 
 /// A sidecar's own flags. By default, it would wait 10 minutes for a program that hangs in `open`.
@@ -103,6 +104,14 @@ impl VectorNodes {
 
     pub(crate) fn stalls(&self) -> Result<&Stalls> {
         self.stalls.as_ref().context("the data nodes' disks can't stall")
+    }
+
+    /// Slows a node down. Drop the result before the node is killed or healed.
+    pub(crate) fn slow_down(&self, index: usize, slowness: Slowness) -> Result<Option<Starvation>> {
+        let VectorNode { name, process, .. } = &self.nodes[index];
+        let pid = process.pid().with_context(|| format!("{name} is not running"))?;
+        Target { name, index, pid, links: self.links.as_ref(), stalls: self.stalls.as_ref() }
+            .slow_down(slowness)
     }
 
     pub(crate) fn add_flags(&mut self, flags: &[&str]) {

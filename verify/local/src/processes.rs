@@ -38,6 +38,7 @@ struct Node {
     addr: String,
     program: PathBuf,
     args: Vec<String>,
+    environment: Vec<(&'static str, PathBuf)>,
     process: Option<Process>,
 }
 
@@ -128,8 +129,12 @@ impl Processes {
     /// If the process can't be started.
     pub fn start_program(&mut self, name: &str, addr: &str, program: &Path, args: Vec<String>) -> Result<()> {
         let (name, addr, program) = (name.to_owned(), addr.to_owned(), program.to_path_buf());
-        self.nodes.retain(|known| known.name != name);
-        self.nodes.push(Node { name, addr, program, args, process: None });
+        self.start_node(Node { name, addr, program, args, environment: Vec::new(), process: None })
+    }
+
+    fn start_node(&mut self, node: Node) -> Result<()> {
+        self.nodes.retain(|known| known.name != node.name);
+        self.nodes.push(node);
         self.spawn(self.nodes.len() - 1)
     }
 
@@ -146,14 +151,28 @@ impl Processes {
     /// # Errors
     /// If the process can't be started.
     pub fn start_vector(&mut self, n: u16, rack: &str) -> Result<()> {
+        self.start_vector_with(n, vec!["--rack".to_owned(), rack.to_owned()], Vec::new())
+    }
+
+    /// Starts data node `n`, counted from 1, with additional flags and environment variables.
+    ///
+    /// # Errors
+    /// If the process can't be started.
+    pub fn start_vector_with(
+        &mut self,
+        n: u16,
+        more_flags: Vec<String>,
+        environment: Vec<(&'static str, PathBuf)>,
+    ) -> Result<()> {
         let name = format!("d{n}");
         let coordinators = self.coordinators().join(",");
         let addr = self.vector_addr(n);
         let data_dir = self.work_dir.join(&name);
         let mut args = flags::vector_node(&name, &addr, &data_dir, &coordinators, self.setup.dimensions);
-        args.extend(["--rack".to_owned(), rack.to_owned()]);
+        args.extend(more_flags);
         args.extend(self.security_flag("--access", "join.json"));
-        self.start_program(&name, &addr, &binary(&self.bin_dir, "vector-node")?, args)
+        let program = binary(&self.bin_dir, "vector-node")?;
+        self.start_node(Node { name, addr, program, args, environment, process: None })
     }
 
     /// Returns the address of data node `n`.
@@ -179,7 +198,7 @@ impl Processes {
         let log = self.work_dir.join(format!("{}.log", self.nodes[index].name));
         let node = &mut self.nodes[index];
         let mut command = Command::new(&node.program);
-        command.args(&node.args).process_group(0);
+        command.args(&node.args).envs(node.environment.iter().cloned()).process_group(0);
         let process = Process::start(command, &log);
         node.process = Some(process.with_context(|| format!("cannot start {}", node.program.display()))?);
         self.write_pids()

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use reqwest::Method;
-use ruvector_cluster_bench::figures::{rounded, table};
+use ruvector_cluster_bench::figures::{ratio_of, rounded, table};
 use ruvector_cluster_bench::machine;
 use ruvector_cluster_bench::program::at_least;
 use ruvector_cluster_local::processes::Processes;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::clusters::{self, Cluster};
-use crate::lineup::Lineup;
+use crate::lineup::{Lineup, THIS_BUILD};
 use crate::load::{self, Clients};
 use crate::watchers::{self, Plan};
 use crate::writes;
@@ -107,14 +107,20 @@ pub(crate) async fn run(options: &Options, processes: &mut Processes) -> Result<
                 let measure = async |program: &Path, shards: usize| {
                     assignment::measure(processes, program, shards).await
                 };
-                let rows = compare(compared, shards_or(SHARDS), measure, assignment::cells).await?;
+                let rows =
+                    compare(compared, shards_or(SHARDS), measure, assignment::cells, |round| round.total)
+                        .await?;
                 table(assignment::TITLE, assignment::HEAD, &rows);
             }
             Part::MassFailover => {
                 let measure = async |program: &Path, shards: usize| {
                     mass_failover::measure(processes, program, shards).await
                 };
-                let rows = compare(compared, shards_or(&SHARDS[..2]), measure, mass_failover::cells).await?;
+                let rows =
+                    compare(compared, shards_or(&SHARDS[..2]), measure, mass_failover::cells, |round| {
+                        round.took
+                    })
+                    .await?;
                 table(mass_failover::TITLE, mass_failover::HEAD, &rows);
             }
         }
@@ -123,11 +129,13 @@ pub(crate) async fn run(options: &Options, processes: &mut Processes) -> Result<
 }
 
 /// Measures the builds in turn, in rounds with alternating order. Returns a table row for each shard count and build.
+/// Prints this build's speed relative to each other build, judged by `took`.
 async fn compare<T>(
     options: &Compared,
     shard_counts: &[usize],
     mut measure: impl AsyncFnMut(&Path, usize) -> Result<T>,
     cells: fn(&[T]) -> Vec<String>,
+    took: fn(&T) -> Duration,
 ) -> Result<Vec<Vec<String>>> {
     let lineup = Lineup::new(options)?;
     let (builds, mut rows) = (lineup.builds(), Vec::new());
@@ -144,6 +152,10 @@ async fn compare<T>(
         }
         for ((title, _), rounds) in builds.iter().zip(&results) {
             rows.push([vec![rounded(shards as f64), (*title).to_owned()], cells(rounds)].concat());
+        }
+        for ((title, _), rounds) in builds.iter().zip(&results).skip(1) {
+            let ratio = ratio_of(rounds, &results[THIS_BUILD], |round| took(round).as_secs_f64());
+            println!("this build's speed with {shards} shards, over that of {title}: {ratio}");
         }
     }
     Ok(rows)

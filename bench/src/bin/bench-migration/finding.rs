@@ -43,6 +43,10 @@ impl Finding {
         Self { requirement: Some((required.into(), verdict.into())), ..self }
     }
 
+    pub(crate) fn without_requirement(self) -> Self {
+        Self { requirement: None, ..self }
+    }
+
     /// Creates a finding for a count that must be 0.
     pub(crate) fn zero(what: impl Into<String>, count: usize) -> Self {
         Self::new(what, format_count(count)).require("0", count == 0)

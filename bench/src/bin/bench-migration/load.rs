@@ -144,12 +144,12 @@ where
     running.join_all().await.into_iter().flatten().collect()
 }
 
-/// Measures the closed-loop throughput of the steady mix.
-pub(crate) async fn capacity(client: &DataClient, targets: &Targets, duration: Duration) -> Rate {
+/// Measures the closed-loop throughput of `mix`.
+pub(crate) async fn capacity(client: &DataClient, targets: &Targets, mix: Mix, duration: Duration) -> Rate {
     let (client, targets) = (client.clone(), targets.clone());
     let send = move |turn| {
         let (client, target) = (client.clone(), targets.any());
-        async move { request(&client, &target, Mix::STEADY.kind_of(turn)).await }
+        async move { request(&client, &target, mix.kind_of(turn)).await }
     };
     let completed = closed_loop(CLIENTS, duration, send).await.len() as u64;
     Rate(completed * 1_000 / (duration.as_millis() as u64).max(1))

@@ -76,12 +76,27 @@ impl<'a> Testbed<'a> {
         progress: ProgressLog,
         layout: Layout,
     ) -> Result<Self> {
+        Self::start_by(processes, progress, layout, |processes, n| {
+            processes.start_vector(n, &format!("r{n}"))
+        })
+        .await
+    }
+
+    /// Like [`Self::start`], but `start_data_node` starts each data node, counted from 1.
+    pub(crate) async fn start_by(
+        processes: &'a mut Processes,
+        progress: ProgressLog,
+        layout: Layout,
+        start_data_node: impl Fn(&mut Processes, u16) -> Result<()>,
+    ) -> Result<Self> {
         processes.reset()?;
         processes.set_control_args(
             layout.shards.map(|shards| format!("--num-shards={shards}")).into_iter().collect(),
         );
         let credentials = set_security(processes, layout.tls)?;
-        let cluster = Cluster::start(processes, VECTOR_NODES, credentials.as_ref()).await?;
+        let cluster = Cluster::start_control_nodes(processes, credentials.as_ref()).await?;
+        (1..=VECTOR_NODES).try_for_each(|n| start_data_node(processes, n))?;
+        cluster.wait_until_healthy(processes, VECTOR_NODES).await?;
         let map = cluster.map().await?;
         let keys = Arc::new(Keys::new(map.num_shards, layout.vectors));
         let client = DataClient::new(keys, RequestLog::default(), credentials.as_ref())?;
@@ -125,7 +140,7 @@ impl<'a> Testbed<'a> {
     /// Measures the maximum throughput of the steady mix, and starts a load at `percent` of it. Also returns its description.
     pub(crate) async fn start_steady_load(&self, percent: u64) -> (Workload, String) {
         self.client.log().set_activity("measuring the maximum throughput");
-        let rate = load::capacity(&self.client, &self.targets, TRIAL).await.share(percent);
+        let rate = load::capacity(&self.client, &self.targets, Mix::STEADY, TRIAL).await.share(percent);
         let description = format!("{}; {percent} percent of the maximum throughput", rate.describe());
         self.progress.print(format!("starting the load: {description}"));
         (load::start(self.client.clone(), self.targets.clone(), Mix::STEADY, rate), description)

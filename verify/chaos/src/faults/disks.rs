@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::future::join_all;
 use reqwest::Method;
+use ruvector_cluster_faults::stalls::Stall;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{FullShardMap, MapShard, Plan};
 use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
@@ -26,11 +27,10 @@ use crate::dialect::DataClient;
 use crate::points::Points;
 use crate::probes::{Probe, Probes};
 use crate::settings;
-use crate::stalls::Stall;
 
 const SERVED: &str = "no request at another node fails after a disk has stalled for 10 s";
 const STABLE: &str = "no primary changes while all disks are slow";
-const RECOVERS: &str = "the cluster becomes healthy by itself after a stall of disks";
+const RECOVERS: &str = "the cluster becomes healthy by itself after the fault is healed";
 /// The range of a fault's duration.
 const STALL_MS: (u64, u64) = (14_000, 17_000);
 /// The number of in-sync copies from which a shard must tolerate a stalled one.
@@ -174,7 +174,7 @@ async fn watch_primaries(
 }
 
 /// Returns the codes of the reasons in the cluster's health.
-async fn health_reasons(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
+pub(super) async fn health_reasons(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
     let health = get(cluster, "/v1/health").await?;
     let reasons = health["reasons"].as_array().ok_or_else(|| format!("health: {health}"))?;
     Ok(reasons.iter().filter_map(|reason| reason["code"].as_str()).map(str::to_owned).collect())
@@ -182,7 +182,7 @@ async fn health_reasons(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
 
 /// Waits until all copies are in sync, all data nodes are ready, and health has only the `known_reasons`, such as those about the
 /// machine. On a timeout, records a violation and returns false.
-async fn wait_until_healthy(cluster: &Cluster, known_reasons: &BTreeSet<String>) -> Result<bool> {
+pub(super) async fn wait_until_healthy(cluster: &Cluster, known_reasons: &BTreeSet<String>) -> Result<bool> {
     let (client, addrs) = (DataClient::new(cluster.config.dialect)?, cluster.data_nodes()?.addrs());
     let check = async || {
         healthy_map(cluster).await?;

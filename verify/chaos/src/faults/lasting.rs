@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::{join, join_all};
+use ruvector_cluster_faults::links::Link;
 use ruvector_cluster_witness::HistoryRecorder;
 use ruvector_cluster_witness::vectors::VectorClient;
 use serde_json::{Value, json};
@@ -16,7 +17,6 @@ use super::outage::wait_for_baseline;
 use super::{Faults, Kind};
 use crate::cluster::{Cluster, POLL_INTERVAL};
 use crate::dialect::DataClient;
-use crate::links::Link;
 use crate::points::{DIMENSIONS, Points};
 use crate::probes::{Probe, Probes};
 use crate::settings;

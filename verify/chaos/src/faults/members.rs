@@ -2,11 +2,11 @@
 
 use anyhow::Result;
 use reqwest::Method;
+use ruvector_cluster_faults::links::Link;
 use serde_json::json;
 
 use super::Faults;
 use crate::cluster::{Cluster, MEMBERSHIP_TIMEOUT};
-use crate::links::Link;
 use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
 
 impl Faults {

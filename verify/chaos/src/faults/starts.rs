@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result, ensure};
+use ruvector_cluster_faults::stalls::Stall;
 use ruvector_cluster_protocol::wire::{Migration, MigrationKind};
 use ruvector_cluster_witness::HistoryRecorder;
 use ruvector_cluster_witness::poll::until_ok;
@@ -14,7 +15,6 @@ use super::outage::{get, healthy_map, wait_for_baseline};
 use super::{Faults, Kind};
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::settings::SHORT_DOWN_GRACE;
-use crate::stalls::Stall;
 
 const KEPT: &str = "no copy of a starting node is rebuilt while it makes progress";
 const RETURNS: &str = "all copies are in sync after a slow start";

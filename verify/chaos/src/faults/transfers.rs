@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result, bail};
 use reqwest::Method;
+use ruvector_cluster_faults::stalls::Stall;
 use ruvector_cluster_protocol::wire::MapShard;
 use ruvector_cluster_witness::poll::until_ok;
 use ruvector_cluster_witness::{ApiRequest, HistoryRecorder, SharedRng};
@@ -21,7 +22,6 @@ use super::outage::{get, healthy_map, wait_for_baseline};
 use super::{Faults, Kind};
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::indexed::Indexed;
-use crate::stalls::Stall;
 
 const ENDS: &str = "a migration ends although the transfer of its index fails";
 const INDEXED: &str = "every copy gets an index";

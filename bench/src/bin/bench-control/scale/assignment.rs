@@ -20,7 +20,7 @@ pub(super) const HEAD: &[&str] =
 /// The results of one round.
 pub(super) struct Assigned {
     /// From the first registration until the last shard is assigned.
-    total: Duration,
+    pub(super) total: Duration,
     /// The part of that after the first shard was assigned.
     committing: Duration,
     cpu: Duration,

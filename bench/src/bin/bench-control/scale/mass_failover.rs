@@ -51,7 +51,7 @@ pub(super) struct Recovered {
     assigned: Duration,
     failovers: u64,
     /// From the end of the leases until no failed node is a primary.
-    took: Duration,
+    pub(super) took: Duration,
     /// Among the queries from the end of the leases until [`STORE_ROWS`] after the last failover.
     slowest_query: Duration,
     /// The control nodes' CPU time during `took`.

@@ -13,6 +13,7 @@ use ruvector_cluster_protocol::wire::{ShardMap, WatchChange, WatchEvent};
 use ruvector_cluster_witness::requests::{Kind, RequestLog};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::slow_watch::watch_during;
 use super::{Run, TWO_LEASES};
 use crate::client::DataClient;
 use crate::cluster::Cluster;
@@ -35,9 +36,12 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
     let (client, targets) = (testbed.client.clone(), testbed.targets.clone());
     let event = format!("overload for {}", format_duration(duration));
     testbed.progress.print(format!("starting the {event}, from {} clients", format_count(CLIENTS)));
-    closed_loop(CLIENTS, duration, move |turn| request(client.clone(), targets.any(), MIX.kind_of(turn)))
-        .await;
-    tokio::time::sleep(TWO_LEASES).await;
+    let overload = async {
+        closed_loop(CLIENTS, duration, move |turn| request(client.clone(), targets.any(), MIX.kind_of(turn)))
+            .await;
+        tokio::time::sleep(TWO_LEASES).await;
+    };
+    let judged = watch_during(&testbed, overload).await;
     testbed.processes.check()?;
     let log = testbed.client.log();
     Ok(vec![
@@ -47,12 +51,13 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
             format!("{event}: wrong results"),
             log.wrong_results(&[Kind::Read, Kind::Search]).len(),
         ),
+        judged.none_set_aside(&event),
         evidence(format!("{event}: requests"), log),
     ])
 }
 
 /// Sends one request. Writes to one key may overlap, so reads go only to the keys that never change.
-async fn request(client: DataClient, target: String, kind: Kind) {
+pub(super) async fn request(client: DataClient, target: String, kind: Kind) {
     let (keys, choice) = (client.keys(), rand::rng().random_range(0..1_usize << 40));
     match kind {
         Kind::Read => client.read(&target, keys.read_only(choice)).await,

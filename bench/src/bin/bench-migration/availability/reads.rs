@@ -1,11 +1,9 @@
 //! Measures the throughput of linearizable reads, and how stale reads of one shard are distributed over its copies.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_local::progress::format_count;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use tokio::time::Instant;
@@ -13,7 +11,7 @@ use tokio::time::Instant;
 use super::{Run, VECTORS};
 use crate::client::Consistency;
 use crate::cluster::holds;
-use crate::finding::{Finding, Verdict};
+use crate::finding::Finding;
 use crate::keys::KeyIndex;
 use crate::load::closed_loop;
 use crate::testbed::Testbed;
@@ -21,49 +19,14 @@ use crate::testbed::Testbed;
 /// The number of clients, each with one request in flight.
 const CLIENTS: usize = 64;
 /// An untimed load of this duration opens the connections.
-const WARM_UP: Duration = Duration::from_secs(1);
-/// The lowest allowed ratio of this build's throughput to the other build's.
-const MIN_RATIO: f64 = 0.9;
+pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 /// Each of the three copies must serve this percentage of the stale reads, which is about half of an even share.
 const MIN_SHARE_PERCENT: usize = 15;
 /// The shard that gets the stale reads.
 const HOT_SHARD: ShardId = ShardId(0);
 
-/// Measures both builds in each round, in alternating order. The ratio is the median of the rounds' ratios.
-pub(super) async fn measure_linearizable(run: &mut Run<'_>) -> Result<Vec<Finding>> {
-    let (own_dir, other_dir) = (&run.common.dirs.bin_dir, run.options.compare.as_deref());
-    let (mut own, mut other) = (Vec::new(), Vec::new());
-    for round in 0..run.options.rounds {
-        let mut builds = [(Some(own_dir.as_path()), &mut own), (other_dir, &mut other)];
-        builds.rotate_left(round % 2);
-        for (bin_dir, rates) in builds {
-            let Some(bin_dir) = bin_dir else { continue };
-            let rate = reads_per_s(run, bin_dir).await;
-            run.processes.set_bin_dir(own_dir);
-            rates.push(rate.with_context(|| format!("measuring the build in {}", bin_dir.display()))?);
-        }
-    }
-    let what = "linearizable reads/s at data nodes";
-    let required = format!("at least {MIN_RATIO} times the other build's");
-    let ratios: Vec<f64> = own.iter().zip(&other).map(|(own, other)| own / other).collect();
-    let [own, other] = [own, other].map(|rates| format_count(Spread::of(rates).p50 as usize));
-    let Some(lowest) = ratios.iter().copied().reduce(f64::min) else {
-        return Ok(vec![
-            Finding::new(what, own).require(format!("{required} (--compare)"), Verdict::Unchecked),
-        ]);
-    };
-    let Spread { p50, max, .. } = Spread::of(ratios);
-    let measured = format!("{own} against {other}: {p50:.2} times (rounds: {lowest:.2} to {max:.2})");
-    Ok(vec![Finding::new(what, measured).require(required, p50 >= MIN_RATIO)])
-}
-
-/// Starts a cluster from the binaries in `bin_dir`, and reads keys of all shards. Each read goes directly to the primary, as with
-/// a routing client.
-async fn reads_per_s(run: &mut Run<'_>, bin_dir: &Path) -> Result<f64> {
-    let duration = Duration::from_secs(run.options.seconds);
-    run.processes.set_bin_dir(bin_dir);
-    let testbed = run.start_testbed().await?;
-    testbed.cluster.disable_balancing().await?;
+/// Reads keys of all shards. Each read goes directly to the primary, as with a routing client.
+pub(super) async fn reads_per_s(testbed: &Testbed<'_>, duration: Duration) -> Result<f64> {
     let (map, keys) = (testbed.cluster.map().await?, testbed.client.keys());
     let route = |choice| {
         let key = keys.read_only(choice);
@@ -72,16 +35,10 @@ async fn reads_per_s(run: &mut Run<'_>, bin_dir: &Path) -> Result<f64> {
         Ok((node.context("a shard has no primary")?.1.clone(), key))
     };
     let reads = (0..keys.count()).map(route).collect::<Result<Vec<_>>>()?;
-    read_repeatedly(&testbed, reads.clone(), Consistency::Linearizable, WARM_UP).await?;
+    read_repeatedly(testbed, reads.clone(), Consistency::Linearizable, WARM_UP).await?;
     let began = Instant::now();
-    let count = read_repeatedly(&testbed, reads, Consistency::Linearizable, duration).await?.len();
-    let rate = count as f64 / began.elapsed().as_secs_f64();
-    testbed.progress.print(format!(
-        "{} reads/s with the build in {}",
-        format_count(rate as usize),
-        bin_dir.display()
-    ));
-    Ok(rate)
+    let count = read_repeatedly(testbed, reads, Consistency::Linearizable, duration).await?.len();
+    Ok(count as f64 / began.elapsed().as_secs_f64())
 }
 
 /// Sends stale reads of one shard, first to all nodes in turn, and then only to the node without a copy.
@@ -137,6 +94,7 @@ fn shares(what: String, served_by: &[Option<String>], copies: &[NodeId]) -> Find
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::Verdict;
 
     #[test]
     fn every_copy_must_serve_a_share_of_the_stale_reads() {

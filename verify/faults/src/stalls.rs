@@ -13,7 +13,9 @@ const SOURCE: &str = include_str!("../stall.c");
 
 /// How a disk stalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stall {
+pub enum Stall {
+    /// Each sync takes 400 ms, which is too short to count as a stall.
+    LaggingSyncs,
     /// Each sync takes 3 s.
     SlowSyncs,
     /// Syncs block.
@@ -32,6 +34,7 @@ impl Stall {
     /// Returns the rule for `stall.c`. An hour outlasts any fault.
     fn rule(self) -> &'static str {
         match self {
+            Self::LaggingSyncs => "s 400",
             Self::SlowSyncs => "s 3000",
             Self::Syncs => "s 3600000",
             Self::Data => "rws 3600000",
@@ -43,13 +46,16 @@ impl Stall {
 }
 
 /// The library and its rules, for the nodes whose data directories are in one directory.
-pub(crate) struct Stalls {
+pub struct Stalls {
     work: PathBuf,
 }
 
 impl Stalls {
     /// Compiles the library into `work`.
-    pub(crate) fn prepare(work: &Path) -> Result<Self> {
+    ///
+    /// # Errors
+    /// If there is no C compiler, or `work` is not writable.
+    pub fn prepare(work: &Path) -> Result<Self> {
         let work = work.canonicalize()?;
         fs::write(work.join("stall.c"), SOURCE)?;
         let mut cc = Command::new("cc");
@@ -60,7 +66,7 @@ impl Stalls {
     }
 
     /// Returns the environment for the process of `node`.
-    pub(crate) fn environment(&self, node: &str) -> Vec<(&'static str, PathBuf)> {
+    pub fn environment(&self, node: &str) -> Vec<(&'static str, PathBuf)> {
         vec![
             ("LD_PRELOAD", self.work.join("stall.so")),
             ("CHAOS_STALL_DIR", self.work.join(node)),
@@ -77,7 +83,11 @@ impl Stalls {
         self.work.join(format!("{node}.stalled"))
     }
 
-    pub(crate) fn begin(&self, node: &str, stall: Stall) -> Result<()> {
+    /// Stalls the disk of `node` until [`Self::end`].
+    ///
+    /// # Errors
+    /// If the rule can't be written.
+    pub fn begin(&self, node: &str, stall: Stall) -> Result<()> {
         // The mark exists only after an earlier stall.
         fs::remove_file(self.mark_file(node)).ok();
         // The node must never see a partly written rule.
@@ -87,12 +97,12 @@ impl Stalls {
     }
 
     /// Whether the latest stall of `node` has delayed a call.
-    pub(crate) fn has_delayed(&self, node: &str) -> bool {
+    pub fn has_delayed(&self, node: &str) -> bool {
         self.mark_file(node).exists()
     }
 
     /// Lets the blocked calls of `node` continue.
-    pub(crate) fn end(&self, node: &str) {
+    pub fn end(&self, node: &str) {
         // The rule exists only during a stall.
         fs::remove_file(self.rule_file(node)).ok();
     }

@@ -31,12 +31,14 @@ use ruvector_cluster_witness::trace::Trace;
 
 /// The state of a directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Link {
+pub enum Link {
     /// Forwards data.
     #[default]
     Open,
     /// Forwards data after a delay.
     Delay(Duration),
+    /// Forwards each chunk after a random delay of up to this duration. As in TCP, none overtakes another.
+    Jitter(Duration),
     /// Holds data back, but keeps connections open.
     Drop,
     /// Closes existing connections and any new ones.
@@ -47,6 +49,21 @@ pub(crate) enum Link {
     DropLarge,
     /// Stalls some of the data, as TCP does while it retransmits lost packets.
     Lossy,
+}
+
+impl Link {
+    /// Returns the delay of one chunk or datagram, if the link forwards it at all.
+    fn draw_delay(self, rng: &SharedRng) -> Duration {
+        match self {
+            Self::Delay(delay) => delay,
+            Self::Jitter(longest) => Duration::from_millis(rng.between(0, longest.as_millis() as u64)),
+            Self::Lossy => {
+                let losses = (0..MAX_RETRANSMISSIONS).take_while(|_| rng.per_mille(LOSS_PER_MILLE)).count();
+                RETRANSMIT_AFTER * ((1 << losses) - 1)
+            }
+            Self::Open | Self::Drop | Self::Cut | Self::NoRequests | Self::DropLarge => Duration::ZERO,
+        }
+    }
 }
 
 const PACKET_BYTES: usize = 1_400;
@@ -68,18 +85,19 @@ const MAX_CHUNKS: usize = 256;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// A node as the proxy sees it.
-pub(crate) struct Endpoint {
-    pub(crate) name: String,
+pub struct Endpoint {
+    /// Its name in the trace.
+    pub name: String,
     /// The port of its real peer listener.
-    pub(crate) peer_port: u16,
+    pub peer_port: u16,
     /// The peer port that it advertises, where the proxy listens.
-    pub(crate) proxy_port: u16,
+    pub proxy_port: u16,
     /// Its process id, or 0 while it is not running.
-    pub(crate) pid: AtomicU32,
+    pub pid: AtomicU32,
 }
 
 /// All links between some nodes.
-pub(crate) struct Links {
+pub struct Links {
     shared: Arc<Shared>,
     // Dropping this aborts the proxy's tasks.
     _tasks: JoinSet<()>,
@@ -95,7 +113,10 @@ struct Shared {
 
 impl Links {
     /// Starts a proxy for each of `endpoints`. All links start open.
-    pub(crate) async fn listen(endpoints: Vec<Endpoint>, trace: Trace) -> Result<Self> {
+    ///
+    /// # Errors
+    /// If a proxy's port is taken.
+    pub async fn listen(endpoints: Vec<Endpoint>, trace: Trace) -> Result<Self> {
         let row = || endpoints.iter().map(|_| watch::Sender::new(Link::Open)).collect();
         let links = endpoints.iter().map(|_| row()).collect();
         let (mut listeners, mut gossip) = (Vec::new(), Vec::new());
@@ -114,19 +135,27 @@ impl Links {
     }
 
     /// Records the process id of `node`.
-    pub(crate) fn set_pid(&self, node: usize, pid: u32) {
+    pub fn set_pid(&self, node: usize, pid: u32) {
         self.shared.endpoints[node].pid.store(pid, Ordering::Relaxed);
     }
 
     /// Sets the state of one link.
-    pub(crate) fn set(&self, from: usize, to: usize, link: Link) {
+    pub fn set(&self, from: usize, to: usize, link: Link) {
         let Shared { endpoints, trace, .. } = &*self.shared;
         trace.log(&format!("link {} -> {}: {link:?}", endpoints[from].name, endpoints[to].name));
         self.shared.links[from][to].send_replace(link);
     }
 
+    /// Sets the links between `node` and all others, in both directions.
+    pub fn set_all_of(&self, node: usize, link: Link) {
+        for other in (0..self.shared.endpoints.len()).filter(|other| *other != node) {
+            self.set(node, other, link);
+            self.set(other, node, link);
+        }
+    }
+
     /// Opens all links.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.shared.links.iter().flatten().for_each(|link| {
             link.send_replace(Link::Open);
         });
@@ -217,15 +246,13 @@ async fn wait_until_forwardable(at: Instant, bytes: usize, flow: &mut Flow) -> b
     let Flow { link, is_outbound, rng } = flow;
     loop {
         let now = *link.borrow_and_update();
+        let delay = now.draw_delay(rng);
         let wait = match now {
             Link::Open => return true,
             Link::Cut => return false,
-            Link::Delay(delay) if at.elapsed() >= delay => return true,
-            Link::Delay(delay) => delay.saturating_sub(at.elapsed()),
-            Link::Lossy => {
-                let losses = (0..MAX_RETRANSMISSIONS).take_while(|_| rng.per_mille(LOSS_PER_MILLE)).count();
-                let arrival = at + RETRANSMIT_AFTER * ((1 << losses) - 1);
-                match tokio::time::timeout_at(arrival, link.changed()).await {
+            Link::Delay(_) | Link::Jitter(_) | Link::Lossy if at.elapsed() >= delay => return true,
+            Link::Delay(_) | Link::Jitter(_) | Link::Lossy => {
+                match tokio::time::timeout_at(at + delay, link.changed()).await {
                     Ok(Ok(())) => continue,
                     ended => return ended.is_err(),
                 }
@@ -242,7 +269,7 @@ async fn wait_until_forwardable(at: Instant, bytes: usize, flow: &mut Flow) -> b
 }
 
 async fn forward_gossip(to: usize, shared: Arc<Shared>) {
-    let mut datagram = vec![0; CHUNK_BYTES];
+    let (mut datagram, rng) = (vec![0; CHUNK_BYTES], SharedRng::new(to as u64));
     loop {
         let Ok((n, sender)) = shared.gossip[to].recv_from(&mut datagram).await else {
             // The error comes from an earlier datagram to a dead node. There is nothing to forward.
@@ -256,8 +283,9 @@ async fn forward_gossip(to: usize, shared: Arc<Shared>) {
         match link {
             // Datagrams may be lost anyway, so ignore send errors.
             Link::Open => drop(shared.gossip[from].send_to(&datagram[..n], target).await),
-            Link::Delay(delay) => {
-                let (shared, datagram) = (shared.clone(), datagram[..n].to_vec());
+            Link::Delay(_) | Link::Jitter(_) => {
+                let (shared, datagram, delay) =
+                    (shared.clone(), datagram[..n].to_vec(), link.draw_delay(&rng));
                 tokio::spawn(async move {
                     tokio::time::sleep(delay).await;
                     drop(shared.gossip[from].send_to(&datagram, target).await);

@@ -49,6 +49,25 @@ async fn delayed_link_delays_data() {
 }
 
 #[tokio::test]
+async fn jittery_link_varies_the_delay_and_keeps_the_order() {
+    let (link, rng) = (Link::Jitter(SOON), SharedRng::new(1));
+    let delays: Vec<Duration> = (0..100).map(|_| link.draw_delay(&rng)).collect();
+    assert!(delays.iter().any(|delay| *delay < SOON / 4) && delays.iter().any(|delay| *delay > SOON / 2));
+    assert!(delays.iter().all(|delay| *delay <= SOON));
+
+    let (links, mut stream) = echoing().await;
+    links.set_all_of(1, link);
+    stream.set_nodelay(true).unwrap();
+    for byte in 0..20 {
+        stream.write_all(&[byte]).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    let mut echo = [0; 20];
+    tokio::time::timeout(LATE, stream.read_exact(&mut echo)).await.unwrap().unwrap();
+    assert!(echo.into_iter().eq(0..20), "{echo:?}");
+}
+
+#[tokio::test]
 async fn dropping_link_delivers_after_healing() {
     for (from, to) in [(0, 1), (1, 0)] {
         let (links, mut stream) = echoing().await;
