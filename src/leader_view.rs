@@ -5,7 +5,6 @@
 //! view is cheap, because clones share each node's list of copies.
 
 mod compat;
-mod fitness;
 mod indexes;
 mod loads;
 mod memory;
@@ -29,10 +28,9 @@ pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
 pub use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
-pub(crate) use crate::liveness::Unreached;
+pub(crate) use crate::liveness::{Cause, Condition, Conditions, Effect, Purpose, Scope};
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{Soft, SoftNode};
-pub(crate) use fitness::{Fault, Fitness};
 
 /// Both clocks, read once per decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +117,19 @@ impl LastHeartbeat {
 }
 
 impl LeaderView {
+    /// Returns what is wrong with the data nodes, and what that rules out.
+    pub(crate) fn conditions<'a>(&'a self, metadata: &'a Metadata) -> Conditions<'a> {
+        Conditions::new(metadata, &self.liveness)
+    }
+
+    /// Returns whether every live node with copies has sent this leader a heartbeat, and so has reported its faults.
+    pub(crate) fn all_holders_reported(&self, metadata: &Metadata) -> bool {
+        let has_reported =
+            |row: &NodeRow| self.nodes.get(&row.id).is_some_and(|entry| entry.incarnation == row.incarnation);
+        let holds = |row: &&NodeRow| !row.is_down() && metadata.copies_of(&row.id) > 0;
+        metadata.nodes().filter(holds).all(has_reported)
+    }
+
     /// Returns what the node has reported about itself. The report is empty until its first heartbeat.
     pub(crate) fn report(&self, node: &NodeId) -> &NodeReport {
         static EMPTY: LazyLock<NodeReport> = LazyLock::new(NodeReport::default);

@@ -27,8 +27,9 @@
 //! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
-//! no lease depends on those reports.
+//! no lease depends on those reports. Decisions see them only through [`Conditions`].
 
+mod conditions;
 mod lease;
 mod reach;
 mod stalls;
@@ -48,13 +49,15 @@ use crate::metadata::Metadata;
 use crate::node_report::NodeReport;
 use lease::NodeLease;
 use reach::LastContact;
+use stalls::Stalls;
 use suspicion::Contact;
+use trouble::Troubles;
 use waits::Waits;
 
-pub(crate) use reach::{Complaint, Unreached};
-pub(crate) use stalls::Stalls;
-pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicion, Suspicions};
-pub(crate) use trouble::{Failing, Troubles};
+pub(crate) use conditions::{Cause, Condition, Conditions, Effect, Purpose, Scope};
+pub(crate) use reach::Complaint;
+pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicions};
+pub(crate) use trouble::Failing;
 
 /// The silence after which a node is suspect, in half heartbeat intervals. 2.5 intervals allow for two lost heartbeats.
 const SUSPECT_AFTER_HALF_BEATS: u64 = 5;
@@ -242,11 +245,6 @@ impl Liveness {
         is_tracked && self.stalls.record((beat.node, beat.incarnation), disk, now_ms)
     }
 
-    /// Returns the disks that are stalled, or recently were.
-    pub(crate) fn stalls(&self) -> &Stalls {
-        &self.stalls
-    }
-
     /// Records that a connection broke while the node waited for assignments. Returns whether that may confirm a report.
     pub(crate) fn observe_broken_poll(&mut self, node: &NodeId, now_ms: u64) -> bool {
         let Some(lease) = self.nodes.get_mut(node) else { return false };
@@ -259,7 +257,7 @@ impl Liveness {
         self.suspicions.observe_quorum(at_ms, self.heartbeat_interval_ms);
     }
 
-    /// Returns the nodes that are suspected of having failed, or recently were.
+    /// Returns the reports of failed peers. [`Conditions`] has the conclusions about single nodes.
     pub(crate) fn suspicions(&self) -> &Suspicions {
         &self.suspicions
     }
@@ -290,7 +288,7 @@ impl Liveness {
         };
         self.suspicions.observe(
             metadata,
-            self.troubles.reach(),
+            &self.troubles.reach,
             contact,
             (now_ms, self.heartbeat_interval_ms),
         );
@@ -316,9 +314,14 @@ impl Liveness {
         self.nodes.iter().map(|(node, lease)| (node, lease.incarnation, &lease.report))
     }
 
-    /// Returns the faults that data nodes report.
-    pub(crate) fn troubles(&self) -> &Troubles {
-        &self.troubles
+    /// Returns each reporter with each node that it can't reach, whether or not the report is confirmed.
+    pub(crate) fn failing_links(&self) -> impl Iterator<Item = (&NodeId, &NodeId)> {
+        self.troubles.failing_links()
+    }
+
+    /// Returns the persistent reports of failing links of which either end may be at fault.
+    pub(crate) fn disputed_links(&self) -> impl Iterator<Item = &Complaint> {
+        self.troubles.reach.disputed()
     }
 
     /// Restarts the lease timer of each node that is not expiring. The leader had no quorum, so the nodes' silence says nothing

@@ -27,13 +27,13 @@ mod waits;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{CopyFault, Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use budget::Budget;
 use removal::Hold;
 pub use waits::{Cooling, cooling, retry_waits};
 
-use crate::leader_view::{Fault, Fitness, LeaderView, Now};
+use crate::leader_view::{Cause, Conditions, LeaderView, Now, Purpose};
 use crate::metadata::view::awaited;
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
 
@@ -48,7 +48,12 @@ pub struct Answering<'a> {
     pub returning: &'a BTreeSet<NodeId>,
 }
 
-impl Answering<'_> {
+impl<'a> Answering<'a> {
+    /// Returns the nodes' conditions after the pending verdicts.
+    pub(crate) fn conditions(&self, leader_view: &'a LeaderView) -> Conditions<'a> {
+        leader_view.conditions(self.metadata).after(self.going_down, self.returning)
+    }
+
     /// Returns whether the node will be alive after the pending verdicts.
     pub fn is_alive(&self, node: &NodeId) -> bool {
         !self.going_down.contains(node) && (self.returning.contains(node) || self.metadata.is_alive(node))
@@ -295,8 +300,8 @@ fn start(
         return abort(why);
     }
     let leader_view = slots.leader_view;
-    if let Some(why) =
-        unfit_target(leader_view, row).or_else(|| memory::shortage(answering.metadata, leader_view, row))
+    if let Some(why) = unfit_target(answering, leader_view, row)
+        .or_else(|| memory::shortage(answering.metadata, leader_view, row))
     {
         return abort(why);
     }
@@ -308,7 +313,8 @@ fn start(
     if leader_view.awaited_index(answering.metadata, row).is_some() {
         return give_up(answering, row, leader_view, now);
     }
-    let is_unfit = |primary: &NodeId| leader_view.fitness(primary, shard.id) == Fitness::Unfit;
+    let is_unfit =
+        |primary: &NodeId| answering.conditions(leader_view).refuses(primary, shard.id, Purpose::KeepPrimary);
     if row.kind == MigrationKind::Promote && shard.primary.as_ref().is_some_and(is_unfit) {
         // This promotion is a repair. It transfers nothing, so it does not wait for a slot.
         return Some(Step::Start);
@@ -317,22 +323,12 @@ fn start(
     slots.try_take(Parties::of(row, shard), turn).then_some(Step::Start)
 }
 
-/// Returns why a live target is unfit: other nodes can't reach it, its disk is stalled, or its store fails while the migration is
-/// still queued.
-fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> {
+/// Returns why a live target is refused. Once a migration has started, its target retries a failing store by itself.
+fn unfit_target(answering: &Answering<'_>, leader_view: &LeaderView, row: &MigrationRow) -> Option<String> {
     let to = row.to.as_ref()?;
-    let unreached =
-        leader_view.unreached(to).filter(|unreached| unreached.is_certain()).map(Fault::Unreached);
-    let failing =
-        || leader_view.fault(to, row.shard).filter(|_| leader_view.fitness(to, row.shard) == Fitness::Unfit);
-    // A promotion waits for an index instead.
-    let is_index =
-        |fault: &Fault<'_>| matches!(fault, Fault::Failing(copy) if copy.cause == CopyFault::Index);
-    let stall = leader_view.stall(to).filter(|_| leader_view.is_stalled(to));
-    let fault = unreached
-        .or(stall)
-        .or_else(|| failing().filter(|fault| row.phase == Phase::Queued && !is_index(fault)))?;
-    Some(format!("{to} {}", fault.sentence()))
+    let refusal = answering.conditions(leader_view).refusal(to, row.shard, Purpose::Receive)?;
+    (row.phase == Phase::Queued || refusal.cause != Cause::Storage)
+        .then(|| format!("{to} {}", refusal.sentence()))
 }
 
 /// Returns why a queued migration can no longer start.
@@ -387,8 +383,8 @@ fn give_up(
     if row.to.as_ref().is_some_and(|to| !answering.is_alive(to)) {
         return abort("the target is down");
     }
-    if let Some(why) =
-        unfit_target(leader_view, row).or_else(|| memory::shortage(answering.metadata, leader_view, row))
+    if let Some(why) = unfit_target(answering, leader_view, row)
+        .or_else(|| memory::shortage(answering.metadata, leader_view, row))
     {
         return abort(why);
     }

@@ -285,7 +285,7 @@ impl Case<'_> {
                 let alive = row.in_sync.iter().filter(|node| metadata.is_alive(node)).count();
                 let leads = if !metadata.is_alive(primary) {
                     "was the primary and is down"
-                } else if self.view.liveness.suspicions().is_suspected(primary) {
+                } else if self.view.conditions(metadata).is_suspected(primary) {
                     "is the primary but does not respond"
                 } else {
                     "is the primary"

@@ -17,13 +17,14 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::{
-    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, Phase, Trouble, VerifyRequest,
+    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, Trouble,
+    VerifyRequest,
 };
 
 use super::HeartbeatError;
 use super::routine::Observed;
 use super::storage_reports::copies_to_verify;
-use crate::leader_view::{LeaderView, Now};
+use crate::leader_view::{Cause, LeaderView, Now};
 use crate::liveness::{Beat, Committed, Grant};
 use crate::metadata::{Metadata, NodeRow};
 use crate::node_report::NodeReport;
@@ -140,7 +141,11 @@ impl<'a> Heartbeat<'a> {
         let mut response = FullHeartbeatResponse::from(lease);
         response.without_quorum = state.without_quorum();
         if request.fenced_by_copies {
-            response.suspected = view.suspected(state).take(MAX_SUSPECTED).collect();
+            // A node that is only cut off may still be reachable.
+            let rows =
+                view.conditions(state).nodes(Cause::Suspected).filter_map(|(node, _)| state.node(node));
+            let suspected = rows.map(|row| NodeAddr { node: row.id.clone(), addr: row.addr.clone() });
+            response.suspected = suspected.take(MAX_SUSPECTED).collect();
         }
         response.pending_revision =
             Some(row.assignments_revision).filter(|latest| *latest > request.installed_revision);

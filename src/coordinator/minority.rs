@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Report;
 
-use crate::leader_view::{Fitness, LeaderView};
+use crate::leader_view::{LeaderView, Purpose};
 use crate::liveness::{IN_FLIGHT_MS, Suspicions};
 use crate::metadata::{Metadata, ShardRow};
 
@@ -46,14 +46,14 @@ pub(crate) fn must_wait(
     if !is_current || keeps_majority || !may_fail_over || waited_ms >= MAX_WAIT_MS {
         return false;
     }
-    let suspicions = leader_view.liveness.suspicions();
+    let (suspicions, conditions) = (leader_view.liveness.suspicions(), leader_view.conditions(metadata));
     let decides_within_ms = Suspicions::decides_within_ms(founded.settings.heartbeat_interval_ms);
     // A copy that is known to be at fault is dropped at once. The leader keeps no reports about nodes of older builds.
     let could_take_over = |other: &&NodeId| {
         metadata.is_alive(other)
             && metadata.is_fenced_by_copies(other)
             && !suspicions.is_suspected_without(node, other)
-            && leader_view.fitness(other, shard.id) != Fitness::Unfit
+            && !conditions.refuses(other, shard.id, Purpose::KeepPrimary)
     };
     // A new leader has no reports until the primary's first heartbeat.
     let may_yet_report = !leader_view.nodes.contains_key(node)
@@ -66,7 +66,7 @@ pub(crate) fn must_wait(
     dropped.filter(could_take_over).any(|other| {
         match suspicions.reported_since_ms(node, other) {
             // The failover is about to be committed.
-            _ if suspicions.is_suspected(node) && !suspicions.is_suspected(other) => true,
+            _ if conditions.is_suspected(node) && !conditions.is_suspected(other) => true,
             // Counted from the report, since the primary may time out and send the proposal again.
             Some(since_ms) => now_ms.saturating_sub(since_ms) < decides_within_ms.min(MAX_WAIT_MS),
             // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk.
@@ -79,14 +79,13 @@ pub(crate) fn must_wait(
 /// it: they are a majority, and reach each other. The primary may have dropped some from the in-sync set already, since
 /// only the proposal that leaves a minority has to wait.
 pub(super) fn majority_among<'a>(
+    metadata: &Metadata,
     leader_view: &LeaderView,
     shard: &'a ShardRow,
     unreached: &BTreeSet<NodeId>,
 ) -> Option<Vec<&'a NodeId>> {
     let suspicions = leader_view.liveness.suspicions();
-    let is_fit = |node: &&NodeId| {
-        !suspicions.is_suspected(node) && leader_view.fitness(node, shard.id) != Fitness::Unfit
-    };
+    let is_fit = |node: &&NodeId| !leader_view.conditions(metadata).refuses(node, shard.id, Purpose::Promote);
     let copies: Vec<_> =
         shard.full_copies().filter(|node| unreached.contains(*node)).filter(is_fit).collect();
     let reaches_all = |by: &&NodeId| copies.iter().all(|of| suspicions.reported_since_ms(by, of).is_none());

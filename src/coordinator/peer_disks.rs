@@ -6,7 +6,7 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Cause, LeaderView};
 use crate::metadata::Metadata;
 
 /// A node with a faster disk gets no comparison. No node counts a wait of less than 500 ms as slow.
@@ -23,7 +23,8 @@ pub(super) fn stalled_besides(state: &Metadata, view: &LeaderView, node: &NodeId
     if !needs_comparison(view, node) {
         return Vec::new();
     }
-    view.stalled(state).filter(|other| *other != node).take(MAX_STALLED).cloned().collect()
+    let stalled = view.conditions(state).nodes(Cause::Stalled).map(|(other, _)| other);
+    stalled.filter(|other| *other != node && state.is_alive(other)).take(MAX_STALLED).cloned().collect()
 }
 
 fn needs_comparison(view: &LeaderView, node: &NodeId) -> bool {

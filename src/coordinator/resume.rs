@@ -22,7 +22,7 @@ use ruvector_cluster_protocol::wire::HeldShard;
 
 use super::batches::MAX_BATCH_BYTES;
 use super::restored_cuts::copies_after_cuts;
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Conditions, LeaderView, Purpose};
 use crate::metadata::{Choice, HeardNode, MAX_BATCH, Metadata, NodeRow, ShardRow};
 
 /// An upper bound on a command's JSON size without its lists. It includes an actor and a key of 256 bytes.
@@ -130,7 +130,7 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
             plan.unheld.push(row.id);
         }
         plan.choices.extend(choice(
-            leader_view,
+            leader_view.conditions(metadata),
             row,
             reported,
             metadata.replication_factor_of(row.id),
@@ -141,7 +141,7 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
 }
 
 fn choice(
-    leader_view: &LeaderView,
+    conditions: Conditions<'_>,
     row: &ShardRow,
     mut reported: Vec<ReportedCopy<'_>>,
     replication_factor: usize,
@@ -150,14 +150,14 @@ fn choice(
     // Among equal copies, prefer fit ones, and then those that keep their current role.
     reported.sort_by_key(|reported| {
         let position = (reported.held.epoch, reported.held.position);
-        let fitness = leader_view.fitness(reported.node, row.id);
+        let effect = conditions.check(reported.node, row.id, Purpose::Serve).effect;
         let leads = row.primary.as_ref() == Some(reported.node);
         let known = row.role_of(reported.node).is_some();
         (
             reported.held.filling,
             Reverse(position),
             Reverse(reported.held.vectors),
-            fitness,
+            effect,
             !leads,
             !known,
             reported.node,

@@ -18,18 +18,18 @@ use crate::metadata::Metadata;
 
 /// Returns the shards on `node` whose fault is shared, sorted by id.
 pub(super) fn of(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<ShardId> {
-    let troubles = view.liveness.troubles();
-    if troubles.failing(node).next().is_none() && errors(view, node).is_empty() {
+    let conditions = view.conditions(state);
+    if conditions.failing_on(node).next().is_none() && errors(view, node).is_empty() {
         return Vec::new();
     }
     let has_error = |node: &NodeId, id: CollectionId| errors(view, node).iter().any(|error| error.id == id);
     let cause = |node: &NodeId, shard| {
-        troubles.copy(node, shard).filter(|one| may_be_shared(one)).map(|one| one.cause)
+        conditions.failure(node, shard).filter(|one| may_be_shared(one)).map(|one| one.cause)
     };
     let has_fault = |node: &NodeId, id: CollectionId| {
         has_error(node, id)
-            || troubles
-                .failing(node)
+            || conditions
+                .failing_on(node)
                 .any(|(shard, one)| may_be_shared(one) && state.collection_of(shard) == id)
     };
     let (mut shared, mut known) = (Vec::new(), BTreeMap::new());
@@ -53,7 +53,7 @@ pub(super) fn of(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<Shar
 
 /// A full or stalled disk is a fault of the node, whatever the other nodes report.
 fn may_be_shared(failing: &Failing) -> bool {
-    failing.is_certain() && !matches!(failing.cause, CopyFault::DiskFull | CopyFault::Stalled)
+    !matches!(failing.cause, CopyFault::DiskFull | CopyFault::Stalled)
 }
 
 fn errors<'a>(view: &'a LeaderView, node: &NodeId) -> &'a [CollectionError] {

@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
-use crate::leader_view::{Divisibility, LeaderView, MIN_KEYS, Now, SplitLimits};
+use crate::leader_view::{Divisibility, LeaderView, MIN_KEYS, Now, Purpose, SplitLimits};
 use crate::metadata::{ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 use crate::text::{bytes, bytes_needed};
@@ -95,11 +95,10 @@ fn interruption(state: &Metadata, view: &LeaderView, shard: &ShardRow) -> Option
     if let Some(migration) = shard.migration {
         return Some(format!("the end of migration {migration}"));
     }
-    let down = shard.copies().find(|node| !state.is_alive(node)).map(|node| format!("{node}, which is down"));
-    let stalled = || {
-        shard.copies().find(|node| view.is_stalled(node)).map(|node| format!("{node}, whose disk is stalled"))
-    };
-    down.or_else(stalled)
+    let refusal = |node| Some((node, view.conditions(state).refusal(node, shard.id, Purpose::Split)?));
+    let refused = shard.copies().filter_map(refusal).min_by_key(|(_, condition)| condition.cause);
+    refused
+        .map(|(node, condition)| format!("{node}, which {}", condition.sentence()))
         .or_else(|| (shard.lost || shard.founding).then(|| "a primary that serves".to_owned()))
 }
 

@@ -1,7 +1,7 @@
 //! Hands the role of an *unfit* primary over to another in-sync copy.
 //!
-//! An unfit primary is on a live node, but can't serve: its storage or its index fails, or other nodes can't reach that node
-//! ([`crate::leader_view`], "fitness"). The handover is a repair, so it starts at once and needs no plan. The handover also
+//! An unfit primary is on a live node, but the table of conditions refuses it for [`Purpose::KeepPrimary`], for example because its
+//! storage fails. The handover is a repair, so it starts at once and needs no plan. The handover also
 //! ignores three things that delay other migrations: an operator's pause, the waiting time after the shard's last move, and the
 //! limits on concurrent migrations.
 //!
@@ -19,18 +19,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::verdicts::led_by;
-use crate::leader_view::{LeaderView, Now};
+use crate::leader_view::{Cause, LeaderView, Now, Purpose};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};
 use crate::migration::Answering;
 
 /// How long a shard waits after a failed hand-over.
 const RETRY_MS: u64 = 2_000;
-
-/// A disk with a longer recent wait may be about to stall. Data nodes count a call as slow from the same time on.
-const SLOW_DISK_MS: u64 = 500;
 
 /// The changes that replace unfit primaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,11 +45,9 @@ impl Handovers {
         let mut handovers = Self::default();
         let mut led = BTreeMap::new();
         let mut failed = None;
-        for shard in leader_view.badly_led(metadata) {
-            let Some(primary) = shard.primary.as_ref().filter(|primary| answering.is_alive(primary)) else {
-                // A failover is due.
-                continue;
-            };
+        let conditions = answering.conditions(leader_view);
+        for (shard, condition) in conditions.refused_primaries() {
+            let Some(primary) = shard.primary.as_ref().filter(|_| !shard.founding) else { continue };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
             // Without a better copy, an unfit primary may still serve some requests.
             let Some(candidate) = best_candidate(answering, leader_view, shard, &led) else { continue };
@@ -67,10 +62,9 @@ impl Handovers {
                 continue;
             }
             *led.entry(candidate.clone()).or_insert_with(|| metadata.primaries_of(&candidate)) += 1;
-            let why = leader_view.fault(primary, shard.id).map_or(String::new(), |fault| fault.sentence());
-            handovers.hand_over(shard, migration, candidate, format!("{primary} {why}"));
+            handovers.hand_over(shard, migration, candidate, format!("{primary} {}", condition.sentence()));
         }
-        for node in leader_view.stalled(metadata) {
+        for (node, _) in conditions.nodes(Cause::Stalled) {
             if answering.is_alive(node) && metadata.is_fenced_by_copies(node) {
                 handovers.fail_over_unopened(answering, leader_view, node, &mut led);
             }
@@ -143,16 +137,17 @@ fn best_candidate(
     led: &BTreeMap<NodeId, u64>,
 ) -> Option<NodeId> {
     let metadata = answering.metadata;
-    let fit = leader_view.fit_heirs(shard, |node| answering.is_alive(node));
-    let fit = fit.filter(|node| shard.full_copies().any(|copy| copy == *node));
+    let conditions = answering.conditions(leader_view);
+    let fit = conditions.candidates(shard).filter(|node| shard.full_copies().any(|copy| copy == *node));
     let rank = |node: &&NodeId| {
-        let stays = metadata.node(node).is_some_and(|row| row.intent == Intent::Schedulable);
         let position = leader_view.nodes.get(*node).and_then(|reported| reported.position(shard.id));
         let leads = led.get(*node).copied().unwrap_or_else(|| metadata.primaries_of(node));
-        let is_slow =
-            leader_view.report(node).disk.as_ref().is_some_and(|disk| disk.slowest_ms > SLOW_DISK_MS);
-        let is_cold = leader_view.is_cold(node, shard.id);
-        (is_slow, is_cold, !stays, Reverse(position.unwrap_or_default()), leads, (*node).clone())
+        (
+            conditions.check(node, shard.id, Purpose::Promote).rank(),
+            Reverse(position.unwrap_or_default()),
+            leads,
+            (*node).clone(),
+        )
     };
     fit.min_by_key(rank).cloned()
 }
@@ -165,7 +160,7 @@ fn must_be_aborted(
     row: &MigrationRow,
 ) -> bool {
     let is_repair = || {
-        let mut fit = leader_view.fit_heirs(shard, |node| answering.is_alive(node));
+        let mut fit = answering.conditions(leader_view).candidates(shard);
         row.kind == MigrationKind::Promote && fit.any(|candidate| row.to.as_ref() == Some(candidate))
     };
     match row.phase {

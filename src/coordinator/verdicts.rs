@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
 use super::minority::majority_among;
-use crate::leader_view::{LeaderView, Now};
+use crate::leader_view::{LeaderView, Now, Purpose};
 use crate::metadata::{Change, MAX_BATCH, Metadata, ShardRow};
 use crate::migration::Answering;
 
@@ -64,7 +64,7 @@ impl Verdicts {
             let is_late = || leader_view.liveness.is_suspect(node, now.boot_ms);
             !answering.is_alive(node) || (is_on(Mutant::FailoverOfLivePrimary) && is_late())
         };
-        let is_suspected = |node: &NodeId| leader_view.liveness.suspicions().is_suspected(node);
+        let is_suspected = |node: &NodeId| answering.conditions(leader_view).is_suspected(node);
         let failed =
             metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node) || is_suspected(node));
         let mut led: Vec<ShardId> = failed.flat_map(|node| led_by(metadata, node)).collect();
@@ -78,7 +78,7 @@ impl Verdicts {
             // A primary that is only suspected may still work, so it is not replaced by a copy that is suspected too.
             let may_take_over =
                 |to: &NodeId| answering.is_alive(to) && (!is_suspected(to) || counts_as_down(primary));
-            failover(metadata, may_take_over, leader_view, shard, &mut primaries)
+            failover(&answering, may_take_over, leader_view, shard, &mut primaries)
         });
         let mut failovers: Vec<Change> = due.take(MAX_FAILOVERS).collect();
         for (node, unreached) in leader_view.liveness.suspicions().broken_links() {
@@ -92,9 +92,9 @@ impl Verdicts {
             }
             let led = led_by(metadata, node).filter_map(|id| metadata.shard(id));
             let due = led.filter(|shard| !shard.founding && !shard.lost).filter_map(|shard| {
-                let majority = majority_among(leader_view, shard, unreached)?;
+                let majority = majority_among(metadata, leader_view, shard, unreached)?;
                 let may_take_over = |to: &NodeId| answering.is_alive(to) && majority.contains(&to);
-                failover(metadata, may_take_over, leader_view, shard, &mut primaries)
+                failover(&answering, may_take_over, leader_view, shard, &mut primaries)
             });
             failovers.extend(due.take(MAX_FAILOVERS - failovers.len()));
         }
@@ -113,19 +113,20 @@ pub(super) fn led_by(metadata: &Metadata, node: &NodeId) -> impl Iterator<Item =
     led.map(|(shard, _)| shard)
 }
 
-/// Picks the new primary among the in-sync copies that may take over. Prefers a copy that is not suspected, then a fit one, then
-/// one whose index is ready, then the target of a promotion or hand-over, then the highest reported position, then the target of
+/// Picks the new primary among the in-sync copies that may take over. Prefers the copy in the best condition,
+/// then the target of a promotion or hand-over, then the highest reported position, then the target of
 /// any other migration, then the fewest primaries.
 ///
 /// Every in-sync copy has all acknowledged writes, so a lower position usually means only an older heartbeat. If the target's disk
 /// was rolled back undetected, the target yields to a copy with a longer log (docs/reference/protocol.md, "Yielding").
 fn failover(
-    metadata: &Metadata,
+    answering: &Answering<'_>,
     may_take_over: impl Fn(&NodeId) -> bool,
     leader_view: &LeaderView,
     shard: &ShardRow,
     primaries: &mut BTreeMap<NodeId, u64>,
 ) -> Option<Change> {
+    let (metadata, conditions) = (answering.metadata, answering.conditions(leader_view));
     let migration = shard.migration.and_then(|id| metadata.migration(id));
     let target = migration.and_then(|row| row.to.as_ref());
     let transfers_role =
@@ -134,11 +135,9 @@ fn failover(
     let rank = |node: &&NodeId| {
         let position = leader_view.nodes.get(*node).and_then(|last| last.position(shard.id));
         let is_target = target == Some(*node);
-        let fitness =
-            (leader_view.liveness.suspicions().is_suspected(node), leader_view.fitness(node, shard.id));
+        let judgement = conditions.check(node, shard.id, Purpose::Failover);
         let preference = (transfers_role && is_target, position.unwrap_or_default(), is_target);
-        let is_cold = leader_view.is_cold(node, shard.id);
-        (fitness, is_cold, std::cmp::Reverse(preference), count(node), (*node).clone())
+        (judgement.rank(), std::cmp::Reverse(preference), count(node), (*node).clone())
     };
     let to = shard.heirs(may_take_over).min_by_key(rank)?.clone();
     let led = count(&to) + 1;

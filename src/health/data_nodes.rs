@@ -12,7 +12,7 @@ use super::Remedy;
 use super::collections::{self, is_active, naming};
 use super::remedy::{Blockers, RAISE_WATERMARK};
 use super::targets::Targets;
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Cause, LeaderView};
 use crate::metadata::{Metadata, NodeRow};
 use crate::placement::Room;
 use crate::text::{percent, share, some};
@@ -71,11 +71,11 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
 
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
 fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
-    let has_candidate = |shard| leader_view.fit_heirs(shard, |node| state.is_alive(node)).next().is_some();
+    let conditions = leader_view.conditions(state);
+    let refused = conditions.refused_primaries().map(|(row, _)| row).filter(|row| !row.founding);
     let mut stuck: BTreeSet<ShardId> =
-        leader_view.badly_led(state).filter(|row| !has_candidate(row)).map(|row| row.id).collect();
-    let responds =
-        |node: &NodeId| state.is_alive(node) && !leader_view.liveness.suspicions().is_suspected(node);
+        refused.filter(|row| conditions.candidates(row).next().is_none()).map(|row| row.id).collect();
+    let responds = |node: &NodeId| state.is_alive(node) && !conditions.is_suspected(node);
     for node in suspected_nodes(state, leader_view) {
         let rows = state.shards_of(&node.id).filter_map(|shard| state.shard(shard));
         let led = rows.filter(|row| row.primary.as_ref() == Some(&node.id) && !row.founding && !row.lost);
@@ -99,8 +99,9 @@ fn suspected_nodes<'a>(
     leader_view: &'a LeaderView,
 ) -> impl Iterator<Item = &'a NodeRow> {
     leader_view
-        .suspected(state)
-        .filter_map(|suspected| state.node(&suspected.node))
+        .conditions(state)
+        .nodes(Cause::Suspected)
+        .filter_map(|(node, _)| state.node(node))
         .filter(|row| !row.is_down())
 }
 
@@ -122,24 +123,22 @@ fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
 
 /// Reports failing copies, with one finding per cause. `disk_stalled` covers those on stalled disks.
 fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) -> Vec<Finding> {
-    let troubles = leader_view.liveness.troubles();
-    let mut by_cause: BTreeMap<CopyFault, BTreeMap<&NodeId, String>> = BTreeMap::new();
-    let mut all_shards: BTreeMap<CopyFault, Vec<ShardId>> = BTreeMap::new();
-    for node in troubles.nodes().filter(|node| state.is_alive(node) && !leader_view.is_stalled(node)) {
-        let mut of_node: BTreeMap<CopyFault, (&str, Vec<ShardId>)> = BTreeMap::new();
-        for (shard, failing) in troubles.failing(node).filter(|(_, failing)| failing.is_certain()) {
-            of_node.entry(failing.cause).or_insert((&failing.detail, Vec::new())).1.push(shard);
-            all_shards.entry(failing.cause).or_default().push(shard);
-        }
-        for (cause, (detail, shards)) in of_node {
-            let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+    let conditions = leader_view.conditions(state);
+    // Each node has the detail of its first failing copy, and their shards.
+    type Nodes<'a> = BTreeMap<&'a NodeId, (&'a str, Vec<ShardId>)>;
+    let mut by_cause: BTreeMap<CopyFault, Nodes<'_>> = BTreeMap::new();
+    for (node, shard, failing) in conditions.failing_copies() {
+        if state.is_alive(node) && !conditions.is(node, Cause::Stalled) {
             by_cause
-                .entry(cause)
+                .entry(failing.cause)
                 .or_default()
-                .insert(node, format!("{node} (shards {}{detail})", some(shards)));
+                .entry(node)
+                .or_insert((&failing.detail, Vec::new()))
+                .1
+                .push(shard);
         }
     }
-    let finding = |(cause, nodes): (CopyFault, BTreeMap<&NodeId, String>)| {
+    let finding = |(cause, nodes): (CopyFault, Nodes<'_>)| {
         let (what, fix) = match cause {
             CopyFault::DiskFull => {
                 ("with full disks", "free disk space, and their copies recover automatically")
@@ -153,9 +152,13 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
             }
             _ => ("that can't read or write copies", "see their logs"),
         };
-        let shards = || all_shards.get(&cause).into_iter().flatten().copied();
+        let shards = || nodes.values().flat_map(|(_, shards)| shards).copied();
+        let texts = nodes.iter().map(|(node, (detail, shards))| {
+            let colon = if detail.is_empty() { "" } else { ": " };
+            format!("{node} (shards {}{colon}{detail})", some(shards))
+        });
         let status = if shards().any(|shard| is_active(state, shard)) { Degraded } else { Healthy };
-        let detail = format!("data nodes {what}: {}; {fix}{}", some(nodes.values()), naming(state, shards()));
+        let detail = format!("data nodes {what}: {}; {fix}{}", some(texts), naming(state, shards()));
         let finding = Finding::new(status, "copies_failing", detail).about(nodes.into_keys());
         match cause {
             CopyFault::Index => super::indexes::with_remedy(finding, state, leader_view),
@@ -166,12 +169,8 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
 }
 
 fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
-    let reach = leader_view.liveness.troubles().reach();
-    let certain = reach.nodes().filter(|(_, unreached)| unreached.is_certain());
-    let nodes = certain.filter_map(|(node, unreached)| {
-        let by =
-            unreached.complaints.iter().map(|complaint| format!("{}: {}", complaint.by, complaint.detail));
-        Some((node, format!("{node} at {} (tried by {})", state.node(node)?.addr, some(by))))
+    let nodes = leader_view.conditions(state).nodes(Cause::Unreachable).filter_map(|(node, condition)| {
+        Some((node, format!("{node} at {} (tried by {})", state.node(node)?.addr, some(condition.reports()))))
     });
     let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
     nodes.first()?;
@@ -185,13 +184,12 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
 
 /// Reports the nodes that can't reach others, unless `unreachable` names them already.
 fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
-    let suspicions = leader_view.liveness.suspicions();
-    let is_named = |node| leader_view.unreached(node).is_some_and(|unreached| unreached.is_certain());
+    let conditions = leader_view.conditions(state);
+    let nodes = conditions
+        .nodes(Cause::CutOff)
+        .filter(|(node, _)| state.is_alive(node) && !conditions.is(node, Cause::Unreachable));
     let nodes =
-        suspicions.nodes().filter(|node| state.is_alive(node) && !is_named(*node)).filter_map(|node| {
-            let suspicion = suspicions.get(node).filter(|suspicion| suspicion.is_cut_off)?;
-            Some((node, format!("{node} (tried {})", some(&suspicion.reporters))))
-        });
+        nodes.map(|(node, condition)| (node, format!("{node} (tried {})", some(condition.reports()))));
     let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
     nodes.first()?;
     let detail = format!(
@@ -215,7 +213,7 @@ fn with_network_remedy(state: &Metadata, finding: Finding, blockers: &Blockers<'
 }
 
 fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
-    let mut disputed = leader_view.liveness.troubles().reach().disputed().peekable();
+    let mut disputed = leader_view.liveness.disputed_links().peekable();
     disputed.peek()?;
     let links = disputed
         .map(|complaint| format!("{} cannot reach {} ({})", complaint.by, complaint.of, complaint.detail));

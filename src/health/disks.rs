@@ -1,13 +1,12 @@
 //! Reports the data nodes whose disks are stalled, and those whose disks are very slow without being stalled.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::DiskReport;
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::collections::{is_active, naming};
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Cause, LeaderView};
 use crate::metadata::Metadata;
 use crate::text::{duration, some};
 
@@ -16,13 +15,14 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> impl Iterator<Ite
 }
 
 fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
-    let nodes: Vec<&NodeId> = view.stalled(state).collect();
+    let stalled = view.conditions(state).nodes(Cause::Stalled).map(|(node, _)| node);
+    let nodes: Vec<&NodeId> = stalled.filter(|node| state.is_alive(node)).collect();
     nodes.first()?;
     let mut detail = format!(
         "data nodes whose disks hang, or are far slower than the others: {}",
         some(nodes.iter().map(|node| describe(view, node)))
     );
-    let only_there = shards_only_on_stalled(state, view, &nodes);
+    let only_there = shards_only_on_stalled(state, &nodes);
     let Some(first) = only_there.first() else {
         let advice = format!(
             "Check their disks. Other copies take over, and the nodes come back by themselves once their disks \
@@ -44,8 +44,8 @@ fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
 }
 
 /// Returns the active shards whose live in-sync copies are all on stalled disks, sorted by id.
-fn shards_only_on_stalled(state: &Metadata, view: &LeaderView, stalled: &[&NodeId]) -> Vec<ShardId> {
-    let works = |node: &NodeId| state.is_alive(node) && !view.is_stalled(node);
+fn shards_only_on_stalled(state: &Metadata, stalled: &[&NodeId]) -> Vec<ShardId> {
+    let works = |node: &NodeId| state.is_alive(node) && stalled.binary_search(&node).is_err();
     let in_sync_on = |node: &NodeId, shard: ShardId| {
         state.shard(shard).filter(|row| !row.lost && row.in_sync.contains(node) && is_active(state, shard))
     };
@@ -60,10 +60,11 @@ fn shards_only_on_stalled(state: &Metadata, view: &LeaderView, stalled: &[&NodeI
 }
 
 fn slow(state: &Metadata, view: &LeaderView) -> Option<Finding> {
-    let is_slow = |disk: &DiskReport| !disk.stalled && disk.slowest_ms >= DiskReport::HUNG_MS;
+    let conditions = view.conditions(state);
+    let is_slow =
+        |node: &&NodeId| conditions.is(node, Cause::SlowDisk) && !conditions.is(node, Cause::Stalled);
     let alive = state.nodes().filter(|row| !row.is_down()).map(|row| &row.id);
-    let nodes: Vec<&NodeId> =
-        alive.filter(|node| view.report(node).disk.as_ref().is_some_and(is_slow)).collect();
+    let nodes: Vec<&NodeId> = alive.filter(is_slow).collect();
     nodes.first()?;
     let detail = format!(
         "data nodes that recently waited seconds for their disks, so requests are slow or fail: {}; they keep their \

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{Intent, Plan};
 
 use super::collections::{argument, has_named, label};
 use crate::coordinator::release;
-use crate::leader_view::{Fitness, LeaderView, Unreached};
+use crate::leader_view::{LeaderView, Purpose};
 use crate::metadata::collections::Exclusion;
 use crate::metadata::{Metadata, NodeRow, RejectionCode, ShardRow};
 use crate::placement::{self, LoadMoves, PlanOptions, Room};
@@ -177,14 +177,15 @@ impl<'a> Shortage<'a> {
         if shard.lost || !shard.in_sync.iter().any(is_alive) {
             return self.sourceless.push(shard.id);
         }
-        let view = self.leader_view;
-        let has_candidate = view.fit_heirs(shard, is_alive).next().is_some();
-        let is_unreached = |node: &NodeId| view.unreached(node).is_some_and(Unreached::is_certain);
+        let conditions = self.leader_view.conditions(self.state);
+        let has_candidate = conditions.candidates(shard).next().is_some();
+        let is_unreached =
+            |node: &NodeId| is_alive(node) && conditions.refuses(node, shard.id, Purpose::Send);
         if shard.primary.as_ref().is_some_and(is_unreached) && !has_candidate {
             return self.unreachable.push(shard.id);
         }
         let stays = |node: &NodeId| {
-            is_alive(node) && !(has_candidate && view.fitness(node, shard.id) == Fitness::Unfit)
+            is_alive(node) && !(has_candidate && conditions.refuses(node, shard.id, Purpose::KeepPrimary))
         };
         if shard.founding || !shard.primary.as_ref().is_some_and(stays) {
             return self.busy.push(shard.id);
@@ -212,9 +213,8 @@ impl<'a> Shortage<'a> {
             Intent::Draining | Intent::Drained => Obstacle::Draining,
             Intent::Maintenance => Obstacle::Maintenance,
             Intent::Schedulable if node.is_down() => Obstacle::Down,
-            Intent::Schedulable if self.leader_view.is_unfit(&node.id) => Obstacle::Unhealthy,
             Intent::Schedulable
-                if self.leader_view.apart_from_primary(shard).any(|apart| *apart == node.id) =>
+                if !self.leader_view.conditions(self.state).allows(&node.id, shard.id, Purpose::Receive) =>
             {
                 Obstacle::Unhealthy
             }

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Cause, LeaderView, Purpose};
 use crate::metadata::Metadata;
 use crate::text::some;
 
@@ -46,19 +46,19 @@ pub(super) fn mixed_versions(state: &Metadata, leader_view: &LeaderView) -> Opti
 
 /// Adds the remedy to a finding about failing indexes. It is no drain, since the same program may fail on the next node too.
 pub(super) fn with_remedy(mut finding: Finding, state: &Metadata, leader_view: &LeaderView) -> Finding {
-    let troubles = leader_view.liveness.troubles();
+    let conditions = leader_view.conditions(state);
     let failing_row = |node: &NodeId, shard: ShardId| {
-        let copy =
-            troubles.copy(node, shard).filter(|copy| copy.cause == CopyFault::Index && copy.is_certain())?;
+        let copy = conditions.failure(node, shard).filter(|copy| copy.cause == CopyFault::Index)?;
         copy.detail.split_once(AFTER_KEY).map(|(row, _)| row)
     };
     let (mut faulty_nodes, mut with_bad_rows) = (BTreeSet::new(), BTreeSet::new());
     for node in &finding.nodes {
-        for shard in troubles.failing(node).filter_map(|(shard, _)| state.shard(shard)) {
+        for shard in conditions.failing_on(node).filter_map(|(shard, _)| state.shard(shard)) {
             let Some(row) = failing_row(node, shard.id) else { continue };
             let has_indexed = |other: &NodeId| {
-                let is_reported = state.is_alive(other) && leader_view.report(other).indexes.is_some();
-                is_reported && leader_view.works(other, shard.id) && !leader_view.is_cold(other, shard.id)
+                leader_view.report(other).indexes.is_some()
+                    && conditions.allows(other, shard.id, Purpose::Promote)
+                    && conditions.confirmed(other, shard.id, Cause::Cold).is_none()
             };
             if shard.in_sync.iter().any(has_indexed) {
                 faulty_nodes.insert(node.clone());

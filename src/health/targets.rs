@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::Intent;
 
-use crate::leader_view::LeaderView;
+use crate::leader_view::{LeaderView, Purpose, Scope};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow};
 use crate::placement::Room;
@@ -19,18 +19,14 @@ pub(crate) struct Targets {
 
 impl Targets {
     pub(super) fn count(state: &Metadata, leader_view: &LeaderView) -> Self {
-        let (room, troubles) =
-            (Room::of(state, leader_view, state.policy()), leader_view.liveness.troubles());
-        let open = state
-            .nodes()
-            .filter(|row| !row.is_down() && row.intent == Intent::Schedulable && row.capacity.0 > 0);
-        let fit = open.filter(|row| !leader_view.is_unfit(&row.id));
+        let (room, conditions) =
+            (Room::of(state, leader_view, state.policy()), leader_view.conditions(state));
+        let open = state.nodes().filter(|row| row.intent == Intent::Schedulable && row.capacity.0 > 0);
+        let fit = open.filter(|row| conditions.allows(&row.id, Scope::Node, Purpose::Receive));
         let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
         // A failing copy keeps its node only from the copies of the same collection.
-        let failing: BTreeSet<_> = troubles
-            .nodes()
-            .flat_map(|node| troubles.failing(node).map(move |(shard, _)| (node, state.collection_of(shard))))
-            .collect();
+        let failing: BTreeSet<_> =
+            conditions.failing_copies().map(|(node, shard, _)| (node, state.collection_of(shard))).collect();
         let count = |id| {
             nodes
                 .iter()

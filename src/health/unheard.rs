@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Intent, Member, MemberRole};
 
 use super::{Remedy, control_nodes};
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Cause, LeaderView};
 use crate::metadata::{Metadata, NodeRow};
 use crate::text::{duration, some};
 
@@ -61,9 +61,9 @@ pub(crate) fn of_control_nodes(leader: &NodeId, members: &[Member]) -> Option<Fi
 pub(crate) fn of_links(state: &Metadata, view: &LeaderView, led_for_ms: u64) -> Option<Finding> {
     let judged_ms = state.founded()?.settings.heartbeat_interval_ms.saturating_mul(LINKS_JUDGED_INTERVALS);
     let is_open = |(by, of): &(&NodeId, &NodeId)| {
-        state.is_alive(by) && state.is_alive(of) && !view.unreached(of).is_some_and(|of| of.is_certain())
+        state.is_alive(by) && state.is_alive(of) && !view.conditions(state).is(of, Cause::Unreachable)
     };
-    let mut links = view.liveness.troubles().failing_links().filter(is_open).peekable();
+    let mut links = view.liveness.failing_links().filter(is_open).peekable();
     links.peek().filter(|_| led_for_ms < judged_ms)?;
     let links = some(links.map(|(by, of)| format!("{by} cannot reach {of}")));
     let detail = format!("the new leader is still checking reports of failing links: {links}");

@@ -7,9 +7,9 @@
 //! writes. So such a migration goes ahead if the primary is about as cold, or after half of that timeout without progress.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{CopyFault, FullHeartbeat, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, MigrationKind, Phase};
 
-use super::{Fault, Fitness, LeaderView};
+use super::{Cause, LeaderView, Purpose};
 use crate::metadata::{Metadata, MigrationRow, ShardRow};
 use crate::node_report::NodeReport;
 use crate::text;
@@ -59,7 +59,8 @@ impl LeaderView {
             }
             None => return None,
         };
-        let fault = self.fault(to, shard).map(|fault| format!(", and {to} {}", fault.sentence()));
+        let fault = self.conditions(metadata).obstacle(to, shard, Purpose::Serve);
+        let fault = fault.map(|fault| format!(", and {to} {}", fault.sentence()));
         Some(format!("the index of shard {shard} on {to} is not ready: {state}{}", fault.unwrap_or_default()))
     }
 
@@ -78,11 +79,6 @@ impl LeaderView {
     pub(crate) fn index_bytes(&self, shard: &ShardRow) -> u64 {
         let sizes = shard.full_copies().filter_map(|node| self.report(node).index_bytes.get(&shard.id));
         sizes.copied().max().unwrap_or(0)
-    }
-
-    /// Returns whether the node's index of the shard is not ready.
-    pub(crate) fn is_cold(&self, node: &NodeId, shard: ShardId) -> bool {
-        self.report(node).index_backlog(shard).is_some()
     }
 
     /// Returns whether the target can scan, and a longer wait for its index would gain little.
@@ -105,13 +101,15 @@ impl LeaderView {
         if self.may_stay_cold(metadata, row, shard) {
             return true;
         }
+        let conditions = self.conditions(metadata);
         if row.kind == MigrationKind::Promote {
-            return self.fitness(from, shard.id) == Fitness::Unfit && self.works(to, shard.id);
+            return conditions.refuses(from, shard.id, Purpose::KeepPrimary)
+                && conditions.allows(to, shard.id, Purpose::Promote);
         }
         // A row that breaks every index would otherwise block a drain.
-        let fault = shard.primary.as_ref().and_then(|primary| self.fault(primary, shard.id));
-        let fails_already = matches!(fault, Some(Fault::Failing(copy)) if copy.cause == CopyFault::Index && copy.is_certain());
-        fails_already || !metadata.is_alive(from) || !shard.in_sync.contains(from)
+        let fault =
+            shard.primary.as_ref().and_then(|node| conditions.confirmed(node, shard.id, Cause::Index));
+        fault.is_some() || !metadata.is_alive(from) || !shard.in_sync.contains(from)
     }
 }
 

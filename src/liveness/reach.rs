@@ -105,8 +105,8 @@ struct Disputed {
 
 impl Reach {
     /// Returns the nodes that are unreachable or doubtful.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = (&NodeId, &Unreached)> {
-        self.nodes.iter()
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.nodes.keys()
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&Unreached> {

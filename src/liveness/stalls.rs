@@ -21,7 +21,7 @@ use crate::metadata::Metadata;
 
 /// A disk that is stalled, or recently was.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Stall {
+pub(super) struct Stall {
     incarnation: Incarnation,
     since_ms: u64,
     /// The age of the first report at the last evaluation.
@@ -32,22 +32,22 @@ pub(crate) struct Stall {
 
 impl Stall {
     /// Returns whether the disk is stalled now, and not only doubtful.
-    pub(crate) fn is_certain(&self) -> bool {
+    pub(super) fn is_certain(&self) -> bool {
         self.failing.is_certain()
     }
 }
 
 /// The stalls of all data nodes. Nothing is stored for a node with a working disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Stalls(BTreeMap<NodeId, Stall>);
+pub(super) struct Stalls(BTreeMap<NodeId, Stall>);
 
 impl Stalls {
-    pub(crate) fn get(&self, node: &NodeId) -> Option<&Stall> {
+    pub(super) fn get(&self, node: &NodeId) -> Option<&Stall> {
         self.0.get(node)
     }
 
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = (&NodeId, &Stall)> {
-        self.0.iter()
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.0.keys()
     }
 
     pub(super) fn is_empty(&self) -> bool {

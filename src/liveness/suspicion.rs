@@ -157,23 +157,18 @@ pub(crate) struct Suspicions {
 
 impl Suspicions {
     /// Returns the node's record if it is suspected or in its cooldown.
-    pub(crate) fn get(&self, node: &NodeId) -> Option<&Suspicion> {
+    pub(super) fn get(&self, node: &NodeId) -> Option<&Suspicion> {
         self.nodes.get(node).filter(|known| known.is_current() || known.cooldown_ms > 0)
     }
 
     /// Returns the nodes that are suspected or in their cooldown.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.nodes.keys().filter(|node| self.get(node).is_some())
     }
 
     /// Returns whether the node is suspected now.
-    pub(crate) fn is_suspected(&self, node: &NodeId) -> bool {
+    pub(super) fn is_suspected(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(Suspicion::is_current)
-    }
-
-    /// Returns whether the node is suspected of having failed, and not only of being cut off.
-    pub(crate) fn has_failed(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|known| known.is_current() && !known.is_cut_off)
     }
 
     /// Returns whether `of` is suspected, by evidence that holds even if `by` is cut off. A node that is cut off finds all

@@ -31,12 +31,12 @@ pub(crate) struct Failing {
 
 impl Failing {
     /// Returns whether the copy is failing now, and not only doubtful.
-    pub(crate) fn is_certain(&self) -> bool {
+    pub(super) fn is_certain(&self) -> bool {
         self.ended_ms.is_none()
     }
 
     /// Returns whether the cause is a resource shortage that would affect any copy on the node.
-    pub(crate) fn is_shortage(&self) -> bool {
+    pub(super) fn is_shortage(&self) -> bool {
         matches!(self.cause, CopyFault::DiskFull | CopyFault::OpenFiles)
     }
 }
@@ -51,35 +51,30 @@ struct NodeTrouble {
 
 /// All data nodes' reported faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Troubles {
+pub(super) struct Troubles {
     by_node: BTreeMap<NodeId, NodeTrouble>,
     pub(super) reach: Reach,
 }
 
 impl Troubles {
     /// Returns the copies on `node` that fail or recently failed.
-    pub(crate) fn failing(&self, node: &NodeId) -> impl Iterator<Item = (ShardId, &Failing)> {
+    pub(super) fn failing(&self, node: &NodeId) -> impl Iterator<Item = (ShardId, &Failing)> + use<'_> {
         let trouble = self.by_node.get(node).into_iter();
         trouble.flat_map(|trouble| trouble.failing.iter()).map(|(shard, failing)| (*shard, failing))
     }
 
     /// Returns the nodes that have such copies.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.by_node.iter().filter(|(_, trouble)| !trouble.failing.is_empty()).map(|(node, _)| node)
     }
 
-    pub(crate) fn copy(&self, node: &NodeId, shard: ShardId) -> Option<&Failing> {
+    pub(super) fn copy(&self, node: &NodeId, shard: ShardId) -> Option<&Failing> {
         self.by_node.get(node)?.failing.get(&shard)
     }
 
     /// Returns each reporter with each node that it can't reach, whether or not the report is confirmed.
-    pub(crate) fn failing_links(&self) -> impl Iterator<Item = (&NodeId, &NodeId)> {
+    pub(super) fn failing_links(&self) -> impl Iterator<Item = (&NodeId, &NodeId)> {
         self.by_node.iter().flat_map(|(by, trouble)| trouble.unreachable.iter().map(move |of| (by, &of.node)))
-    }
-
-    /// Returns the reachability of the data nodes.
-    pub(crate) fn reach(&self) -> &Reach {
-        &self.reach
     }
 
     /// Records the faults that the node's incarnation reports now. Returns whether they changed.

@@ -4,7 +4,7 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::MigrationKind;
 
-use crate::leader_view::{Fitness, LeaderView, Now};
+use crate::leader_view::{LeaderView, Now, Purpose};
 use crate::metadata::{Metadata, MigrationRow, ShardRow};
 
 /// Why a queued removal must not start.
@@ -26,8 +26,7 @@ pub(crate) fn hold(
 ) -> Option<Hold> {
     let works = |node: &&NodeId| {
         shard.in_sync.contains(node)
-            && metadata.is_alive(node)
-            && leader_view.fitness(node, shard.id) == Fitness::Fit
+            && leader_view.conditions(metadata).allows(node, shard.id, Purpose::Serve)
     };
     let from = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove).filter(works)?;
     let staying = || shard.full_copies().filter(|node| *node != from).filter(works);

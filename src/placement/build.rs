@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{HeldShard, Intent, MigrationKind, Rebalanc
 
 use super::free_space::Room;
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
-use crate::leader_view::{Fitness, LastHeartbeat, LeaderView, Unreached};
+use crate::leader_view::{Cause, Conditions, Effect, LastHeartbeat, LeaderView, Purpose, Scope};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow, ShardRow, Verdict};
 
@@ -50,9 +50,10 @@ pub(super) fn is_mass_cut_off(
     policy: &RebalancePolicy,
 ) -> bool {
     let cut_off = metadata.nodes_in_use().filter(|node| {
-        let unreached_ms = leader_view.unreached(&node.id).map(|unreached| unreached.age_ms);
-        let mut ages_ms = unreached_ms.into_iter().chain(leader_view.stalled_for_ms(&node.id));
-        ages_ms.any(|age_ms| age_ms < policy.mass_failure_hold_ms)
+        let condition = leader_view.conditions(metadata).obstacle(&node.id, Scope::Node, Purpose::HoldRows);
+        condition
+            .and_then(|condition| condition.age_ms)
+            .is_some_and(|age_ms| age_ms < policy.mass_failure_hold_ms)
     });
     is_share(cut_off.count() as u64, metadata.nodes_in_use().count() as u64, policy)
 }
@@ -261,7 +262,11 @@ impl ShardSpec {
     }
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    pub(super) fn conditions(&self) -> Conditions<'a> {
+        self.leader_view.conditions(self.metadata)
+    }
+
     fn node_spec(
         &self,
         node: &NodeRow,
@@ -270,9 +275,7 @@ impl Source<'_> {
         is_held_back: bool,
     ) -> NodeSpec {
         let is_over = |room: &Room<'_>| room.is_full(node);
-        let is_full = node.capacity.0 == 0
-            || room.is_some_and(is_over)
-            || self.leader_view.shortage(&node.id).is_some();
+        let is_full = node.capacity.0 == 0 || room.is_some_and(is_over);
         let is_draining = self.assume_draining == Some(&node.id);
         let usage = match (node.verdict, node.intent) {
             (Verdict::Down { .. }, Intent::Maintenance) => NodeUse::Away,
@@ -292,7 +295,7 @@ impl Source<'_> {
             (Verdict::Alive, Intent::Maintenance) => NodeUse::Maintenance,
             (Verdict::Alive, Intent::Schedulable) => {
                 let usual = if is_full { NodeUse::Full } else { NodeUse::Open };
-                self.use_despite_fault(&node.id, is_held_back).unwrap_or(usual)
+                self.use_despite_condition(&node.id, is_held_back).unwrap_or(usual)
             }
         };
         NodeSpec {
@@ -303,17 +306,19 @@ impl Source<'_> {
         }
     }
 
-    /// Returns the use of a live node that is unreachable or stalled, or recently was.
-    fn use_despite_fault(&self, node: &NodeId, is_held_back: bool) -> Option<NodeUse> {
-        let is_grace_over = |age_ms: u64| age_ms >= self.policy.down_grace_ms && !is_held_back;
-        let unreached = self.leader_view.unreached(node);
-        if unreached.is_some_and(|unreached| unreached.is_certain() && is_grace_over(unreached.age_ms)) {
-            Some(NodeUse::CutOff)
-        } else if self.leader_view.stalled_for_ms(node).is_some_and(is_grace_over) {
-            Some(NodeUse::Stalled)
-        } else {
-            (unreached.is_some() || self.leader_view.stall(node).is_some()).then_some(NodeUse::Away)
+    /// Returns the use of a live node that has a condition which keeps new copies away.
+    fn use_despite_condition(&self, node: &NodeId, is_held_back: bool) -> Option<NodeUse> {
+        let conditions = self.conditions();
+        if conditions.check(node, Scope::Node, Purpose::Receive).effect == Effect::Allow {
+            return None;
         }
+        let lost = conditions.refusal(node, Scope::Node, Purpose::HoldRows);
+        Some(match lost.filter(|lost| lost.age_ms >= Some(self.policy.down_grace_ms) && !is_held_back) {
+            Some(lost) if lost.cause == Cause::Stalled => NodeUse::Stalled,
+            Some(_) => NodeUse::CutOff,
+            None if conditions.allows(node, Scope::Node, Purpose::Promote) => NodeUse::Full,
+            None => NodeUse::Away,
+        })
     }
 
     /// Returns whether the node is up, and its current incarnation has listed all its copies.
@@ -343,7 +348,7 @@ impl Source<'_> {
             .filter_map(|(id, status, own)| Some((id, (status, collection_ids.binary_search(&own).ok()?))))
             .unzip();
         let gathered = Gathered::of(self, nodes, &ids, factors.iter().copied().max().unwrap_or(0));
-        let ailing = self.leader_view.ailing(self.metadata);
+        let ailing = self.conditions().ailing();
         let spec = |(place, (id, (status, collection))): (usize, (&ShardId, &(ShardStatus, usize)))| {
             // An active shard has the wanted number of in-sync copies on live nodes, so each gathered copy is in sync.
             let is_whole = *status == ShardStatus::Active && !ailing.contains(id);
@@ -371,15 +376,15 @@ impl Source<'_> {
 
     fn shard_spec(&self, shard: &ShardRow, nodes: &[NodeId]) -> ShardSpec {
         let usage = self.shard_use(shard);
-        let is_fit = |node: &NodeId| self.leader_view.fitness(node, shard.id) == Fitness::Fit;
+        let conditions = self.conditions();
         let copy = |node: &NodeId| {
-            let in_sync = shard.in_sync.contains(node) && is_fit(node);
+            let in_sync = shard.in_sync.contains(node) && conditions.allows(node, shard.id, Purpose::Serve);
             Some(Copy { node: index(nodes, node)?, in_sync })
         };
         let mut copies: Copies = shard.full_copies().filter_map(copy).collect();
-        let failing = shard.learners.iter().filter(|node| !self.leader_view.works(node, shard.id));
-        let apart = self.leader_view.apart_from_primary(shard);
-        let barred = failing.chain(apart).filter_map(|node| index(nodes, node)).collect();
+        let failing =
+            shard.learners.iter().filter(|node| !conditions.allows(node, shard.id, Purpose::Promote));
+        let barred = failing.chain(conditions.barred(shard)).filter_map(|node| index(nodes, node)).collect();
         let mut idle: Vec<NodeIndex> = shard.learners.iter().filter_map(|node| index(nodes, node)).collect();
         if let Some(migration) = shard.migration.and_then(|id| self.metadata.migration(id)) {
             let from = migration.from.as_ref().and_then(|node| index(nodes, node));
@@ -396,9 +401,8 @@ impl Source<'_> {
     fn shard_use(&self, shard: &ShardRow) -> ShardUse {
         let Some(primary) = &shard.primary else { return ShardUse::Unassigned };
         let alive = |node: &NodeId| self.metadata.is_alive(node);
-        let is_reached = |node: &NodeId| {
-            alive(node) && !self.leader_view.unreached(node).is_some_and(Unreached::is_certain)
-        };
+        let conditions = self.conditions();
+        let is_reached = |node: &NodeId| !conditions.refuses(node, shard.id, Purpose::Send);
         if shard.founding {
             // If none of its nodes is alive, reassign it: it has never accepted a write.
             return if shard.copies().any(alive) { ShardUse::Initializing } else { ShardUse::Unassigned };
@@ -406,8 +410,8 @@ impl Source<'_> {
         if shard.lost || !shard.in_sync.iter().any(is_reached) {
             return ShardUse::Unavailable;
         }
-        let is_unfit = self.leader_view.fitness(primary, shard.id) == Fitness::Unfit;
-        let has_candidate = || self.leader_view.fit_heirs(shard, alive).next().is_some();
+        let is_unfit = conditions.refuses(primary, shard.id, Purpose::KeepPrimary);
+        let has_candidate = || conditions.candidates(shard).next().is_some();
         // A pending promotion of another copy comes first.
         let needs_new_primary = !is_reached(primary) || (is_unfit && has_candidate());
         // A transfer from a stalled disk would only hold a slot until it times out. A drain tries, since the disk may be just slow.
@@ -415,7 +419,7 @@ impl Source<'_> {
             self.assume_draining == Some(primary)
                 || self.metadata.node(primary).is_some_and(|row| row.intent == Intent::Draining)
         };
-        let has_no_source = self.leader_view.is_stalled(primary) && !is_draining();
+        let has_no_source = !conditions.allows(primary, shard.id, Purpose::Send) && !is_draining();
         let waits =
             shard.migration.is_some() || needs_new_primary || has_no_source || self.is_surplus_unready(shard);
         if waits { ShardUse::Pinned } else { ShardUse::Open }
@@ -431,7 +435,9 @@ impl Source<'_> {
                 .metadata
                 .node(node)
                 .is_some_and(|row| !row.is_down() && row.intent == Intent::Schedulable && is_eligible(row));
-            keeps && !shard.in_sync.contains(node) && self.leader_view.works(node, shard.id)
+            keeps
+                && !shard.in_sync.contains(node)
+                && self.conditions().allows(node, shard.id, Purpose::Promote)
         };
         shard.full_copies().count() > self.metadata.replication_factor_of(shard.id)
             && shard.full_copies().any(catches_up)

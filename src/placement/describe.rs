@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Infeasible, Intent, RebalancePolicy};
 
 use super::build::{Built, is_mass_failure};
@@ -17,7 +17,7 @@ use super::free_space::Room;
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{Action, Blocked, Copy, NodeIndex, NodeUse};
 use super::solve::Solution;
-use crate::leader_view::{Fault, LeaderView};
+use crate::leader_view::{Cause, Condition, Conditions, LeaderView, Purpose, Scope};
 use crate::metadata::view::time;
 use crate::metadata::{Metadata, NodeRow, Verdict};
 use crate::text::{bytes, bytes_needed, share, start_progress};
@@ -31,9 +31,6 @@ pub(super) const HEARD_BY_OTHERS: &str = "heard_by_others";
 /// The consequence of that state.
 const SEEN_BY_GOSSIP_EFFECT: &str =
     "its copies are not rebuilt while it is seen; drain or delete the node to rebuild them";
-
-/// The code for a node that lacks disk space or file descriptors.
-const SHORTAGE: &str = "shortage";
 
 /// The code for a node that is not eligible for the shard's collection.
 const EXCLUDED: &str = "excluded";
@@ -80,6 +77,27 @@ pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_m
 }
 
 impl<'a> Describer<'a> {
+    pub(super) fn conditions(&self) -> Conditions<'a> {
+        self.leader_view.conditions(self.metadata)
+    }
+
+    /// Returns what keeps a live node's copy from serving.
+    pub(super) fn fault(&self, node: &NodeId, shard: ShardId) -> Option<Condition<'a>> {
+        self.conditions().obstacle(node, shard, Purpose::Serve).filter(|fault| fault.cause != Cause::Down)
+    }
+
+    /// Describes the condition that keeps new copies off a live node.
+    pub(super) fn impairment(&self, node: &NodeId) -> Option<Finding> {
+        let condition = self.conditions().check(node, Scope::Node, Purpose::Receive).condition?;
+        let consequence = match condition.cause {
+            Cause::Down => return None,
+            Cause::Unreachable if condition.is_confirmed => "",
+            Cause::Unreachable => ", and gets no new copies until that is resolved",
+            _ => ", and accepts no new copies",
+        };
+        Some((condition.code(), format!("{}{consequence}", condition.sentence())))
+    }
+
     pub(super) fn name(&self, node: NodeIndex) -> &'a NodeId {
         &self.built.nodes[node]
     }
@@ -121,11 +139,7 @@ impl<'a> Describer<'a> {
         let since_ms = match row.verdict {
             Verdict::Down { since_ms } => self.metadata.timeout_start_ms(since_ms),
             Verdict::Alive => {
-                let unreached =
-                    self.leader_view.unreached(&row.id).filter(|unreached| unreached.is_certain());
-                let age_ms = unreached
-                    .map(|unreached| unreached.age_ms)
-                    .max(self.leader_view.stalled_for_ms(&row.id))?;
+                let age_ms = self.conditions().refusal(&row.id, Scope::Node, Purpose::HoldRows)?.age_ms?;
                 self.now_ms.saturating_sub(age_ms)
             }
         };
@@ -152,17 +166,6 @@ impl<'a> Describer<'a> {
             }
             Verdict::Alive => String::new(),
         };
-        let unreachable = || {
-            let unreached = self.leader_view.unreached(&row.id)?;
-            let doubt =
-                if unreached.is_certain() { "" } else { ", and gets no new copies until that is resolved" };
-            let fault = Fault::Unreached(unreached);
-            Some((fault.code(), format!("{}{doubt}", fault.sentence())))
-        };
-        let stalled = || {
-            let fault = self.leader_view.stall(&row.id)?;
-            Some((fault.code(), format!("{}, and accepts no new copies", fault.sentence())))
-        };
         let until_day = |until_ms| format!(" until {}", at(self.metadata.day_ms(until_ms)));
         let until = row.maintenance_until_ms.map_or(String::new(), until_day);
         let awaited_until_ms = self.metadata.awaited_until_ms(row, self.policy);
@@ -180,9 +183,8 @@ impl<'a> Describer<'a> {
                     format!("{down}, but other nodes still see it by gossip: {SEEN_BY_GOSSIP_EFFECT}"),
                 )
             }
-            NodeUse::Away | NodeUse::CutOff if !row.is_down() => unreachable().or_else(stalled)?,
-            NodeUse::Stalled => stalled()?,
-            NodeUse::CutOff => return None,
+            NodeUse::Away if !row.is_down() => self.impairment(&row.id)?,
+            NodeUse::CutOff | NodeUse::Stalled => self.impairment(&row.id)?,
             NodeUse::Away if row.intent == Intent::Maintenance => {
                 ("away", format!("{down}, in maintenance{until}"))
             }
@@ -190,17 +192,14 @@ impl<'a> Describer<'a> {
             NodeUse::Maintenance => ("away", format!("is in maintenance{until}")),
             NodeUse::Draining if row.intent == Intent::Drained => ("draining", "is drained".to_owned()),
             NodeUse::Draining => {
-                let assumed = unreachable().or_else(stalled).filter(|_| row.intent == Intent::Schedulable);
+                let assumed = self.impairment(&row.id).filter(|_| row.intent == Intent::Schedulable);
                 assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
             }
             NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),
-            NodeUse::Full => match self.leader_view.shortage(&row.id).map(Fault::Failing) {
-                Some(shortage) => (SHORTAGE, format!("{}, and accepts no new copies", shortage.sentence())),
-                None => match self.memory_limit(row) {
-                    Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
-                    None => ("full", self.full(row)),
-                },
-            },
+            NodeUse::Full => self.impairment(&row.id).unwrap_or_else(|| match self.memory_limit(row) {
+                Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
+                None => ("full", self.full(row)),
+            }),
             NodeUse::Open => return None,
         })
     }
@@ -243,9 +242,10 @@ impl<'a> Describer<'a> {
         match eligibility(layout, shard, node) {
             Eligibility::Closed => self.use_for(shard, node),
             Eligibility::Deleting => {
-                let row = self.metadata.shard(self.built.shards[shard])?;
-                if self.leader_view.apart_from_primary(row).any(|other| other == self.name(node)) {
-                    return Some(("unreachable", "has a broken link with this shard's primary".to_owned()));
+                let judgement =
+                    self.conditions().check(self.name(node), self.built.shards[shard], Purpose::Receive);
+                if let Some(condition) = judgement.condition {
+                    return Some((condition.code(), condition.sentence()));
                 }
                 Some(("deleting_copy", "is still deleting an earlier copy of this shard".to_owned()))
             }
@@ -453,7 +453,7 @@ fn of_many(code: &str) -> &'static str {
         "no_capacity" => "have capacity 0",
         "full" => "are over their disk watermark",
         "low_memory" => "have too little memory below memory_watermark",
-        SHORTAGE => "lack disk space or file descriptors",
+        "shortage" => "lack disk space or file descriptors",
         "unreachable" => "are unreachable from other data nodes",
         "no_room" => "have less space available than the copy needs",
         "deleting_copy" => "are still deleting an earlier copy of this shard",

@@ -236,7 +236,7 @@ impl<'a> Case<'a> {
                 ("being_filled", format!("migration {} is transferring a copy to {name}", migration.id))
             }
             _ if self.layout.stands_on(self.shard, node) => {
-                let fault = self.describer.leader_view.fault(name, self.row.id);
+                let fault = self.describer.fault(name, self.row.id);
                 let why = fault.map_or(String::new(), |fault| {
                     format!("; it can't be the primary: {name} {}", fault.sentence())
                 });

@@ -13,7 +13,7 @@ use super::describe::Describer;
 use super::eligibility::{Eligibility, eligibility, is_spread_instead};
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};
-use crate::leader_view::LeaderView;
+use crate::leader_view::{LeaderView, Purpose};
 use crate::metadata::{Metadata, ShardRow};
 
 /// The only shard of the problem.
@@ -34,8 +34,10 @@ pub fn objection(
     (shard, from, to): (&ShardRow, &NodeId, &NodeId),
 ) -> Option<String> {
     if shard.primary.as_ref() == Some(from) && shard.in_sync.contains(to) {
-        let is_worse = leader_view.fitness(to, shard.id) > leader_view.fitness(from, shard.id);
-        let fault = leader_view.fault(to, shard.id).filter(|_| is_worse);
+        let [source, target] =
+            [from, to].map(|node| leader_view.conditions(metadata).check(node, shard.id, Purpose::Serve));
+        // Apply rejects a target that is down with its own message.
+        let fault = target.condition.filter(|_| target.effect > source.effect && metadata.is_alive(to));
         return fault.map(|fault| format!("{to} {}, so it can't become the primary", fault.sentence()));
     }
     let source = Source { metadata, leader_view, policy, now_ms, assume_draining: None };
@@ -81,10 +83,7 @@ impl<'a> WantedMove<'a> {
             Eligibility::Closed if spec.usage == NodeUse::Full && spec.weight > 0 => {
                 describer.use_of(self.to).map(named)
             }
-            Eligibility::Closed
-                if leader_view.unreached(describer.name(self.to)).is_some()
-                    || leader_view.stall(describer.name(self.to)).is_some() =>
-            {
+            Eligibility::Closed if describer.impairment(describer.name(self.to)).is_some() => {
                 describer.use_of(self.to).map(named)
             }
             // Apply rejects these cases with its own message.

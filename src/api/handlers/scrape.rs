@@ -22,7 +22,7 @@ use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
 use crate::health::collections::assessment::Assessor;
 use crate::health::{backups, collections, damage};
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Cause, LeaderView};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow};
 use crate::metrics::{Levels, by_status};
@@ -157,9 +157,10 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     each("data_node_disk_free_bytes", "Free space on a data node's disk", &|row| {
         Some(leader_view.nodes.get(&row.id)?.disk_free_bytes? as f64)
     });
+    let conditions = leader_view.conditions(&state);
     each("data_node_disk_stalled", "Whether a live data node reports that its disk is stalled", &|row| {
         let is_known = row.is_down() || !leader_view.liveness.is_unheard(&row.id);
-        is_known.then(|| f64::from(u8::from(!row.is_down() && leader_view.is_stalled(&row.id))))
+        is_known.then(|| f64::from(u8::from(!row.is_down() && conditions.is(&row.id, Cause::Stalled))))
     });
     each("data_node_starting", "Whether a data node is down and reports that it opens its copies", &|row| {
         Some(f64::from(u8::from(state.starting(row, now_ms).is_some())))
@@ -167,10 +168,7 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     each("data_node_copies", "Copies that are assigned to a data node", &|row| {
         Some(state.copies_of(&row.id) as f64)
     });
-    let troubles = leader_view.liveness.troubles();
-    let unreachable = troubles.reach().nodes().filter(|(_, unreached)| unreached.is_certain());
-    let failing =
-        troubles.nodes().flat_map(|node| troubles.failing(node)).filter(|(_, failing)| failing.is_certain());
+    let (unreachable, failing) = (conditions.nodes(Cause::Unreachable), conditions.failing_copies());
     app.metrics.observe_troubles(unreachable.count() as u64, failing.count() as u64);
 }
 

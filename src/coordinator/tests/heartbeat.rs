@@ -478,6 +478,6 @@ fn released_record_heartbeat_leaves_faults_and_damage_as_they_are() {
     let (state, view) = (&leader.world.metadata, &mut leader.world.leader_view);
     let (lease, _) = crate::coordinator::record_heartbeat(state, view, &d1, &request, now).unwrap();
     assert_eq!((lease.lease_ms, view.report(&d1).index_backlog(SHARD)), (4_000, Some(2)));
-    assert!(view.liveness.troubles().copy(&d1, SHARD).unwrap().is_certain());
+    assert!(view.conditions(state).failure(&d1, SHARD).is_some());
     assert_eq!(StorageReports::new(state, view).0[&d1].copies().len(), 1);
 }

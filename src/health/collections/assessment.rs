@@ -12,15 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
-use ruvector_cluster_protocol::wire::{
-    CollectionHealth, CollectionState, DiskReport, ShardCounts, ShardStatus,
-};
+use ruvector_cluster_protocol::wire::{CollectionHealth, CollectionState, ShardCounts, ShardStatus};
 
 use super::{argument, label};
 use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::storage_reports::StorageReports;
 use crate::health::{Remedy, damage, data_nodes, remedy, unheard};
-use crate::leader_view::{Fault, Fitness, LeaderView};
+use crate::leader_view::{Cause, Condition, LeaderView, Purpose};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, ShardRow};
 use crate::text::{counted, some};
@@ -76,7 +74,7 @@ enum Obstacle<'a> {
     Stopped,
     /// The node holds back the collection's assignments.
     Error(&'a str),
-    Fault(Fault<'a>),
+    Fault(Condition<'a>),
 }
 
 /// The nodes that can't create or serve one collection's copies, each with the cause.
@@ -168,18 +166,20 @@ impl<'a> Assessor<'a> {
         let Some(primary) = shard.primary.as_ref().filter(|_| status != ShardStatus::Unassigned) else {
             return Some(Problem::Unassigned);
         };
+        let conditions = self.view.conditions(self.state);
         let obstacle = |node: &NodeId| self.obstacle(node, shard.id, errors);
         let is_served = match obstacle(primary) {
             None => true,
             // The leader replaces no primary because of such an error.
             Some(Obstacle::Error(_)) => false,
-            Some(_) => self.view.fit_heirs(shard, |node| obstacle(node).is_none()).next().is_some(),
+            Some(_) => conditions.candidates(shard).any(|node| obstacle(node).is_none()),
         };
         let is_epoch_behind = self.state.restored().is_some()
             && self.view.held(primary, shard.id).is_some_and(|held| held.epoch > shard.epoch);
         let live = shard.in_sync.iter().filter(|node| self.state.is_alive(node)).count();
-        let is_failing = |node: &NodeId| {
-            matches!(obstacle(node), Some(Obstacle::Error(_) | Obstacle::Fault(Fault::Failing(_))))
+        let is_failing = |node: &NodeId| match obstacle(node) {
+            Some(Obstacle::Fault(fault)) => fault.code() == "failing",
+            other => matches!(other, Some(Obstacle::Error(_))),
         };
         if status == ShardStatus::Unavailable {
             Some(Problem::Unavailable)
@@ -197,27 +197,20 @@ impl<'a> Assessor<'a> {
         } else if shard.in_sync.iter().any(|node| self.view.liveness.is_unheard(node)) {
             Some(Problem::Unheard)
         } else {
-            shard.in_sync.iter().any(|node| self.has_slow_disk(node)).then_some(Problem::SlowDisk)
+            shard.in_sync.iter().any(|node| conditions.is(node, Cause::SlowDisk)).then_some(Problem::SlowDisk)
         }
     }
 
     fn obstacle<'b>(&'b self, node: &NodeId, shard: ShardId, errors: &Errors<'b>) -> Option<Obstacle<'b>> {
-        let suspicion = self.view.liveness.suspicions().get(node).filter(|suspicion| suspicion.is_current());
         if self.stopped.contains(node) {
             Some(Obstacle::Stopped)
         } else if !self.state.is_alive(node) {
             Some(Obstacle::Down)
         } else if let Some(&cause) = errors.get(node) {
             Some(Obstacle::Error(cause))
-        } else if self.view.fitness(node, shard) == Fitness::Unfit {
-            self.view.fault(node, shard).map(Obstacle::Fault)
         } else {
-            suspicion.map(|suspicion| Obstacle::Fault(Fault::Suspected(suspicion)))
+            self.view.conditions(self.state).refusal(node, shard, Purpose::Serve).map(Obstacle::Fault)
         }
-    }
-
-    fn has_slow_disk(&self, node: &NodeId) -> bool {
-        self.view.report(node).disk.as_ref().is_some_and(|disk| disk.slowest_ms >= DiskReport::HUNG_MS)
     }
 
     /// Names the shards, and the first obstacle on each of their nodes.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Source;
+use crate::leader_view::{Effect, Purpose, Scope};
 use crate::metadata::NodeRow;
 use crate::metadata::collections::CollectionRow;
 use crate::placement::free_space::Room;
@@ -53,7 +54,9 @@ impl Source<'_> {
     fn class(&self, collection: &CollectionRow, nodes: &[NodeSpec], waiver: Option<&Room<'_>>) -> Class {
         let access = |(row, spec): (&NodeRow, &NodeSpec)| {
             let is_over_watermark = || {
-                spec.usage == NodeUse::Full && spec.weight > 0 && self.leader_view.shortage(&row.id).is_none()
+                spec.usage == NodeUse::Full
+                    && spec.weight > 0
+                    && self.conditions().check(&row.id, Scope::Node, Purpose::Receive).effect == Effect::Allow
             };
             if self.metadata.exclusion(collection.id, row).is_some() {
                 Access::Excluded

@@ -4,9 +4,9 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
 
 use super::{Case, rounded};
-use crate::leader_view::Fault;
+use crate::leader_view::{Cause, Purpose};
 use crate::metadata::{EventRow, MigrationRow};
-use crate::placement::describe::{Describer, Finding, at, counted};
+use crate::placement::describe::{Finding, at, counted};
 use crate::placement::eligibility::must_leave;
 use crate::placement::problem::{Action, NodeIndex, NodeUse, ShardUse, Step, Why};
 use crate::text::reword_stored;
@@ -160,17 +160,15 @@ impl Case<'_> {
                 });
             return ("stuck", format!("{why}, but no other node can take the copy: {}", infeasible.detail));
         }
-        // A down node has a cooldown too, but that starts only when the node returns.
-        let applies = |fault: &Fault<'_>| {
-            !matches!(fault, Fault::Suspected(_)) || self.describer.metadata.is_alive(node)
-        };
-        if let Some(fault) = self.describer.leader_view.fault(node, self.row.id).filter(applies) {
-            let (code, text) = match (fault, state) {
-                (Fault::Unreached(_), Some(state)) => state,
-                (Fault::Suspected(_), _) if role == Role::Primary => (fault.code(), fault.sentence()),
-                (fault, _) => {
-                    (fault.code(), format!("{}, so it is not chosen as a primary", fault.sentence()))
+        if let Some(fault) = self.describer.fault(node, self.row.id) {
+            let (code, text) = match (fault.cause, state) {
+                (Cause::Unreachable, Some(state)) => state,
+                _ if role == Role::Primary
+                    && matches!(fault.cause, Cause::Suspected | Cause::CutOff | Cause::Cooldown) =>
+                {
+                    (fault.code(), fault.sentence())
                 }
+                _ => (fault.code(), format!("{}, so it is not chosen as a primary", fault.sentence())),
             };
             return (code, format!("{node} {text}{}", self.prospect(index)));
         }
@@ -190,16 +188,17 @@ impl Case<'_> {
 
     /// Explains why an initialized shard without a migration can't be changed.
     fn why_pinned(&self) -> String {
-        let Describer { metadata, leader_view, .. } = self.describer;
+        let (metadata, conditions) = (self.describer.metadata, self.describer.conditions());
         let primary = self.row.primary.as_ref();
-        let fault = primary.and_then(|node| Some((node, leader_view.fault(node, self.row.id)?)));
-        // Neither a suspicion nor a cooldown pins a shard.
-        let fault = fault.filter(|(_, fault)| !matches!(fault, Fault::Suspected(_)));
+        let fault = primary
+            .and_then(|node| Some((node, conditions.refusal(node, self.row.id, Purpose::KeepPrimary)?)));
         if fault.is_none() && primary.is_some_and(|node| metadata.is_alive(node)) {
             return "the shard has a surplus copy, which is removed once all copies are in sync".to_owned();
         }
-        let is_last = leader_view.fit_heirs(self.row, |node| metadata.is_alive(node)).next().is_none();
-        if let Some((node, fault)) = fault.filter(|(node, _)| is_last && leader_view.is_stalled(node)) {
+        let is_last = conditions.candidates(self.row).next().is_none();
+        if let Some((node, fault)) = fault.filter(|(node, _)| {
+            is_last && !conditions.allows(node, self.row.id, Purpose::Send) && metadata.is_alive(node)
+        }) {
             return format!(
                 "{node} {}: it keeps its role and its copy, since no other in-sync copy can serve",
                 fault.sentence()

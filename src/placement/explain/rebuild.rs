@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Infeasible, Reason};
 
 use super::Case;
+use crate::leader_view::Cause;
 use crate::placement::build::is_mass_cut_off;
 use crate::placement::describe::{Describer, at, held_until_ms};
 use crate::placement::plan::{PlanOptions, Solved};
@@ -26,7 +27,7 @@ impl Case<'_> {
         let away = nodes.filter(|node| self.layout.problem.usage(self.shard, *node) == NodeUse::Away);
         // Nothing is copied from a stalled primary.
         let is_stalled_primary = |name: &NodeId| {
-            self.row.primary.as_ref() == Some(name) && self.describer.leader_view.is_stalled(name)
+            self.row.primary.as_ref() == Some(name) && self.describer.conditions().is(name, Cause::Stalled)
         };
         let away = away.filter(move |node| !is_stalled_primary(self.describer.name(*node)));
         away.filter_map(|node| {

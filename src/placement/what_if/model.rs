@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::{NodeUsage, RebalancePolicy};
 
 use super::scenario::{Change, Node};
 use super::usage::{Resources, disk_ratio};
-use crate::leader_view::{Fitness, MemoryRatios};
+use crate::leader_view::{self, Effect, MemoryRatios};
 use crate::metadata::ShardRow;
 use crate::placement::build::{Built, Source, number_racks};
 use crate::placement::forced::Unplaced;
@@ -101,10 +101,11 @@ impl<'a> Model<'a> {
     /// Describes the next shard, after its failover. Its migration is left out, since the loss may abort that. The planner
     /// makes the move again if it is still needed.
     fn push_shard(&mut self, row: &'a ShardRow, ids: &[NodeId], primaries: &mut [u64]) {
-        let view = self.source.leader_view;
+        let (view, conditions) = (self.source.leader_view, self.source.conditions());
         let (spec, nodes) = (&mut self.problem.shards[self.shards.len()], &self.problem.nodes);
         let index = |id: &NodeId| ids.binary_search(id).ok();
-        let works = |id: &&NodeId| !row.lost && view.fitness(id, row.id) != Fitness::Unfit;
+        let works =
+            |id: &&NodeId| !row.lost && !conditions.refuses(id, row.id, leader_view::Purpose::KeepPrimary);
         let working = row.in_sync.iter().filter(works).filter_map(index);
         let survivors: Vec<NodeIndex> =
             working.filter(|node| self.nodes[*node].change == Change::Kept).collect();
@@ -191,8 +192,11 @@ impl<'a> Model<'a> {
             let spec = &mut self.problem.nodes[index];
             spec.space = self.resources[index].space(size);
             if matches!(spec.usage, NodeUse::Open | NodeUse::Full) {
-                let has_shortage = self.source.leader_view.shortage(&self.nodes[index].id).is_some();
-                let is_full = spec.weight == 0 || spec.space.least() == Some(0) || has_shortage;
+                let (node, scope) = (&self.nodes[index], leader_view::Scope::Node);
+                let judgement =
+                    self.source.conditions().check(&node.row.id, scope, leader_view::Purpose::Receive);
+                let is_impaired = node.change == Change::Kept && judgement.effect != Effect::Allow;
+                let is_full = spec.weight == 0 || spec.space.least() == Some(0) || is_impaired;
                 spec.usage = if is_full { NodeUse::Full } else { NodeUse::Open };
             }
         }

@@ -124,8 +124,7 @@ fn limited_token_sees_no_message_about_another_collection() {
     let staff = cluster.create_on("staff", &["d1"]);
     for cause in ["index", "store"] {
         cluster.send_failing("d1", &[staff], cause);
-        let migration =
-            json!({"shard": staff, "error": cluster.view.fault(&id("d1"), staff).unwrap().sentence()});
+        let migration = json!({"shard": staff, "error": cluster.view.conditions(&cluster.state).refusal(&id("d1"), staff, crate::leader_view::Purpose::Serve).unwrap().sentence()});
         let collection = json!({"id": staff, "aliases": [], "health": cluster.health_of("staff")});
         for json in [json!(cluster.health()), migration, collection] {
             assert!(cluster.seen_by("staff", json.clone()).contains("secret"), "{json}");

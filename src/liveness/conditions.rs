@@ -1,0 +1,316 @@
+//! Judges data nodes and their copies. Every decision that chooses a node, or relies on one, asks this module.
+//!
+//! A *condition* is something that is wrong with a node or a copy. The other modules of `liveness` detect the conditions, and
+//! decide when one is *confirmed*. `table.rs` gives each condition's effect on each purpose. No decision reads the detectors.
+//!
+//! Invariants:
+//! - No lease depends on a judgement. A wrong one costs only a needless change, or a delay.
+//! - A judgement reads only the causes that can affect it, and no list grows with the number of healthy copies.
+//!
+//! Caveat: most conditions are not replicated. A new leader knows them once the nodes have sent it heartbeats.
+
+mod describe;
+mod table;
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{CopyFault, DiskReport, Intent};
+
+use super::Liveness;
+use super::reach::Unreached;
+use super::suspicion::Suspicion;
+use super::trouble::Failing;
+use crate::metadata::{Metadata, NodeRow, ShardRow};
+use crate::node_report::NodeReport;
+pub(crate) use table::{Cause, Effect, Purpose};
+
+/// A disk with a longer recent wait may be about to stall. Data nodes count a call as slow from the same time on.
+const SLOW_DISK_MS: u64 = 500;
+
+/// What is judged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The node as a whole.
+    Node,
+    /// The node, and the copy of this shard that it has or would get.
+    Copy(ShardId),
+}
+
+impl From<ShardId> for Scope {
+    fn from(shard: ShardId) -> Self {
+        Self::Copy(shard)
+    }
+}
+
+/// Something that is wrong with a node or a copy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Condition<'a> {
+    pub(crate) cause: Cause,
+    /// False while the leader awaits more evidence, and for some time after the fault has ended.
+    pub(crate) is_confirmed: bool,
+    /// How long this leader has known of it, if it counts towards `down_grace_ms`.
+    pub(crate) age_ms: Option<u64>,
+    evidence: Evidence<'a>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Evidence<'a> {
+    Phrase(&'static str),
+    Failing(&'a Failing),
+    Unreached(&'a Unreached),
+    Suspicion(&'a Suspicion),
+}
+
+/// How well a node suits a purpose.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Judgement<'a> {
+    /// The worst effect of its conditions.
+    pub(crate) effect: Effect,
+    /// The condition that has this effect.
+    pub(crate) condition: Option<Condition<'a>>,
+    /// A bit for each cause with an effect. A worse cause has a higher bit.
+    causes: u32,
+}
+
+impl Judgement<'_> {
+    /// Returns a key that sorts better nodes first.
+    pub(crate) fn rank(&self) -> (Effect, u32) {
+        (self.effect, self.causes)
+    }
+}
+
+/// The conditions of all data nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Conditions<'a> {
+    metadata: &'a Metadata,
+    liveness: &'a Liveness,
+    /// The nodes that are about to be committed as down, and as alive.
+    verdicts: Option<(&'a BTreeSet<NodeId>, &'a BTreeSet<NodeId>)>,
+}
+
+/// What the detection of several causes shares.
+struct Subject<'a, 'n> {
+    node: &'n NodeId,
+    shard: Option<ShardId>,
+    row: Option<&'a NodeRow>,
+    report: std::cell::OnceCell<Option<&'a NodeReport>>,
+}
+
+impl<'a> Conditions<'a> {
+    pub(crate) fn new(metadata: &'a Metadata, liveness: &'a Liveness) -> Self {
+        Self { metadata, liveness, verdicts: None }
+    }
+
+    /// Returns the conditions as they will be once these verdicts are committed.
+    pub(crate) fn after(self, going_down: &'a BTreeSet<NodeId>, returning: &'a BTreeSet<NodeId>) -> Self {
+        Self { verdicts: Some((going_down, returning)), ..self }
+    }
+
+    /// Judges the node for `purpose`.
+    pub(crate) fn check(self, node: &NodeId, scope: impl Into<Scope>, purpose: Purpose) -> Judgement<'a> {
+        self.judge(node, scope.into(), purpose, Effect::Avoid)
+    }
+
+    /// Returns the worst condition because of which `purpose` has to wait or is refused.
+    pub(crate) fn obstacle(
+        self,
+        node: &NodeId,
+        scope: impl Into<Scope>,
+        purpose: Purpose,
+    ) -> Option<Condition<'a>> {
+        self.judge(node, scope.into(), purpose, Effect::Wait).condition
+    }
+
+    /// Returns the worst condition that refuses `purpose`.
+    pub(crate) fn refusal(
+        self,
+        node: &NodeId,
+        scope: impl Into<Scope>,
+        purpose: Purpose,
+    ) -> Option<Condition<'a>> {
+        self.judge(node, scope.into(), purpose, Effect::Refuse).condition
+    }
+
+    /// Returns whether the node may be used for `purpose`, if only as a last resort.
+    pub(crate) fn allows(self, node: &NodeId, scope: impl Into<Scope>, purpose: Purpose) -> bool {
+        self.obstacle(node, scope, purpose).is_none()
+    }
+
+    /// Returns whether a condition refuses `purpose`.
+    pub(crate) fn refuses(self, node: &NodeId, scope: impl Into<Scope>, purpose: Purpose) -> bool {
+        self.refusal(node, scope, purpose).is_some()
+    }
+
+    /// Returns the node's condition with this cause, if it is confirmed.
+    pub(crate) fn confirmed(
+        self,
+        node: &NodeId,
+        scope: impl Into<Scope>,
+        cause: Cause,
+    ) -> Option<Condition<'a>> {
+        self.detect(&self.subject(node, scope.into()), cause).filter(|condition| condition.is_confirmed)
+    }
+
+    /// Returns whether the node as a whole has a confirmed condition with this cause.
+    pub(crate) fn is(self, node: &NodeId, cause: Cause) -> bool {
+        self.confirmed(node, Scope::Node, cause).is_some()
+    }
+
+    /// Ignores the effects that are better than `least`.
+    fn judge(self, node: &NodeId, scope: Scope, purpose: Purpose, least: Effect) -> Judgement<'a> {
+        let subject = self.subject(node, scope);
+        let mut judgement = Judgement { effect: Effect::Allow, condition: None, causes: 0 };
+        for (cause, row) in table::TABLE {
+            let confirmed = row[purpose as usize];
+            let Some(condition) = (confirmed >= least).then(|| self.detect(&subject, *cause)).flatten()
+            else {
+                continue;
+            };
+            let effect = if condition.is_confirmed { confirmed } else { table::in_doubt(confirmed, purpose) };
+            if effect >= least {
+                judgement.causes |= (1 << 31) >> *cause as u32;
+                if effect > judgement.effect {
+                    (judgement.effect, judgement.condition) = (effect, Some(condition));
+                }
+            }
+        }
+        judgement
+    }
+
+    fn subject<'n>(self, node: &'n NodeId, scope: Scope) -> Subject<'a, 'n> {
+        let shard = match scope {
+            Scope::Node => None,
+            Scope::Copy(shard) => Some(shard),
+        };
+        Subject { node, shard, row: self.metadata.node(node), report: std::cell::OnceCell::new() }
+    }
+
+    fn detect(self, subject: &Subject<'a, '_>, cause: Cause) -> Option<Condition<'a>> {
+        let Liveness { troubles, stalls, suspicions, .. } = self.liveness;
+        let Subject { node, shard, row, .. } = *subject;
+        let report = || *subject.report.get_or_init(|| self.liveness.report(node));
+        let with = |evidence| Condition { cause, is_confirmed: true, age_ms: None, evidence };
+        let when = |holds: bool, phrase| holds.then(|| with(Evidence::Phrase(phrase)));
+        let of_failing = |failing: &'a Failing| Condition {
+            is_confirmed: failing.is_certain(),
+            ..with(Evidence::Failing(failing))
+        };
+        match cause {
+            Cause::Down => when(self.is_down(node, row), "is down"),
+            Cause::Suspected | Cause::CutOff | Cause::Cooldown => {
+                let suspicion = suspicions.get(node)?;
+                let current = if suspicion.is_cut_off { Cause::CutOff } else { Cause::Suspected };
+                let actual = if suspicion.is_current() { current } else { Cause::Cooldown };
+                (actual == cause).then(|| with(Evidence::Suspicion(suspicion)))
+            }
+            Cause::Unreachable => troubles.reach.get(node).map(|unreached| Condition {
+                is_confirmed: unreached.is_certain(),
+                age_ms: Some(unreached.age_ms),
+                ..with(Evidence::Unreached(unreached))
+            }),
+            Cause::Stalled => stalls.get(node).map(|stall| Condition {
+                age_ms: stall.is_certain().then_some(stall.age_ms),
+                ..of_failing(&stall.failing)
+            }),
+            Cause::Shortage => {
+                troubles.failing(node).map(|(_, one)| one).find(|one| one.is_shortage()).map(of_failing)
+            }
+            Cause::Storage | Cause::Index => {
+                let is_wanted = |one: &&Failing| (one.cause == CopyFault::Index) == (cause == Cause::Index);
+                troubles.copy(node, shard?).filter(is_wanted).map(of_failing)
+            }
+            Cause::BrokenLink => {
+                let others = troubles.reach.disputed_ends().get(node)?;
+                let primary = self.metadata.shard(shard?)?.primary.as_ref()?;
+                when(others.contains(primary), "has a broken link with this shard's primary")
+            }
+            Cause::SlowDisk => {
+                let slowest_ms = report()?.disk.as_ref()?.slowest_ms;
+                let condition = when(slowest_ms > SLOW_DISK_MS, "has a slow disk")?;
+                Some(Condition { is_confirmed: slowest_ms >= DiskReport::HUNG_MS, ..condition })
+            }
+            Cause::Cold => when(report()?.index_backlog(shard?).is_some(), "has an index that is not ready"),
+            Cause::Leaving => when(row?.intent != Intent::Schedulable, "is draining or in maintenance"),
+        }
+    }
+
+    fn is_down(self, node: &NodeId, row: Option<&NodeRow>) -> bool {
+        let is_committed = row.is_none_or(NodeRow::is_down);
+        self.verdicts.map_or(is_committed, |(going_down, returning)| {
+            going_down.contains(node) || (is_committed && !returning.contains(node))
+        })
+    }
+
+    /// Returns whether the node's primaries are replaced before its lease has expired.
+    pub(crate) fn is_suspected(self, node: &NodeId) -> bool {
+        self.liveness.suspicions.is_suspected(node)
+    }
+
+    /// Returns the in-sync copies that may replace the shard's refused primary.
+    pub(crate) fn candidates(self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
+        shard.heirs(move |node| self.allows(node, shard.id, Purpose::Promote))
+    }
+
+    /// Returns the nodes that have a confirmed condition with this cause, sorted by id. They may be down.
+    pub(crate) fn nodes(self, cause: Cause) -> impl Iterator<Item = (&'a NodeId, Condition<'a>)> {
+        // Each heartbeat calls this, so it visits no other detector's nodes.
+        let nodes: Box<dyn Iterator<Item = &'a NodeId>> = match cause {
+            Cause::Suspected | Cause::CutOff => Box::new(self.liveness.suspicions.nodes()),
+            Cause::Unreachable => Box::new(self.liveness.troubles.reach.nodes()),
+            Cause::Stalled => Box::new(self.liveness.stalls.nodes()),
+            _ => Box::new(self.metadata.nodes().map(|row| &row.id)),
+        };
+        nodes.filter_map(move |node| Some((node, self.confirmed(node, Scope::Node, cause)?)))
+    }
+
+    /// Returns the nodes of which a detector has a record.
+    fn detected(self) -> BTreeSet<&'a NodeId> {
+        let Liveness { troubles, stalls, suspicions, .. } = self.liveness;
+        troubles.reach.nodes().chain(stalls.nodes()).chain(suspicions.nodes()).collect()
+    }
+
+    /// Returns the copies whose storage or index fails now, sorted by node and shard. Their nodes may be down.
+    pub(crate) fn failing_copies(self) -> impl Iterator<Item = (&'a NodeId, ShardId, &'a Failing)> {
+        let nodes = self.liveness.troubles.nodes();
+        nodes.flat_map(move |node| self.failing_on(node).map(move |(shard, failing)| (node, shard, failing)))
+    }
+
+    /// Like [`Conditions::failing_copies`], for one node.
+    pub(crate) fn failing_on(self, node: &NodeId) -> impl Iterator<Item = (ShardId, &'a Failing)> + use<'a> {
+        self.liveness.troubles.failing(node).filter(|(_, failing)| failing.is_certain())
+    }
+
+    /// Returns the failure of the copy's storage or index, if it fails now.
+    pub(crate) fn failure(self, node: &NodeId, shard: ShardId) -> Option<&'a Failing> {
+        self.liveness.troubles.copy(node, shard).filter(|failing| failing.is_certain())
+    }
+
+    /// Returns the nodes that can't receive the shard, although they may receive others.
+    pub(crate) fn barred(self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
+        let ends = self.liveness.troubles.reach.disputed_ends();
+        shard.primary.iter().filter_map(|primary| ends.get(primary)).flatten()
+    }
+
+    /// Returns the shards for which a condition of a live node may mean more than to avoid that node.
+    pub(crate) fn ailing(self) -> BTreeSet<ShardId> {
+        let troubles = &self.liveness.troubles;
+        let nodes = self.detected().into_iter().chain(troubles.reach.disputed_ends().keys());
+        let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
+        nodes.flat_map(|node| self.metadata.shards_of(node)).chain(failing).collect()
+    }
+
+    /// Returns the shards whose live primary may not keep its role, each with the reason, sorted by id.
+    pub(crate) fn refused_primaries(self) -> impl Iterator<Item = (&'a ShardRow, Condition<'a>)> {
+        let is_refused = |node: &&NodeId| self.refuses(node, Scope::Node, Purpose::KeepPrimary);
+        let on_nodes =
+            self.detected().into_iter().filter(is_refused).flat_map(|node| self.metadata.shards_of(node));
+        let shards: BTreeSet<ShardId> =
+            on_nodes.chain(self.failing_copies().map(|(_, shard, _)| shard)).collect();
+        shards.into_iter().filter_map(move |id| {
+            let shard = self.metadata.shard(id).filter(|shard| !shard.lost)?;
+            let primary = shard.primary.as_ref().filter(|node| !self.is(node, Cause::Down))?;
+            Some((shard, self.refusal(primary, id, Purpose::KeepPrimary)?))
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! The table that says which condition of a data node rules out which use of it. TiKV's PD has such a table too.
+//!
+//! A cause that a bad row or config can give to all nodes never rules out a repair. A node with such a cause is only avoided.
+
+/// What is wrong with a node or with its copy. Of two causes with the same effect, the earlier one is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    /// The node's lease has expired.
+    Down,
+    /// The node has probably failed (`suspicion.rs`).
+    Suspected,
+    /// The node can't reach other data nodes (`suspicion.rs`).
+    CutOff,
+    /// Other data nodes can't reach the node (`reach.rs`).
+    Unreachable,
+    /// The node's disk hangs, or is far slower than the others (`stalls.rs`).
+    Stalled,
+    /// The node lacks disk space or file descriptors.
+    Shortage,
+    /// The node can't read or write the copy.
+    Storage,
+    /// The copy's rows are intact, but its index can't answer queries.
+    Index,
+    /// The link between the node and the shard's primary is broken, and either end may be at fault.
+    BrokenLink,
+    /// The node has recently lost primary roles because it was suspected.
+    Cooldown,
+    /// The node has recently waited long for its disk. It is confirmed if that took seconds.
+    SlowDisk,
+    /// The copy's index is not ready.
+    Cold,
+    /// The node is draining or in maintenance.
+    Leaving,
+}
+
+/// What a decision wants of a node or of its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// To keep its primary role. A refused primary hands it over at once. One that waits is replaced by a failover instead.
+    KeepPrimary,
+    /// To replace a failed primary. A failover takes the best live copy, even a refused one.
+    Failover,
+    /// To replace a refused primary.
+    Promote,
+    /// To count as a working copy: for health, for a planned change of primary, and when another copy is stopped or removed.
+    Serve,
+    /// To count as a copy of the rows. A node that is refused as a whole loses its copies after `down_grace_ms`.
+    HoldRows,
+    /// To be the source of a transfer. A drain doesn't wait.
+    Send,
+    /// To be the target of a migration.
+    Receive,
+    /// To split its copy.
+    Split,
+}
+
+/// What a condition means for a purpose. Better effects sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    /// Nothing.
+    Allow,
+    /// The node is used only if there is no better one.
+    Avoid,
+    /// Nothing new starts, but nothing is undone.
+    Wait,
+    /// What has started is undone, too.
+    Refuse,
+}
+
+use Effect::{Allow, Avoid, Refuse, Wait};
+
+/// The effects of each confirmed cause, in the order of [`Cause`] and [`Purpose`].
+#[rustfmt::skip]
+pub(super) const TABLE: &[(Cause, [Effect; 8])] = &[
+    //                     KeepPrimary Failover Promote Serve HoldRows Send Receive Split
+    (Cause::Down,           [Wait,   Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Refuse]),
+    (Cause::Suspected,      [Wait,   Refuse, Refuse, Refuse, Wait,   Allow,  Allow,  Allow]),
+    (Cause::CutOff,         [Wait,   Refuse, Refuse, Refuse, Wait,   Allow,  Allow,  Allow]),
+    (Cause::Unreachable,    [Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Allow]),
+    (Cause::Stalled,        [Refuse, Refuse, Refuse, Refuse, Refuse, Wait,   Refuse, Refuse]),
+    (Cause::Shortage,       [Allow,  Allow,  Allow,  Allow,  Allow,  Allow,  Wait,   Allow]),
+    (Cause::Storage,        [Refuse, Refuse, Refuse, Refuse, Refuse, Allow,  Refuse, Allow]),
+    (Cause::Index,          [Refuse, Refuse, Refuse, Refuse, Allow,  Allow,  Allow,  Allow]),
+    (Cause::BrokenLink,     [Allow,  Allow,  Allow,  Allow,  Allow,  Allow,  Wait,   Allow]),
+    (Cause::Cooldown,       [Allow,  Wait,   Allow,  Wait,   Allow,  Allow,  Allow,  Allow]),
+    (Cause::SlowDisk,       [Allow,  Allow,  Avoid,  Allow,  Allow,  Allow,  Allow,  Allow]),
+    (Cause::Cold,           [Allow,  Avoid,  Avoid,  Allow,  Allow,  Allow,  Allow,  Allow]),
+    (Cause::Leaving,        [Allow,  Allow,  Avoid,  Allow,  Allow,  Allow,  Allow,  Allow]),
+];
+
+/// Returns the effect of a cause that is not confirmed yet, or has only just ended. Such a doubt undoes nothing. Nor does it
+/// hold back a transfer from the node, since that may be a repair.
+pub(super) fn in_doubt(confirmed: Effect, purpose: Purpose) -> Effect {
+    if purpose == Purpose::Send { Allow } else { confirmed.min(Wait) }
+}
