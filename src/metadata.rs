@@ -23,6 +23,7 @@ pub(crate) mod integrity;
 pub(crate) mod labels;
 mod location;
 mod logged;
+pub(crate) mod maintenance;
 pub(crate) mod members;
 mod messages;
 mod migration;

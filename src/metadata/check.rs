@@ -76,6 +76,11 @@
 //!
 //! 22. Only a draining or drained node has a drain notice. The removed stores are bounded. Both exist only from command version
 //!     11 on.
+//!
+//! Invariants of maintenance:
+//!
+//! 23. Only a node in maintenance is in the maintenance queue, and only a registered node has the time of its last maintenance.
+//!     A waiting node is a standby if another node is in maintenance.
 
 mod collections;
 mod derived;
@@ -84,6 +89,8 @@ mod splits;
 mod step;
 
 use std::fmt;
+
+use ruvector_cluster_protocol::wire::Intent;
 
 #[cfg(test)]
 pub(super) use step::check_operation;
@@ -140,6 +147,7 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     collections::check_shards(state, &mut findings);
     collections::check_backups(state, &mut findings);
     check_removals(state, &mut findings);
+    check_maintenance(state, &mut findings);
     findings.0
 }
 
@@ -153,6 +161,19 @@ fn check_removals(state: &Metadata, findings: &mut Findings) {
     findings.require(is_known && stores <= MAX_REMOVED_STORES, 22, || {
         format!("the state has {stores} removed stores in command version {}", state.command_version())
     });
+}
+
+fn check_maintenance(state: &Metadata, findings: &mut Findings) {
+    let all: Vec<_> =
+        state.nodes().filter(|row| row.intent == Intent::Maintenance).map(|row| &row.id).collect();
+    for node in state.maintenance_queue() {
+        let holds = all.contains(&node) && (all.len() == 1 || state.is_standby(node));
+        findings.require(holds, 23, || format!("{node} is queued, and these are in maintenance: {all:?}"));
+    }
+    for (node, _) in state.tables.maintenance_ends.iter() {
+        findings
+            .require(state.node(node).is_some(), 23, || format!("{node} is removed, but has a maintenance"));
+    }
 }
 
 /// Returns the violations among the rows that a command changed. The cost is proportional to the changes.

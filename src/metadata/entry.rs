@@ -12,6 +12,7 @@ use super::checkpoints::RaiseCheckpoints;
 use super::collections::CollectionCommand;
 use super::command::{Change, Command, RequestKey};
 use super::integrity::IntegrityChange;
+use super::maintenance::GrantMaintenance;
 use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
 use super::restarts::RecordStart;
@@ -43,6 +44,8 @@ pub enum Op {
     Settings(SettingsCommand),
     /// Shortens the wait for data nodes after the failure timeout was lowered.
     SettleTimeout(SettleTimeout),
+    /// Gives a data node that has requested maintenance its turn.
+    GrantMaintenance(GrantMaintenance),
     /// Splits a shard.
     Split(SplitCommand),
     /// Records damaged data, or starts or ends a verification.

@@ -26,6 +26,7 @@ pub(super) enum Message {
     RemovedStoreReturned { node: NodeId },
     RemovedStoreReplaced { node: NodeId },
     ExpiredTokenRemoved { name: String },
+    MaintenanceGranted { node: NodeId },
     SettingsChanged,
     TimeoutSettled { timeout_ms: u64, except_nodes: usize },
     VerificationStarted { id: Revision },
@@ -58,6 +59,9 @@ impl Message {
             // The command line reads the name from the second word.
             Self::ExpiredTokenRemoved { name } => {
                 ("token_revoked", format!("token {name} had expired, and was removed for a new one"))
+            }
+            Self::MaintenanceGranted { node } => {
+                ("maintenance_granted", format!("{node} has its turn in the maintenance queue"))
             }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::TimeoutSettled { timeout_ms, except_nodes } => {
@@ -107,6 +111,7 @@ pub(super) enum Reason {
     TimeoutOutOfRange { value_ms: u64, min_ms: u64, max_ms: u64, heartbeat_ms: u64 },
     NodeNeedsPartitions { node: NodeId, name: String },
     PartitionsUnreported { shard: ShardId },
+    CopyNeeded { node: NodeId, shard: ShardId },
     Collection(CollectionReason),
 }
 
@@ -166,6 +171,9 @@ impl Reason {
                 Conflict,
                 format!("shard {shard} has changed since its primary reported its partitions: retry"),
             ),
+            Self::CopyNeeded { node, shard } => {
+                (Conflict, format!("shard {shard} would have too few copies without {node}"))
+            }
             Self::Collection(reason) => reason.render(),
         }
     }

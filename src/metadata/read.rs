@@ -49,8 +49,8 @@ impl Metadata {
         let outage =
             self.day_offset().filter(|offset| offset.uncounted && node.intent == Intent::Maintenance)?;
         let events = self.events(Revision(0), usize::MAX);
-        let began =
-            events.filter(|event| event.kind == "node_intent" && event.node.as_ref() == Some(&node.id));
+        let starts_window = |event: &&EventRow| matches!(&*event.kind, "node_intent" | "maintenance_granted");
+        let began = events.filter(starts_window).filter(|event| event.node.as_ref() == Some(&node.id));
         // The offset starts at the last entry before the outage.
         began.map(|event| event.at_ms).max().filter(|at_ms| *at_ms > outage.from_ms)
     }

@@ -28,6 +28,7 @@ use super::bounds::MAX_HISTORY;
 use super::collections::CollectionRow;
 use super::events::{EventRow, StoredEvent};
 use super::labels::INHERITED;
+use super::maintenance::Waiting;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
@@ -237,6 +238,10 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         token_scopes: backup.token_scopes.clone(),
         removed_stores: backup.removed_stores.clone(),
         drain_notices: backup.drain_notices.clone(),
+        maintenance_queue: backup
+            .maintenance_queue
+            .map(|waiting| Waiting { requested: raise.revision(waiting.requested), ..*waiting }),
+        maintenance_ends: backup.maintenance_ends.emptied(),
     }
 }
 

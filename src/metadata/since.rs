@@ -18,6 +18,7 @@ use super::command::{
 use super::entry::Op;
 use super::integrity::{IntegrityChange, KNOWS_INTEGRITY};
 use super::labels::OWNS_LABELS;
+use super::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
 use super::restarts::{KNOWS_RESTARTS, RecordStart};
@@ -40,6 +41,7 @@ impl Op {
                 if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
             }
             Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
+            Self::GrantMaintenance(GrantMaintenance { node: _ }) => QUEUES_MAINTENANCE,
             Self::SettleTimeout(SettleTimeout { set_at: _, following: _ })
             | Self::Settings(SettingsCommand::Set { failure_timeout_ms: Some(_), .. }) => CHANGES_TIMEOUT,
             Self::Settings(SettingsCommand::Set { restarts, .. }) if !restarts.is_empty() => KNOWS_RESTARTS,

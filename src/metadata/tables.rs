@@ -18,6 +18,7 @@ use super::collections::{CollectionRow, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
 use super::labels::OwnedKeys;
+use super::maintenance::Waiting;
 use super::members::MembersRow;
 use super::removals::{DrainNotice, RemovedStore};
 use super::restarts::{RestartRow, RestartSettings};
@@ -106,6 +107,10 @@ tables! {
     removed_stores: String => RemovedStore = "removed_store";
     /// The draining or drained nodes that no operator has drained with their current store.
     drain_notices: NodeId => DrainNotice = "drain_notice";
+    /// The nodes in maintenance that wait for their turn.
+    maintenance_queue: NodeId => Waiting = "maintenance_queue";
+    /// The log time at which a node's last maintenance ended.
+    maintenance_ends: NodeId => u64 = "maintenance_end";
 }
 
 impl Tables {

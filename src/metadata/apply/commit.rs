@@ -91,6 +91,7 @@ impl Tx<'_> {
     pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
         self.drop_unchanged();
         self.record_returns();
+        self.record_maintenance_ends();
         self.activate_collections();
         let mut touched = self.touched();
         let changed = self.founded

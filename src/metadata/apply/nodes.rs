@@ -148,6 +148,7 @@ impl Tx<'_> {
             }
             (Wish::Maintain { duration_ms }, _) => {
                 check_duration(duration_ms)?;
+                self.queue_maintenance(id, duration_ms);
                 let until_ms = self.now_ms().saturating_add(duration_ms);
                 (Intent::Maintenance, Some(until_ms), format!("{id} will be away for {duration_ms} ms"))
             }

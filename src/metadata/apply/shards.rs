@@ -192,6 +192,7 @@ impl Tx<'_> {
         }
         match node.intent {
             Intent::Schedulable => {}
+            Intent::Maintenance if self.state.is_standby(id) => {}
             Intent::Draining | Intent::Drained => return invalid("is being emptied"),
             Intent::Maintenance => return invalid("is in maintenance"),
         }

@@ -55,10 +55,21 @@ fn upgrade_moves_tables_into_their_own_rows() {
         }
         Line::Outcome(_) | Line::Digest(_) => {}
     });
-    // An upgrading entry that deletes a node creates a row of `removed_store`.
+    // An upgrading entry that deletes a node creates a row of `removed_store`, and one about maintenance creates its rows.
     assert_eq!(
         Vec::from_iter(moved),
-        ["checkpoint", "fenced", "last_shard", "members", "removed_store", "settings", "split", "store"]
+        [
+            "checkpoint",
+            "fenced",
+            "last_shard",
+            "maintenance_end",
+            "maintenance_queue",
+            "members",
+            "removed_store",
+            "settings",
+            "split",
+            "store"
+        ]
     );
 }
 

@@ -6,7 +6,7 @@
 //! `policy MAX_MIGRATIONS`, `report a SHARD [epoch=1] [run=1] [on=MIGRATION/PHASE] [done] [error=gap] [retired] [lost]
 //! [set=a,b,c] [version=1]`. The leader's changes, which `;` joins into one command:
 //! `down a`, `alive a`, `failover 0 b`, `assign 0 a b c`, `auto 0 kind=add to=d`, `start 1`, `cutover 1`, `takeback 1`,
-//! `abort 1`, `retire 0 d`, `drained a`, `maintained a`.
+//! `abort 1`, `retire 0 d`, `drained a`, `maintained a`. The leader's `grant a` is a command of its own.
 //!
 //! `version 1` at the start applies all commands with that command version instead of the newest. Omitted epochs, incarnations
 //! (`run`), versions and phases default to the current ones. `key=K` before a command sets its Idempotency-Key. `again` repeats
@@ -27,6 +27,7 @@ use ruvector_cluster_protocol::wire::{
 use serde_json::Value;
 
 use super::super::check::check;
+use super::super::maintenance::GrantMaintenance;
 use super::super::*;
 
 /// Returns the snapshot keys for the changes in a stored row. Returns none for the head and for cached outcomes.
@@ -123,6 +124,7 @@ impl Runner {
             "again" => {}
             _ => {
                 let op = match words.plain[0] {
+                    "grant" => Op::GrantMaintenance(GrantMaintenance { node: node(words.plain[1]) }),
                     "split" => Op::Split(self.split(&words)),
                     "collection" => Op::Collection(self.collection(command)),
                     _ => self.command(command, &words).into(),

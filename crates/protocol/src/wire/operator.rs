@@ -213,11 +213,46 @@ pub struct NodeDetails {
     /// The progress of the node's start. Present only while a node with the status `down` opens its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starting: Option<StartProgress>,
+    /// Whether the node may be stopped now. Present only in `GET /v1/nodes/{id}`, for a node that is in maintenance, draining or
+    /// drained. Not replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop: Option<StopSafety>,
+    /// Present while other data nodes keep waiting for this node, or while it is set aside for that. Not replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow: Option<super::SlowState>,
 }
 
 impl From<Node> for NodeDetails {
     fn from(node: Node) -> Self {
-        Self { node, usage: Usage::default(), maintenance_until: None, drain: None, starting: None }
+        Self {
+            node,
+            usage: Usage::default(),
+            maintenance_until: None,
+            drain: None,
+            starting: None,
+            stop: None,
+            slow: None,
+        }
+    }
+}
+
+/// Whether a data node may be stopped now, and why.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct StopSafety {
+    /// Whether stopping the node leaves each of its shards with enough working copies.
+    pub safe: bool,
+    /// `safe`, or the obstacle: `queued`, `holds_primaries`, `too_few_copies`, `draining` or `unknown`. Later releases may add codes.
+    pub code: String,
+    /// The same as a sentence, with the shard and the nodes concerned.
+    pub detail: String,
+}
+
+impl StopSafety {
+    /// Creates a value that is safe if `code` is `safe`.
+    pub fn new(code: &str, detail: impl Into<String>) -> Self {
+        Self { safe: code == "safe", code: code.to_owned(), detail: detail.into() }
     }
 }
 

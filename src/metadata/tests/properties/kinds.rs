@@ -41,6 +41,7 @@ kinds! { Kind of Op:
     Collection, 9 = Op::Collection(_),
     RecordStart, 10 = Op::RecordStart(_),
     SettleTimeout, 11 = Op::SettleTimeout(_),
+    GrantMaintenance, 11 = Op::GrantMaintenance(_),
 }
 
 kinds! { CommandKind of Command:
@@ -169,6 +170,7 @@ fn names_of(op: &Op) -> Vec<String> {
         | Op::RecordMembers(_)
         | Op::RecordStart(_)
         | Op::SettleTimeout(_)
+        | Op::GrantMaintenance(_)
         | Op::RaiseCheckpoints(_)
         | Op::CoordinateStops(_)
         | Op::Settings(_) => {}

@@ -12,6 +12,7 @@ use super::commands::{self, incarnation_of};
 use super::dice::Dice;
 use super::kinds::*;
 use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, VerificationResult};
+use crate::metadata::maintenance::GrantMaintenance;
 use crate::metadata::members::{MemberChange, SeenMember, SeenMembers};
 use crate::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
 use crate::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
@@ -74,6 +75,12 @@ impl Generator<'_> {
                 Op::SettleTimeout(SettleTimeout {
                     set_at: self.dice.if_match(set_at).unwrap_or(set_at),
                     following: vec![(node.clone(), incarnation_of(self.state, &node))],
+                })
+            }
+            Kind::GrantMaintenance => {
+                let state = self.state;
+                Op::GrantMaintenance(GrantMaintenance {
+                    node: self.node_where(|row| state.awaits_grant(&row.id)),
                 })
             }
             Kind::Split => Op::Split(self.any(SplitKind::up_to, Self::split)),

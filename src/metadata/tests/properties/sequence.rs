@@ -163,6 +163,7 @@ fn weight(kind: Kind) -> usize {
         Kind::Command | Kind::Collection => 12,
         Kind::Split => 6,
         Kind::Integrity | Kind::RaiseCheckpoints | Kind::SetSettings | Kind::RecordStart => 2,
+        Kind::GrantMaintenance => 2,
         Kind::SettleTimeout => 1,
         Kind::RecordMembers | Kind::Recovery | Kind::SetWithoutQuorum | Kind::CoordinateStops => 1,
     }

@@ -1,0 +1,131 @@
+//! The queue of data nodes that have requested maintenance (docs/internals/design.md, "The maintenance queue").
+//!
+//! A node in maintenance is *waiting* while it has a row in the queue, and *granted* otherwise. So the maintenances from before
+//! command version 11 are granted. Only a granted node counts as stopped for the others.
+//!
+//! Invariant: when a node is granted, each of its shards has enough in-sync copies on live nodes that are not granted.
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Role};
+use serde::{Deserialize, Serialize};
+
+use super::shard::ShardRow;
+use super::state::Metadata;
+
+/// The first command version in which a request for maintenance waits for a grant.
+pub(super) const QUEUES_MAINTENANCE: u32 = 11;
+
+/// A request for maintenance that is not granted yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Waiting {
+    /// The revision of the node's first request, which orders the queue.
+    pub(super) requested: Revision,
+    pub(super) duration_ms: u64,
+    /// Whether another node has been in maintenance during the wait. If not, the grant leaves the node's row unchanged, and
+    /// the node takes no primary or copy: a script may stop it without asking.
+    pub(super) competes: bool,
+}
+
+/// The command that gives a waiting node its turn.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GrantMaintenance {
+    pub(crate) node: NodeId,
+}
+
+/// Why a copy doesn't count as one that stays.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Absence {
+    Granted,
+    Down,
+    OutOfSync,
+    /// A migration is about to remove the copy.
+    Leaving,
+    /// The leader has no recent heartbeat from the node.
+    Unheard,
+    /// The leader knows of a condition. The sentence follows the node's name.
+    Impaired(String),
+}
+
+/// A shard that would have too few copies if a node stopped.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Shortfall<'a> {
+    pub(crate) shard: ShardId,
+    /// The number of copies that would remain.
+    pub(crate) remaining: usize,
+    /// The other copies that don't count.
+    pub(crate) absent: Vec<(&'a NodeId, Absence)>,
+}
+
+impl Shortfall<'_> {
+    pub(crate) fn has(&self, absence: &Absence) -> bool {
+        self.absent.iter().any(|(_, other)| other == absence)
+    }
+}
+
+impl Metadata {
+    /// Returns the waiting nodes, in the order of their requests.
+    pub(crate) fn maintenance_queue(&self) -> Vec<&NodeId> {
+        let mut queue: Vec<_> = self.tables.maintenance_queue.iter().collect();
+        queue.sort_by_key(|(_, waiting)| waiting.requested);
+        queue.into_iter().map(|(node, _)| node).collect()
+    }
+
+    pub(crate) fn awaits_grant(&self, node: &NodeId) -> bool {
+        self.tables.maintenance_queue.contains(node)
+    }
+
+    /// Returns whether the node waits behind other requests. It then takes the primaries and copies that no other node can.
+    pub(crate) fn is_standby(&self, node: &NodeId) -> bool {
+        self.tables.maintenance_queue.get(node).is_some_and(|waiting| waiting.competes)
+    }
+
+    pub(crate) fn is_granted(&self, node: &NodeId) -> bool {
+        self.node(node).is_some_and(|row| row.intent == Intent::Maintenance) && !self.awaits_grant(node)
+    }
+
+    /// Returns the log time at which the node's last maintenance ended.
+    pub(crate) fn maintenance_ended_ms(&self, node: &NodeId) -> Option<u64> {
+        self.tables.maintenance_ends.get(node).copied()
+    }
+
+    /// Returns the first shard that would be more than one copy short, or below `min_in_sync`, if `stopping` and all granted nodes
+    /// stopped. `objection` is asked about each copy that counts according to the replicated state.
+    pub(crate) fn shortfall_without(
+        &self,
+        stopping: &NodeId,
+        is_granted: impl Fn(&NodeId) -> bool,
+        objection: impl Fn(&NodeId, ShardId) -> Option<Absence>,
+    ) -> Option<Shortfall<'_>> {
+        let held = self.roles_of(stopping).filter(|(_, role)| *role != Role::Retiring);
+        held.filter_map(|(id, _)| self.shard(id)).find_map(|shard| {
+            let leaving = self.leaving_copy(shard, |node| node == stopping || is_granted(node));
+            let absence = |node: &NodeId| match node {
+                _ if is_granted(node) => Some(Absence::Granted),
+                _ if !self.is_alive(node) => Some(Absence::Down),
+                _ if !shard.in_sync.contains(node) => Some(Absence::OutOfSync),
+                _ if leaving == Some(node) => Some(Absence::Leaving),
+                _ => objection(node, shard.id),
+            };
+            let others = || shard.full_copies().filter(|node| *node != stopping);
+            let absent: Vec<_> = others().filter_map(|node| Some((node, absence(node)?))).collect();
+            let remaining = others().count() - absent.len();
+            let one_short = self.replication_factor_of(shard.id).saturating_sub(1);
+            let needed = one_short.max(self.min_in_sync_of(shard.id) as usize);
+            (remaining < needed).then_some(Shortfall { shard: shard.id, remaining, absent })
+        })
+    }
+
+    /// Returns the source of the shard's migration, unless it stays or a copy that stays will replace it.
+    fn leaving_copy(&self, shard: &ShardRow, stops: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
+        let migration = self.migration(shard.migration?)?;
+        let is_leaving = match migration.kind {
+            MigrationKind::Remove => true,
+            // A target that has arrived is counted already.
+            MigrationKind::Move => migration.has_arrived(shard) || migration.to.as_ref().is_some_and(stops),
+            MigrationKind::Add | MigrationKind::Promote => false,
+        };
+        migration.from.as_ref().filter(|_| is_leaving)
+    }
+}
