@@ -72,20 +72,20 @@ use Effect::{Allow, Avoid, Refuse, Wait};
 /// The effects of each confirmed cause, in the order of [`Cause`] and [`Purpose`].
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Cause, [Effect; 8])] = &[
-    //                     KeepPrimary Failover Promote Serve HoldRows Send Receive Split
-    (Cause::Down,           [Wait,   Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Refuse]),
-    (Cause::Suspected,      [Wait,   Refuse, Refuse, Refuse, Wait,   Allow,  Allow,  Allow]),
-    (Cause::CutOff,         [Wait,   Refuse, Refuse, Refuse, Wait,   Allow,  Allow,  Allow]),
-    (Cause::Unreachable,    [Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Allow]),
-    (Cause::Stalled,        [Refuse, Refuse, Refuse, Refuse, Refuse, Wait,   Refuse, Refuse]),
-    (Cause::Shortage,       [Allow,  Allow,  Allow,  Allow,  Allow,  Allow,  Wait,   Allow]),
-    (Cause::Storage,        [Refuse, Refuse, Refuse, Refuse, Refuse, Allow,  Refuse, Allow]),
-    (Cause::Index,          [Refuse, Refuse, Refuse, Refuse, Allow,  Allow,  Allow,  Allow]),
-    (Cause::BrokenLink,     [Allow,  Allow,  Allow,  Allow,  Allow,  Allow,  Wait,   Allow]),
-    (Cause::Cooldown,       [Allow,  Wait,   Allow,  Wait,   Allow,  Allow,  Allow,  Allow]),
-    (Cause::SlowDisk,       [Allow,  Allow,  Avoid,  Allow,  Allow,  Allow,  Allow,  Allow]),
-    (Cause::Cold,           [Allow,  Avoid,  Avoid,  Allow,  Allow,  Allow,  Allow,  Allow]),
-    (Cause::Leaving,        [Allow,  Allow,  Avoid,  Allow,  Allow,  Allow,  Allow,  Allow]),
+    //                        KeepPrimary Failover Promote Serve   HoldRows Send    Receive Split
+    (Cause::Down,            [Wait,       Refuse,  Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse]),
+    (Cause::Suspected,       [Wait,       Refuse,  Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
+    (Cause::CutOff,          [Wait,       Refuse,  Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
+    (Cause::Unreachable,     [Refuse,     Refuse,  Refuse, Refuse, Refuse,  Refuse, Refuse, Allow]),
+    (Cause::Stalled,         [Refuse,     Refuse,  Refuse, Refuse, Refuse,  Wait,   Refuse, Refuse]),
+    (Cause::Shortage,        [Allow,      Allow,   Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
+    (Cause::Storage,         [Refuse,     Refuse,  Refuse, Refuse, Refuse,  Allow,  Refuse, Allow]),
+    (Cause::Index,           [Refuse,     Refuse,  Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
+    (Cause::BrokenLink,      [Allow,      Allow,   Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
+    (Cause::Cooldown,        [Allow,      Wait,    Allow,  Wait,   Allow,   Allow,  Allow,  Allow]),
+    (Cause::SlowDisk,        [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
+    (Cause::Cold,            [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
+    (Cause::Leaving,         [Allow,      Allow,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
 ];
 
 /// Returns the effect of a cause that is not confirmed yet, or has only just ended. Such a doubt undoes nothing. Nor does it
