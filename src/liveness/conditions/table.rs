@@ -85,7 +85,7 @@ pub(super) const TABLE: &[(Cause, [Effect; 8])] = &[
     (Cause::Cooldown,        [Allow,      Wait,    Allow,  Wait,   Allow,   Allow,  Allow,  Allow]),
     (Cause::SlowDisk,        [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
     (Cause::Cold,            [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
-    (Cause::Leaving,         [Allow,      Allow,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
+    (Cause::Leaving,         [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
 ];
 
 /// Returns the effect of a cause that is not confirmed yet, or has only just ended. Such a doubt undoes nothing. Nor does it
