@@ -15,14 +15,13 @@
 //! Caveat: otherwise, a move in the phase `handing_over` must end before this module starts a handover, even if the move's target
 //! turns out to be unfit.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
-use super::verdicts::led_by;
-use crate::leader_view::{Cause, LeaderView, Now, Purpose};
+use super::verdicts::{best_primary, led_by};
+use crate::leader_view::{Cause, Conditions, LeaderView, Now, Purpose};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};
 use crate::migration::Answering;
 
@@ -49,8 +48,6 @@ impl Handovers {
         for (shard, condition) in conditions.refused_primaries() {
             let Some(primary) = shard.primary.as_ref().filter(|_| !shard.founding) else { continue };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
-            // Without a better copy, an unfit primary may still serve some requests.
-            let Some(candidate) = best_candidate(answering, leader_view, shard, &led) else { continue };
             // Its migration is the repair already, or is too far along to abort.
             if migration.is_some_and(|row| !must_be_aborted(answering, leader_view, shard, row)) {
                 continue;
@@ -61,7 +58,12 @@ impl Handovers {
             if failed.contains(&shard.id) {
                 continue;
             }
-            *led.entry(candidate.clone()).or_insert_with(|| metadata.primaries_of(&candidate)) += 1;
+            // Without a better copy, an unfit primary may still serve some requests.
+            let Some(candidate) =
+                best_primary(answering, leader_view, shard, candidates(conditions, shard), &mut led)
+            else {
+                continue;
+            };
             handovers.hand_over(shard, migration, candidate, format!("{primary} {}", condition.sentence()));
         }
         for (node, _) in conditions.nodes(Cause::Stalled) {
@@ -89,8 +91,8 @@ impl Handovers {
             if !shard.founding && !is_awaited {
                 continue;
             }
-            let Some(to) = best_candidate(answering, leader_view, shard, led) else { continue };
-            *led.entry(to.clone()).or_insert_with(|| metadata.primaries_of(&to)) += 1;
+            let among = candidates(answering.conditions(leader_view), shard);
+            let Some(to) = best_primary(answering, leader_view, shard, among, led) else { continue };
             self.aborted.extend(shard.migration);
             self.changes.push(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to });
         }
@@ -128,28 +130,9 @@ impl Handovers {
     }
 }
 
-/// Picks the new primary among the live, fit in-sync copies. Prefers a fast disk, then a ready index, then a schedulable node,
-/// then the highest reported position, then the fewest primaries.
-fn best_candidate(
-    answering: &Answering<'_>,
-    leader_view: &LeaderView,
-    shard: &ShardRow,
-    led: &BTreeMap<NodeId, u64>,
-) -> Option<NodeId> {
-    let metadata = answering.metadata;
-    let conditions = answering.conditions(leader_view);
-    let fit = conditions.candidates(shard).filter(|node| shard.full_copies().any(|copy| copy == *node));
-    let rank = |node: &&NodeId| {
-        let position = leader_view.nodes.get(*node).and_then(|reported| reported.position(shard.id));
-        let leads = led.get(*node).copied().unwrap_or_else(|| metadata.primaries_of(node));
-        (
-            conditions.check(node, shard.id, Purpose::Promote).rank(),
-            Reverse(position.unwrap_or_default()),
-            leads,
-            (*node).clone(),
-        )
-    };
-    fit.min_by_key(rank).cloned()
+/// Returns the full copies that may replace the primary.
+fn candidates<'a>(conditions: Conditions<'a>, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
+    conditions.candidates(shard).filter(|node| shard.full_copies().any(|copy| copy == *node))
 }
 
 /// Returns whether the shard's migration can be aborted, and is not already a hand-over to a fit copy.

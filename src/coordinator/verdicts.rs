@@ -113,12 +113,6 @@ pub(super) fn led_by(metadata: &Metadata, node: &NodeId) -> impl Iterator<Item =
     led.map(|(shard, _)| shard)
 }
 
-/// Picks the new primary among the in-sync copies that may take over. Prefers the copy in the best condition,
-/// then the target of a promotion or hand-over, then the highest reported position, then the target of
-/// any other migration, then the fewest primaries.
-///
-/// Every in-sync copy has all acknowledged writes, so a lower position usually means only an older heartbeat. If the target's disk
-/// was rolled back undetected, the target yields to a copy with a longer log (docs/reference/protocol.md, "Yielding").
 fn failover(
     answering: &Answering<'_>,
     may_take_over: impl Fn(&NodeId) -> bool,
@@ -126,21 +120,38 @@ fn failover(
     shard: &ShardRow,
     primaries: &mut BTreeMap<NodeId, u64>,
 ) -> Option<Change> {
+    let to = best_primary(answering, leader_view, shard, shard.heirs(may_take_over), primaries)?;
+    Some(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to })
+}
+
+/// Picks the new primary `among` in-sync copies, and counts it in `primaries`. Prefers the copy in the best condition, then the
+/// target of a promotion or hand-over, then the highest reported position, then the target of any other migration, then the
+/// fewest primaries.
+///
+/// Every in-sync copy has all acknowledged writes, so a lower position usually means only an older heartbeat. If the target's disk
+/// was rolled back undetected, the target yields to a copy with a longer log (docs/reference/protocol.md, "Yielding").
+pub(super) fn best_primary<'a>(
+    answering: &Answering<'_>,
+    leader_view: &LeaderView,
+    shard: &ShardRow,
+    among: impl Iterator<Item = &'a NodeId>,
+    primaries: &mut BTreeMap<NodeId, u64>,
+) -> Option<NodeId> {
     let (metadata, conditions) = (answering.metadata, answering.conditions(leader_view));
     let migration = shard.migration.and_then(|id| metadata.migration(id));
     let target = migration.and_then(|row| row.to.as_ref());
     let transfers_role =
         migration.is_some_and(|row| row.kind == MigrationKind::Promote || row.phase == Phase::HandingOver);
     let count = |node: &NodeId| primaries.get(node).copied().unwrap_or_else(|| metadata.primaries_of(node));
-    let rank = |node: &&NodeId| {
+    let rank = |node: &&'a NodeId| {
         let position = leader_view.nodes.get(*node).and_then(|last| last.position(shard.id));
         let is_target = target == Some(*node);
-        let judgement = conditions.check(node, shard.id, Purpose::Failover);
+        let judgement = conditions.check(node, shard.id, Purpose::Promote);
         let preference = (transfers_role && is_target, position.unwrap_or_default(), is_target);
-        (judgement.rank(), std::cmp::Reverse(preference), count(node), (*node).clone())
+        (judgement.rank(), std::cmp::Reverse(preference), count(node), *node)
     };
-    let to = shard.heirs(may_take_over).min_by_key(rank)?.clone();
+    let to = among.min_by_key(rank)?.clone();
     let led = count(&to) + 1;
     primaries.insert(to.clone(), led);
-    Some(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to })
+    Some(to)
 }

@@ -38,9 +38,7 @@ pub(crate) enum Cause {
 pub(crate) enum Purpose {
     /// To keep its primary role. A refused primary hands it over at once. One that waits is replaced by a failover instead.
     KeepPrimary,
-    /// To replace a failed primary. A failover takes the best live copy, even a refused one.
-    Failover,
-    /// To replace a refused primary.
+    /// To replace a primary that is refused, or has failed. A failover takes the best live copy, even a refused one.
     Promote,
     /// To count as a working copy: for health, for a planned change of primary, and when another copy is stopped or removed.
     Serve,
@@ -71,21 +69,21 @@ use Effect::{Allow, Avoid, Refuse, Wait};
 
 /// The effects of each confirmed cause, in the order of [`Cause`] and [`Purpose`].
 #[rustfmt::skip]
-pub(super) const TABLE: &[(Cause, [Effect; 8])] = &[
-    //                        KeepPrimary Failover Promote Serve   HoldRows Send    Receive Split
-    (Cause::Down,            [Wait,       Refuse,  Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse]),
-    (Cause::Suspected,       [Wait,       Refuse,  Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
-    (Cause::CutOff,          [Wait,       Refuse,  Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
-    (Cause::Unreachable,     [Refuse,     Refuse,  Refuse, Refuse, Refuse,  Refuse, Refuse, Allow]),
-    (Cause::Stalled,         [Refuse,     Refuse,  Refuse, Refuse, Refuse,  Wait,   Refuse, Refuse]),
-    (Cause::Shortage,        [Allow,      Allow,   Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
-    (Cause::Storage,         [Refuse,     Refuse,  Refuse, Refuse, Refuse,  Allow,  Refuse, Allow]),
-    (Cause::Index,           [Refuse,     Refuse,  Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
-    (Cause::BrokenLink,      [Allow,      Allow,   Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
-    (Cause::Cooldown,        [Allow,      Wait,    Allow,  Wait,   Allow,   Allow,  Allow,  Allow]),
-    (Cause::SlowDisk,        [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
-    (Cause::Cold,            [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
-    (Cause::Leaving,         [Allow,      Avoid,   Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
+pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
+    //                        KeepPrimary Promote Serve   HoldRows Send    Receive Split
+    (Cause::Down,            [Wait,       Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse]),
+    (Cause::Suspected,       [Wait,       Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
+    (Cause::CutOff,          [Wait,       Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
+    (Cause::Unreachable,     [Refuse,     Refuse, Refuse, Refuse,  Refuse, Refuse, Allow]),
+    (Cause::Stalled,         [Refuse,     Refuse, Refuse, Refuse,  Wait,   Refuse, Refuse]),
+    (Cause::Shortage,        [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
+    (Cause::Storage,         [Refuse,     Refuse, Refuse, Refuse,  Allow,  Refuse, Allow]),
+    (Cause::Index,           [Refuse,     Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
+    (Cause::BrokenLink,      [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
+    (Cause::Cooldown,        [Allow,      Avoid,  Wait,   Allow,   Allow,  Allow,  Allow]),
+    (Cause::SlowDisk,        [Allow,      Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
+    (Cause::Cold,            [Allow,      Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
+    (Cause::Leaving,         [Allow,      Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
 ];
 
 /// Returns the effect of a cause that is not confirmed yet, or has only just ended. Such a doubt undoes nothing. Nor does it
