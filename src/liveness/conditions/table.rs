@@ -72,8 +72,8 @@ use Effect::{Allow, Avoid, Refuse, Wait};
 pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     //                        KeepPrimary Promote Serve   HoldRows Send    Receive Split
     (Cause::Down,            [Wait,       Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse]),
-    (Cause::Suspected,       [Wait,       Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
-    (Cause::CutOff,          [Wait,       Refuse, Refuse, Wait,    Allow,  Allow,  Allow]),
+    (Cause::Suspected,       [Wait,       Refuse, Refuse, Wait,    Allow,  Wait,   Allow]),
+    (Cause::CutOff,          [Wait,       Refuse, Refuse, Wait,    Allow,  Wait,   Allow]),
     (Cause::Unreachable,     [Refuse,     Refuse, Refuse, Refuse,  Refuse, Refuse, Allow]),
     (Cause::Stalled,         [Refuse,     Refuse, Refuse, Refuse,  Wait,   Refuse, Refuse]),
     (Cause::Shortage,        [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
