@@ -231,8 +231,22 @@ impl<'a> Conditions<'a> {
                 Some(Condition { is_confirmed: slowest_ms >= DiskReport::HUNG_MS, ..condition })
             }
             Cause::Cold => when(report()?.index_backlog(shard?).is_some(), "has an index that is not ready"),
+            Cause::FailingCopies => {
+                // A caller may see only one collection, so the phrase quotes nothing.
+                when(
+                    self.failing_on(node).any(|(shard, _)| !self.fails_everywhere(node, shard)),
+                    "has failing copies",
+                )
+            }
             Cause::Leaving => when(row?.intent != Intent::Schedulable, "is draining or in maintenance"),
         }
+    }
+
+    /// Returns whether the shard has in-sync copies besides the one on `node`, and all of them fail.
+    fn fails_everywhere(self, node: &NodeId, shard: ShardId) -> bool {
+        let in_sync = self.metadata.shard(shard).into_iter().flat_map(|row| &row.in_sync);
+        let mut others = in_sync.filter(|other| *other != node).peekable();
+        others.peek().is_some() && others.all(|other| self.failure(other, shard).is_some())
     }
 
     fn is_down(self, node: &NodeId, row: Option<&NodeRow>) -> bool {

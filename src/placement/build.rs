@@ -130,6 +130,11 @@ impl Built {
             shard.memory_bytes = room.ratios().memory_bytes(collections[shard.collection].id, shard.bytes);
         }
         let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
+        let is_avoided = |node: &NodeIndex| {
+            let effect = || source.conditions().check(&nodes[*node], Scope::Node, Purpose::Receive).effect;
+            specs[*node].usage == NodeUse::Full && effect() == Effect::Avoid
+        };
+        let last_resort = (0..nodes.len()).filter(is_avoided).collect();
         let mut problem = Problem {
             nodes: specs,
             zone_of_rack,
@@ -138,6 +143,7 @@ impl Built {
             collections,
             classes,
             urgent: BTreeMap::new(),
+            last_resort,
         };
         source.exempt_urgent(&mut problem, &shards, &awaited);
         Self { problem, nodes, shards, are_sizes_known }

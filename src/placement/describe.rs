@@ -17,7 +17,7 @@ use super::free_space::Room;
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{Action, Blocked, Copy, NodeIndex, NodeUse};
 use super::solve::Solution;
-use crate::leader_view::{Cause, Condition, Conditions, LeaderView, Purpose, Scope};
+use crate::leader_view::{Cause, Condition, Conditions, Effect, LeaderView, Purpose, Scope};
 use crate::metadata::view::time;
 use crate::metadata::{Metadata, NodeRow, Verdict};
 use crate::text::{bytes, bytes_needed, share, start_progress};
@@ -88,11 +88,13 @@ impl<'a> Describer<'a> {
 
     /// Describes the condition that keeps new copies off a live node.
     pub(super) fn impairment(&self, node: &NodeId) -> Option<Finding> {
-        let condition = self.conditions().check(node, Scope::Node, Purpose::Receive).condition?;
+        let judgement = self.conditions().check(node, Scope::Node, Purpose::Receive);
+        let condition = judgement.condition?;
         let consequence = match condition.cause {
             Cause::Down => return None,
             Cause::Unreachable if condition.is_confirmed => "",
             Cause::Unreachable => ", and gets no new copies until that is resolved",
+            _ if judgement.effect == Effect::Avoid => ", and gets only copies that no other node can take",
             _ => ", and accepts no new copies",
         };
         Some((condition.code(), format!("{}{consequence}", condition.sentence())))

@@ -9,7 +9,8 @@
 //! The planning time is proportional to the number of repairs. A healthy shard is checked once.
 //!
 //! Each new copy goes to the eligible node with the fewest copies for its capacity. This greedy choice never leaves the shard's
-//! remaining copies without an allowed zone and rack, because each rack lies within one zone (`caps.rs`).
+//! remaining copies without an allowed zone and rack, because each rack lies within one zone (`caps.rs`). An impaired node gets a
+//! copy only if no other node can take it.
 //!
 //! Caveat: the planner removes a shard's excess copies before it places new ones. So it may remove an out-of-sync copy from the
 //! very node that would be the best target for a new copy of that shard.
@@ -141,6 +142,28 @@ impl Force<'_, '_> {
     fn best_target(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
         let clean = self.candidates.best_target(self.layout, self.shard, leaving, Counting::All);
         clean.or_else(|| self.candidates.best_target(self.layout, self.shard, leaving, Counting::Staying))
+    }
+
+    /// Chooses a target among the nodes that the plan avoids.
+    fn last_resort(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
+        let (layout, shard) = (&*self.layout, self.shard);
+        let may_replace = |from: NodeIndex, to: NodeIndex| {
+            layout.may_inherit(shard, from, to)
+                && !layout.narrows(shard, from, Some(layout.problem.nodes[to].rack))
+        };
+        let fits = |to: &NodeIndex| {
+            !layout.has(shard, *to)
+                && layout.may_take_at_last(shard, *to)
+                && layout.is_spread(shard, *to, leaving, Counting::Staying)
+                && leaving.is_none_or(|from| may_replace(from, *to))
+        };
+        layout
+            .problem
+            .last_resort
+            .iter()
+            .copied()
+            .filter(fits)
+            .min_by_key(|node| (load(layout, *node), *node))
     }
 
     /// Returns why no node can take a copy.
@@ -291,7 +314,10 @@ impl Force<'_, '_> {
                 bad.iter().enumerate().find_map(|(place, from)| Some((place, to(from)?)))
             })
         };
-        while let Some((place, to)) = next(self, &bad) {
+        let at_last = |this: &Self, bad: &[NodeIndex]| {
+            bad.iter().enumerate().find_map(|(place, from)| Some((place, this.last_resort(Some(*from))?)))
+        };
+        while let Some((place, to)) = next(self, &bad).or_else(|| at_last(self, &bad)) {
             let from = bad.remove(place);
             self.relocate(from, to);
         }
@@ -308,7 +334,8 @@ impl Force<'_, '_> {
                 usage.keeps() && usage.is_up() && !fails && !is_full_copy && is_spread
             };
             let idle = self.layout.problem.shards[self.shard].idle.iter().find(may_be_filled).copied();
-            let Some(to) = idle.or_else(|| self.best_target(None)) else { return Some(self.why_not(None)) };
+            let target = idle.or_else(|| self.best_target(None)).or_else(|| self.last_resort(None));
+            let Some(to) = target else { return Some(self.why_not(None)) };
             self.put(to);
         }
         None

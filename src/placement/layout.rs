@@ -13,7 +13,7 @@ mod scope;
 use smallvec::SmallVec;
 
 use super::caps::Caps;
-use super::problem::{Copies, Copy, NodeIndex, NodeUse, Problem, ShardUse, Why};
+use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardUse, Why};
 use super::space::Space;
 use scope::Tally;
 pub(crate) use scope::{Scope, Unit};
@@ -265,6 +265,13 @@ impl<'a> Layout<'a> {
     /// Whether the rules allow a copy of `shard` on `to`, ignoring zones and racks.
     pub(crate) fn may_take(&self, shard: usize, to: NodeIndex) -> bool {
         self.accepts(shard, to) && !self.has(shard, to) && self.has_space(shard, to)
+    }
+
+    /// Whether `node` may take a required copy that no other node can take, ignoring zones and racks.
+    pub(crate) fn may_take_at_last(&self, shard: usize, node: NodeIndex) -> bool {
+        let NodeSpec { usage, weight, space, .. } = self.problem.nodes[node];
+        let is_open = usage.is_up() && weight > 0 && space.least() != Some(0);
+        is_open && self.problem.usage(shard, node) == usage && self.has_space(shard, node)
     }
 
     /// Whether the plan may undo its removal of the shard's copy from `node`. The copy's space must still be free, but the node

@@ -22,7 +22,7 @@ pub(crate) type Copies = SmallVec<[Copy; 4]>;
 pub(crate) enum NodeUse {
     /// May take and give copies, and hold primaries.
     Open,
-    /// Over a watermark or without capacity. May keep and give copies and hold primaries, but takes no copy.
+    /// Over a watermark, without capacity, or impaired. May keep and give copies and hold primaries, but takes no copy.
     Full,
     /// In maintenance. Keeps its copies, and hands its primaries over.
     Maintenance,
@@ -216,6 +216,8 @@ pub(crate) struct Problem {
     pub(crate) classes: Vec<Class>,
     /// The shards that can't wait for a restarting node, each with the class that replaces its collection's.
     pub(crate) urgent: BTreeMap<usize, usize>,
+    /// The nodes that take no copies by their use, except for a required copy that no other node can take.
+    pub(crate) last_resort: Vec<NodeIndex>,
 }
 
 impl Problem {

@@ -229,6 +229,7 @@ mod tests {
             shards: vec![shard; shards],
             collections: vec![0],
             urgent: [].into(),
+            last_resort: vec![],
             classes: vec![Class::unrestricted(3)],
         }
     }

@@ -60,6 +60,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
         shards: vec![unassigned(); shards],
         collections: vec![0],
         urgent: [].into(),
+        last_resort: vec![],
         classes: vec![Class::unrestricted(3)],
     }
 }
@@ -266,7 +267,7 @@ prop_compose! {
             ShardSpec { usage, copies, has_primary: true, idle, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
-        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), classes }
+        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], classes }
     }
 }
 

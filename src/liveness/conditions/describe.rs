@@ -15,7 +15,7 @@ impl Condition<'_> {
         match self.cause {
             Cause::Down => "down",
             Cause::Suspected | Cause::CutOff | Cause::Unreachable | Cause::BrokenLink => "unreachable",
-            Cause::Stalled | Cause::Storage | Cause::Index => "failing",
+            Cause::Stalled | Cause::FailingCopies | Cause::Storage | Cause::Index => "failing",
             Cause::Shortage => "shortage",
             Cause::Cooldown => "recently_failed",
             Cause::SlowDisk => "slow",
