@@ -12,21 +12,27 @@
 mod describe;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{CopyFault, DiskReport, Intent};
+use ruvector_cluster_protocol::wire::{CopyFault, DiskReport, Intent, MigrationKind, Phase};
 
 use super::Liveness;
 use super::reach::Unreached;
 use super::suspicion::Suspicion;
 use super::trouble::Failing;
-use crate::metadata::{Metadata, NodeRow, ShardRow};
+use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::node_report::NodeReport;
 pub(crate) use table::{Cause, Effect, Purpose};
 
 /// A disk with a longer recent wait may be about to stall. Data nodes count a call as slow from the same time on.
 const SLOW_DISK_MS: u64 = 500;
+
+/// A target is avoided for a shard after this many failed transfers. A single one may be the fault of its source.
+const FAILED_TRANSFERS: u32 = 2;
+
+/// How long it is avoided: twice the longest backoff of a shard (`migration/waits.rs`).
+const AVOIDED_MS: u64 = 600_000;
 
 /// What is judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +244,12 @@ impl<'a> Conditions<'a> {
                     "has failing copies",
                 )
             }
+            Cause::FailedTransfer => {
+                let copy = (shard?, node);
+                let has_failed =
+                    self.failed_targets(self.metadata.log_time_ms()).any(|failed| failed == copy);
+                when(has_failed, "has repeatedly failed to receive this shard, so other nodes come first")
+            }
             Cause::Leaving => when(row?.intent != Intent::Schedulable, "is draining or in maintenance"),
         }
     }
@@ -304,6 +316,24 @@ impl<'a> Conditions<'a> {
     pub(crate) fn barred(self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
         let ends = self.liveness.troubles.reach.disputed_ends();
         shard.primary.iter().filter_map(|primary| ends.get(primary)).flatten()
+    }
+
+    /// Returns the shards and nodes that have [`Cause::FailedTransfer`] at `now_ms`, which is compared with log time.
+    pub(crate) fn failed_targets(self, now_ms: u64) -> impl Iterator<Item = (ShardId, &'a NodeId)> {
+        let mut failures = BTreeMap::new();
+        let is_transfer = |row: &&MigrationRow| matches!(row.kind, MigrationKind::Move | MigrationKind::Add);
+        for row in self.metadata.migrations().filter(is_transfer) {
+            let Some(to) = &row.to else { continue };
+            if row.phase == Phase::Done {
+                failures.remove(&(row.shard, to));
+            } else if row.phase == Phase::Aborted
+                && !row.by_operator
+                && now_ms < self.metadata.timeout_start_ms(row.updated_ms).saturating_add(AVOIDED_MS)
+            {
+                *failures.entry((row.shard, to)).or_insert(0) += 1;
+            }
+        }
+        failures.into_iter().filter(|(_, count)| *count >= FAILED_TRANSFERS).map(|(copy, _)| copy)
     }
 
     /// Returns the shards for which a condition of a live node may mean more than to avoid that node.

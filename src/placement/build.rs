@@ -135,6 +135,7 @@ impl Built {
             specs[*node].usage == NodeUse::Full && effect() == Effect::Avoid
         };
         let last_resort = (0..nodes.len()).filter(is_avoided).collect();
+        let failed = source.conditions().failed_targets(source.now_ms);
         let mut problem = Problem {
             nodes: specs,
             zone_of_rack,
@@ -144,6 +145,9 @@ impl Built {
             classes,
             urgent: BTreeMap::new(),
             last_resort,
+            failed_targets: failed
+                .filter_map(|(shard, node)| place_of(&shards, shard).zip(index(&nodes, node)))
+                .collect(),
         };
         source.exempt_urgent(&mut problem, &shards, &awaited);
         Self { problem, nodes, shards, are_sizes_known }

@@ -15,7 +15,7 @@ pub(crate) enum Eligibility {
     Idle,
     /// Takes no copy of the shard's collection, because of its state, its weight or the collection's rules.
     Closed,
-    /// Is still deleting an earlier copy.
+    /// Is still deleting an earlier copy, or has a condition that concerns only this shard.
     Deleting,
     /// The copy does not fit.
     NoSpace,
@@ -54,8 +54,7 @@ pub(crate) fn eligibility(layout: &Layout<'_>, shard: usize, node: NodeIndex) ->
         return Eligibility::Closed;
     }
     if !layout.may_take(shard, node) {
-        let is_deleting = layout.problem.shards[shard].barred.contains(&node);
-        return if is_deleting { Eligibility::Deleting } else { Eligibility::NoSpace };
+        return if layout.is_barred(shard, node) { Eligibility::Deleting } else { Eligibility::NoSpace };
     }
     let places = places(layout, shard, node);
     if !places.is_none() {

@@ -152,18 +152,22 @@ impl Force<'_, '_> {
                 && !layout.narrows(shard, from, Some(layout.problem.nodes[to].rack))
         };
         let fits = |to: &NodeIndex| {
-            !layout.has(shard, *to)
+            // A missing copy may refill an idle one.
+            let has_copy =
+                if leaving.is_some() { layout.has(shard, *to) } else { layout.stands_on(shard, *to) };
+            !has_copy
                 && layout.may_take_at_last(shard, *to)
                 && layout.is_spread(shard, *to, leaving, Counting::Staying)
                 && leaving.is_none_or(|from| may_replace(from, *to))
         };
-        layout
+        let failed = layout.problem.failed_targets.range((shard, 0)..(shard + 1, 0)).map(|(_, node)| *node);
+        let avoided = layout
             .problem
             .last_resort
             .iter()
             .copied()
-            .filter(fits)
-            .min_by_key(|node| (load(layout, *node), *node))
+            .chain(failed.filter(|node| layout.accepts(shard, *node)));
+        avoided.filter(fits).min_by_key(|node| (load(layout, *node), *node))
     }
 
     /// Returns why no node can take a copy.
@@ -330,7 +334,7 @@ impl Force<'_, '_> {
                 let usage = self.usage(**node);
                 let is_full_copy = self.copies().any(|copy| copy == **node);
                 let is_spread = self.layout.is_spread(self.shard, **node, None, Counting::Staying);
-                let fails = self.layout.problem.shards[self.shard].barred.contains(*node);
+                let fails = self.layout.is_barred(self.shard, **node);
                 usage.keeps() && usage.is_up() && !fails && !is_full_copy && is_spread
             };
             let idle = self.layout.problem.shards[self.shard].idle.iter().find(may_be_filled).copied();

@@ -107,8 +107,12 @@ impl<'a> Layout<'a> {
         self.problem.usage(shard, node).takes() && self.problem.nodes[node].weight > 0
     }
 
-    /// Whether `node` has space for the shard, and need not first delete an earlier copy of it.
+    /// Whether `node` has space for the shard, and is neither barred from it nor avoided for it.
     pub(crate) fn has_space(&self, shard: usize, node: NodeIndex) -> bool {
+        self.could_hold(shard, node) && !self.problem.failed_targets.contains(&(shard, node))
+    }
+
+    fn could_hold(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
         self.space[node].fits(spec.size()) && !spec.barred.contains(&node) && !self.is_discarded(shard, node)
     }
@@ -267,11 +271,17 @@ impl<'a> Layout<'a> {
         self.accepts(shard, to) && !self.has(shard, to) && self.has_space(shard, to)
     }
 
+    /// Whether something about this shard alone keeps its copy off `node`.
+    pub(crate) fn is_barred(&self, shard: usize, node: NodeIndex) -> bool {
+        self.problem.shards[shard].barred.contains(&node)
+            || self.problem.failed_targets.contains(&(shard, node))
+    }
+
     /// Whether `node` may take a required copy that no other node can take, ignoring zones and racks.
     pub(crate) fn may_take_at_last(&self, shard: usize, node: NodeIndex) -> bool {
         let NodeSpec { usage, weight, space, .. } = self.problem.nodes[node];
         let is_open = usage.is_up() && weight > 0 && space.least() != Some(0);
-        is_open && self.problem.usage(shard, node) == usage && self.has_space(shard, node)
+        is_open && self.problem.usage(shard, node) == usage && self.could_hold(shard, node)
     }
 
     /// Whether the plan may undo its removal of the shard's copy from `node`. The copy's space must still be free, but the node

@@ -5,7 +5,7 @@
 //! One problem has the shards of all collections. Collections with the same replication factor and the same eligible nodes share
 //! a [`Class`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
@@ -218,6 +218,8 @@ pub(crate) struct Problem {
     pub(crate) urgent: BTreeMap<usize, usize>,
     /// The nodes that take no copies by their use, except for a required copy that no other node can take.
     pub(crate) last_resort: Vec<NodeIndex>,
+    /// Shards with a node that is a last resort only for them.
+    pub(crate) failed_targets: BTreeSet<(usize, NodeIndex)>,
 }
 
 impl Problem {

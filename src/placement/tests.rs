@@ -61,6 +61,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
         collections: vec![0],
         urgent: [].into(),
         last_resort: vec![],
+        failed_targets: [].into(),
         classes: vec![Class::unrestricted(3)],
     }
 }
@@ -267,7 +268,7 @@ prop_compose! {
             ShardSpec { usage, copies, has_primary: true, idle, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
-        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], classes }
+        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], failed_targets: [].into(), classes }
     }
 }
 

@@ -19,6 +19,7 @@ impl Condition<'_> {
             Cause::Shortage => "shortage",
             Cause::Cooldown => "recently_failed",
             Cause::SlowDisk => "slow",
+            Cause::FailedTransfer => "failed_transfers",
             Cause::Cold => "cold",
             Cause::Leaving => "away",
         }

@@ -23,6 +23,8 @@ pub(crate) enum Cause {
     Index,
     /// Copies fail on the node. A fault that all in-sync copies of a shard have doesn't count, since a bad row explains it.
     FailingCopies,
+    /// Transfers of the shard to the node have failed repeatedly, for whatever reason.
+    FailedTransfer,
     /// The link between the node and the shard's primary is broken, and either end may be at fault.
     BrokenLink,
     /// The node has recently lost primary roles because it was suspected.
@@ -82,6 +84,7 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::Storage,         [Refuse,     Refuse, Refuse, Refuse,  Allow,  Refuse, Allow]),
     (Cause::Index,           [Refuse,     Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
     (Cause::FailingCopies,   [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
+    (Cause::FailedTransfer,  [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::BrokenLink,      [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
     (Cause::Cooldown,        [Allow,      Avoid,  Wait,   Allow,   Allow,  Allow,  Allow]),
     (Cause::SlowDisk,        [Allow,      Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
