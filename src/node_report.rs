@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{DiskReport, FullHeartbeat, MemoryReport};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -62,6 +62,9 @@ pub(crate) struct NodeReport {
     pub(crate) lists_copies: Option<bool>,
     /// Present once the node has reported that it can split its copies.
     pub(crate) splits: Option<ReportedSplits>,
+    /// The collections that the node can't use, each with the cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) errors: Vec<(CollectionId, String)>,
     #[serde(skip)]
     pub(crate) details: Details,
 }
@@ -118,6 +121,7 @@ impl NodeReport {
                 .splits
                 .as_mut()
                 .map(|splits| ReportedSplits::new(std::mem::take(splits), state, received_ms)),
+            errors: collections.map(collections::bounded_errors).unwrap_or_default(),
             details: Details {
                 storage: Some(Arc::new(storage.bounded(state))),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
@@ -141,6 +145,7 @@ impl NodeReport {
             index_bytes: _,
             lists_copies,
             splits,
+            errors,
             details,
         } = self;
         let Details { storage, collections, index_version } = details;
@@ -158,6 +163,9 @@ impl NodeReport {
         }
         if storage.is_none() {
             storage.clone_from(&previous.details.storage);
+        }
+        if collections.is_none() {
+            errors.clone_from(&previous.errors);
         }
         if let Some(known) = &previous.details.collections {
             collections.get_or_insert_with(|| known.clone()).inherit(known);

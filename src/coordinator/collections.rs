@@ -48,7 +48,9 @@ impl CollectionReports {
     /// Copies a pointer for each node that reports any collection.
     pub(crate) fn new(state: &Metadata, view: &LeaderView) -> Self {
         let current = view.liveness.reports().filter(|(node, incarnation, report)| {
-            report.details.collections.as_ref().is_some_and(|collections| !collections.is_empty())
+            let has_any =
+                report.details.collections.as_ref().is_some_and(|collections| !collections.is_empty());
+            (has_any || !report.errors.is_empty())
                 && state.node(node).is_some_and(|row| row.incarnation == *incarnation)
         });
         Self(current.map(|(node, _, report)| (node.clone(), report.clone())).collect())
@@ -64,9 +66,9 @@ impl CollectionReports {
         state: &'a Metadata,
         id: CollectionId,
     ) -> impl Iterator<Item = (&'a NodeId, &'a str)> {
-        let live = self.iter().filter(|(node, _)| state.is_alive(node));
+        let live = self.0.iter().filter(|(node, _)| state.is_alive(node));
         live.filter_map(move |(node, report)| {
-            Some((node, report.errors.iter().find(|error| error.id == id)?.detail.as_str()))
+            Some((node, report.errors.iter().find(|(of, _)| *of == id)?.1.as_str()))
         })
     }
 

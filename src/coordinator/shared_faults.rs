@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{CollectionError, CopyFault};
+use ruvector_cluster_protocol::wire::CopyFault;
 
 use crate::leader_view::LeaderView;
 use crate::liveness::Failing;
@@ -19,10 +19,11 @@ use crate::metadata::Metadata;
 /// Returns the shards on `node` whose fault is shared, sorted by id.
 pub(super) fn of(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<ShardId> {
     let conditions = view.conditions(state);
-    if conditions.failing_on(node).next().is_none() && errors(view, node).is_empty() {
+    if conditions.failing_on(node).next().is_none() && view.report(node).errors.is_empty() {
         return Vec::new();
     }
-    let has_error = |node: &NodeId, id: CollectionId| errors(view, node).iter().any(|error| error.id == id);
+    let has_error =
+        |node: &NodeId, id: CollectionId| view.report(node).errors.iter().any(|(of, _)| *of == id);
     let cause = |node: &NodeId, shard| {
         conditions.failure(node, shard).filter(|one| may_be_shared(one)).map(|one| one.cause)
     };
@@ -54,8 +55,4 @@ pub(super) fn of(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<Shar
 /// A full or stalled disk is a fault of the node, whatever the other nodes report.
 fn may_be_shared(failing: &Failing) -> bool {
     !matches!(failing.cause, CopyFault::DiskFull | CopyFault::Stalled)
-}
-
-fn errors<'a>(view: &'a LeaderView, node: &NodeId) -> &'a [CollectionError] {
-    view.report(node).details.collections.as_ref().map(|report| report.errors.as_slice()).unwrap_or_default()
 }

@@ -14,7 +14,7 @@ mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{CopyFault, DiskReport, Intent, MigrationKind, Phase};
 
 use super::Liveness;
@@ -63,6 +63,7 @@ pub(crate) struct Condition<'a> {
 #[derive(Clone, Copy, Debug)]
 enum Evidence<'a> {
     Phrase(&'static str),
+    Error(&'a str),
     Failing(&'a Failing),
     Unreached(&'a Unreached),
     Suspicion(&'a Suspicion),
@@ -250,6 +251,11 @@ impl<'a> Conditions<'a> {
                     self.failed_targets(self.metadata.log_time_ms()).any(|failed| failed == copy);
                 when(has_failed, "has repeatedly failed to receive this shard, so other nodes come first")
             }
+            Cause::Unusable => {
+                let errors = Some(&report()?.errors).filter(|errors| !errors.is_empty())?;
+                let collection = self.metadata.collection_of(shard?);
+                errors.iter().find(|(id, _)| *id == collection).map(|(_, error)| with(Evidence::Error(error)))
+            }
             Cause::Leaving => when(row?.intent != Intent::Schedulable, "is draining or in maintenance"),
         }
     }
@@ -336,12 +342,28 @@ impl<'a> Conditions<'a> {
         failures.into_iter().filter(|(_, count)| *count >= FAILED_TRANSFERS).map(|(copy, _)| copy)
     }
 
+    /// Returns the collections that some node can't use.
+    pub(crate) fn unusable_collections(self) -> BTreeSet<CollectionId> {
+        self.liveness.reports().flat_map(|(_, _, report)| &report.errors).map(|(id, _)| *id).collect()
+    }
+
+    fn unusable_shards(self) -> impl Iterator<Item = ShardId> {
+        self.unusable_collections()
+            .into_iter()
+            .flat_map(move |id| self.metadata.shards_in(id))
+            .map(|shard| shard.id)
+    }
+
     /// Returns the shards for which a condition of a live node may mean more than to avoid that node.
     pub(crate) fn ailing(self) -> BTreeSet<ShardId> {
         let troubles = &self.liveness.troubles;
         let nodes = self.detected().into_iter().chain(troubles.reach.disputed_ends().keys());
         let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
-        nodes.flat_map(|node| self.metadata.shards_of(node)).chain(failing).collect()
+        nodes
+            .flat_map(|node| self.metadata.shards_of(node))
+            .chain(failing)
+            .chain(self.unusable_shards())
+            .collect()
     }
 
     /// Returns the shards whose live primary may not keep its role, each with the reason, sorted by id.
@@ -349,8 +371,10 @@ impl<'a> Conditions<'a> {
         let is_refused = |node: &&NodeId| self.refuses(node, Scope::Node, Purpose::KeepPrimary);
         let on_nodes =
             self.detected().into_iter().filter(is_refused).flat_map(|node| self.metadata.shards_of(node));
-        let shards: BTreeSet<ShardId> =
-            on_nodes.chain(self.failing_copies().map(|(_, shard, _)| shard)).collect();
+        let shards: BTreeSet<ShardId> = on_nodes
+            .chain(self.failing_copies().map(|(_, shard, _)| shard))
+            .chain(self.unusable_shards())
+            .collect();
         shards.into_iter().filter_map(move |id| {
             let shard = self.metadata.shard(id).filter(|shard| !shard.lost)?;
             let primary = shard.primary.as_ref().filter(|node| !self.is(node, Cause::Down))?;

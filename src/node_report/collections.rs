@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::wire::{
-    CollectionError, CollectionRecord, CollectionsReport, ConfigNotice, StoredCollection,
-};
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionsReport, ConfigNotice, StoredCollection};
 
 use crate::metadata::collections::MAX_COLLECTIONS;
 use crate::metadata::{Metadata, check_collection, view};
@@ -13,12 +12,20 @@ use crate::metadata::{Metadata, check_collection, view};
 pub(crate) const MAX_LISTED: usize = 4 * MAX_COLLECTIONS;
 const MAX_DETAIL_BYTES: usize = 256;
 
-/// A bounded [`CollectionsReport`].
+/// Limits a detail to one short line.
+fn bounded(detail: &str) -> String {
+    detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)].replace(char::is_control, " ")
+}
+
+pub(super) fn bounded_errors(report: &CollectionsReport) -> Vec<(CollectionId, String)> {
+    report.errors.iter().take(MAX_LISTED).map(|error| (error.id, bounded(&error.detail))).collect()
+}
+
+/// A bounded [`CollectionsReport`], without its errors.
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedCollections {
     pub(crate) supports_partitions: bool,
     pub(crate) stored: Vec<StoredCollection>,
-    pub(crate) errors: Vec<CollectionError>,
     pub(crate) notices: Vec<ConfigNotice>,
     /// Empty unless the cluster is suspended. `None` if they were omitted: only full heartbeats have them.
     records: Option<Arc<[CollectionRecord]>>,
@@ -28,12 +35,8 @@ pub(crate) struct ReportedCollections {
 
 impl ReportedCollections {
     pub(super) fn new(report: &CollectionsReport, state: &Metadata) -> Self {
-        let mut errors: Vec<_> = report.errors.iter().take(MAX_LISTED).cloned().collect();
         let mut notices: Vec<_> = report.notices.iter().take(MAX_LISTED).cloned().collect();
-        let of_errors = errors.iter_mut().map(|error| &mut error.detail);
-        for detail in of_errors.chain(notices.iter_mut().map(|notice| &mut notice.detail)) {
-            *detail = detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)].replace(char::is_control, " ");
-        }
+        notices.iter_mut().for_each(|notice| notice.detail = bounded(&notice.detail));
         // An invalid record must not hide an older, valid one.
         let is_valid = |record: &&CollectionRecord| check_collection(&view::collections::row(record)).is_ok();
         let records = match report.records.as_slice() {
@@ -49,7 +52,6 @@ impl ReportedCollections {
         Self {
             supports_partitions: report.partitions,
             stored: report.stored.iter().take(MAX_LISTED).copied().collect(),
-            errors,
             notices,
             records,
             purged,
@@ -76,7 +78,6 @@ impl ReportedCollections {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.stored.is_empty()
-            && self.errors.is_empty()
             && self.notices.is_empty()
             && self.records().is_empty()
             && self.purged().is_empty()

@@ -209,6 +209,11 @@ impl<'a> Describer<'a> {
     /// Like [`Describer::use_of`], but names the rule if that is what keeps the shard's collection off the node.
     pub(super) fn use_for(&self, shard: usize, node: NodeIndex) -> Option<Finding> {
         let problem = &self.built.problem;
+        if let Some(error) =
+            self.conditions().confirmed(self.name(node), self.built.shards[shard], Cause::Unusable)
+        {
+            return self.use_of(node).or_else(|| Some((error.code(), error.sentence())));
+        }
         if !problem.excludes(shard, node) || !problem.nodes[node].usage.keeps() {
             return self.use_of(node);
         }

@@ -120,6 +120,8 @@ pub(crate) enum Access {
     Usual,
     /// The node is not eligible.
     Excluded,
+    /// The node can't use the collection now. It keeps its copies, and gets neither copies nor primaries.
+    Unusable,
     /// The node takes copies although it is over a watermark, because a new collection could not start otherwise.
     Waived,
     /// The node is restarting, and counts as dead because the class's shards can't wait for it.
@@ -253,6 +255,8 @@ impl Problem {
         match self.classes[class].access.get(node) {
             None | Some(Access::Usual) => usage,
             Some(Access::Excluded) => usage.excluded(),
+            Some(Access::Unusable) if usage.gives() => NodeUse::Maintenance,
+            Some(Access::Unusable) => usage,
             Some(Access::Waived) => NodeUse::Open,
             Some(Access::NotAwaited) => NodeUse::Dead,
         }

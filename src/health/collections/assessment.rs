@@ -67,16 +67,6 @@ impl Problem {
     }
 }
 
-/// Why a copy doesn't serve.
-#[derive(Clone, Copy)]
-enum Obstacle<'a> {
-    Down,
-    Stopped,
-    /// The node holds back the collection's assignments.
-    Error(&'a str),
-    Fault(Condition<'a>),
-}
-
 /// The nodes that can't create or serve one collection's copies, each with the cause.
 type Errors<'a> = BTreeMap<&'a NodeId, &'a str>;
 
@@ -106,7 +96,7 @@ impl<'a> Assessor<'a> {
         let errors: Errors<'_> = self.reports.errors(self.state, row.id).collect();
         let mut reasons = Vec::from_iter(self.not_serving(row, &errors));
         if reasons.is_empty() {
-            reasons.extend(self.of_shards(row, &errors));
+            reasons.extend(self.of_shards(row));
             reasons.extend(damage::in_collection(self.state, &self.storage, row.id));
         }
         let shards = if is_unused(self.state, row) {
@@ -148,38 +138,30 @@ impl<'a> Assessor<'a> {
         }
     }
 
-    fn of_shards(&self, row: &CollectionRow, errors: &Errors<'_>) -> Vec<Finding> {
+    fn of_shards(&self, row: &CollectionRow) -> Vec<Finding> {
         let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
         for shard in self.state.shards_in(row.id) {
-            if let Some(problem) = self.problem(row, shard, errors) {
+            if let Some(problem) = self.problem(row, shard) {
                 by_problem.entry(problem).or_default().push(shard);
             }
         }
-        by_problem
-            .iter()
-            .filter_map(|(problem, shards)| self.finding(row, *problem, shards, errors))
-            .collect()
+        by_problem.iter().filter_map(|(problem, shards)| self.finding(row, *problem, shards)).collect()
     }
 
-    fn problem(&self, row: &CollectionRow, shard: &ShardRow, errors: &Errors<'_>) -> Option<Problem> {
+    fn problem(&self, row: &CollectionRow, shard: &ShardRow) -> Option<Problem> {
         let status = self.state.shard_status(shard);
         let Some(primary) = shard.primary.as_ref().filter(|_| status != ShardStatus::Unassigned) else {
             return Some(Problem::Unassigned);
         };
         let conditions = self.view.conditions(self.state);
-        let obstacle = |node: &NodeId| self.obstacle(node, shard.id, errors);
-        let is_served = match obstacle(primary) {
-            None => true,
-            // The leader replaces no primary because of such an error.
-            Some(Obstacle::Error(_)) => false,
-            Some(_) => conditions.candidates(shard).any(|node| obstacle(node).is_none()),
-        };
+        let works = |node: &NodeId| !self.stopped.contains(node) && self.refusal(node, shard.id).is_none();
+        let is_served = works(primary) || conditions.candidates(shard).any(works);
         let is_epoch_behind = self.state.restored().is_some()
             && self.view.held(primary, shard.id).is_some_and(|held| held.epoch > shard.epoch);
         let live = shard.in_sync.iter().filter(|node| self.state.is_alive(node)).count();
-        let is_failing = |node: &NodeId| match obstacle(node) {
-            Some(Obstacle::Fault(fault)) => fault.code() == "failing",
-            other => matches!(other, Some(Obstacle::Error(_))),
+        let is_failing = |node: &NodeId| {
+            !self.stopped.contains(node)
+                && self.refusal(node, shard.id).is_some_and(|fault| fault.code() == "failing")
         };
         if status == ShardStatus::Unavailable {
             Some(Problem::Unavailable)
@@ -191,8 +173,7 @@ impl<'a> Assessor<'a> {
             Some(Problem::BelowMinInSync)
         } else if shard.in_sync.iter().chain(&shard.replicas).any(is_failing) {
             Some(Problem::CopyFailing)
-        } else if status == ShardStatus::Degraded || shard.in_sync.iter().any(|node| obstacle(node).is_some())
-        {
+        } else if status == ShardStatus::Degraded || !shard.in_sync.iter().all(works) {
             Some(Problem::Degraded)
         } else if shard.in_sync.iter().any(|node| self.view.liveness.is_unheard(node)) {
             Some(Problem::Unheard)
@@ -201,31 +182,18 @@ impl<'a> Assessor<'a> {
         }
     }
 
-    fn obstacle<'b>(&'b self, node: &NodeId, shard: ShardId, errors: &Errors<'b>) -> Option<Obstacle<'b>> {
-        if self.stopped.contains(node) {
-            Some(Obstacle::Stopped)
-        } else if !self.state.is_alive(node) {
-            Some(Obstacle::Down)
-        } else if let Some(&cause) = errors.get(node) {
-            Some(Obstacle::Error(cause))
-        } else {
-            self.view.conditions(self.state).refusal(node, shard, Purpose::Serve).map(Obstacle::Fault)
-        }
+    fn refusal(&self, node: &NodeId, shard: ShardId) -> Option<Condition<'a>> {
+        self.view.conditions(self.state).refusal(node, shard, Purpose::Serve)
     }
 
     /// Names the shards, and the first obstacle on each of their nodes.
-    fn finding(
-        &self,
-        row: &CollectionRow,
-        problem: Problem,
-        shards: &[&ShardRow],
-        errors: &Errors<'_>,
-    ) -> Option<Finding> {
+    fn finding(&self, row: &CollectionRow, problem: Problem, shards: &[&ShardRow]) -> Option<Finding> {
         let mut obstacles = BTreeMap::new();
         for shard in shards {
             for node in shard.copies() {
-                if let Some(obstacle) = self.obstacle(node, shard.id, errors) {
-                    obstacles.entry(node).or_insert(obstacle);
+                let refusal = self.refusal(node, shard.id);
+                if refusal.is_some() || self.stopped.contains(node) {
+                    obstacles.entry(node).or_insert(refusal);
                 }
             }
         }
@@ -242,14 +210,14 @@ impl<'a> Assessor<'a> {
         Some(finding.remedy(advice, &format!("shards explain {}", shards.first()?.id)))
     }
 
-    fn describe(&self, node: &NodeId, obstacle: Obstacle<'_>) -> String {
+    fn describe(&self, node: &NodeId, refusal: Option<Condition<'_>>) -> String {
         let start = self.state.node(node).and_then(|row| self.state.starting(row, self.state.log_time_ms()));
-        match obstacle {
-            Obstacle::Down | Obstacle::Stopped if start.is_some() => format!("{node} is starting"),
-            Obstacle::Down => format!("{node} is down"),
-            Obstacle::Stopped => format!("{node} was stopped"),
-            Obstacle::Error(cause) => format!("{node} has an error ({cause})"),
-            Obstacle::Fault(fault) => format!("{node} {}", fault.sentence()),
+        match refusal.filter(|_| !self.stopped.contains(node)) {
+            Some(refusal) if refusal.cause != Cause::Down || start.is_none() => {
+                format!("{node} {}", refusal.sentence())
+            }
+            _ if start.is_some() => format!("{node} is starting"),
+            _ => format!("{node} was stopped"),
         }
     }
 }

@@ -15,7 +15,9 @@ impl Condition<'_> {
         match self.cause {
             Cause::Down => "down",
             Cause::Suspected | Cause::CutOff | Cause::Unreachable | Cause::BrokenLink => "unreachable",
-            Cause::Stalled | Cause::FailingCopies | Cause::Storage | Cause::Index => "failing",
+            Cause::Stalled | Cause::Unusable | Cause::FailingCopies | Cause::Storage | Cause::Index => {
+                "failing"
+            }
             Cause::Shortage => "shortage",
             Cause::Cooldown => "recently_failed",
             Cause::SlowDisk => "slow",
@@ -29,6 +31,7 @@ impl Condition<'_> {
     pub(crate) fn sentence(self) -> String {
         match self.evidence {
             Evidence::Phrase(phrase) => phrase.to_owned(),
+            Evidence::Error(error) => format!("has an error ({error})"),
             Evidence::Failing(failing) => of_failing(failing),
             Evidence::Unreached(unreached) => {
                 let whether = if self.is_confirmed { "is" } else { "may be" };
@@ -53,7 +56,7 @@ impl Condition<'_> {
         match self.evidence {
             Evidence::Unreached(unreached) => unreached.complaints.iter().map(quote).collect(),
             Evidence::Suspicion(suspicion) => suspicion.reporters.iter().map(|by| by.to_string()).collect(),
-            Evidence::Phrase(_) | Evidence::Failing(_) => Vec::new(),
+            Evidence::Phrase(_) | Evidence::Error(_) | Evidence::Failing(_) => Vec::new(),
         }
     }
 }

@@ -17,6 +17,8 @@ pub(crate) enum Cause {
     Stalled,
     /// The node lacks disk space or file descriptors.
     Shortage,
+    /// The node can't use the copy's collection, for example because of its config.
+    Unusable,
     /// The node can't read or write the copy.
     Storage,
     /// The copy's rows are intact, but its index can't answer queries.
@@ -81,6 +83,7 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::Unreachable,     [Refuse,     Refuse, Refuse, Refuse,  Refuse, Refuse, Allow]),
     (Cause::Stalled,         [Refuse,     Refuse, Refuse, Refuse,  Wait,   Refuse, Refuse]),
     (Cause::Shortage,        [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
+    (Cause::Unusable,        [Refuse,     Refuse, Refuse, Allow,   Allow,  Refuse, Allow]),
     (Cause::Storage,         [Refuse,     Refuse, Refuse, Refuse,  Allow,  Refuse, Allow]),
     (Cause::Index,           [Refuse,     Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
     (Cause::FailingCopies,   [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),

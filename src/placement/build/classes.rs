@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::ids::ShardId;
+
 use super::Source;
-use crate::leader_view::{Effect, Purpose, Scope};
+use crate::leader_view::{Cause, Effect, Purpose, Scope};
 use crate::metadata::NodeRow;
 use crate::metadata::collections::CollectionRow;
 use crate::placement::free_space::Room;
@@ -25,6 +27,7 @@ impl Source<'_> {
             let new = shards.iter().filter(|shard| shard.usage == ShardUse::Unassigned);
             new.for_each(|shard| needs_waiver[shard.collection] = true);
         }
+        let unusable = self.conditions().unusable_collections();
         let (mut class_of, mut classes) = (Vec::<usize>::new(), Vec::new());
         for (place, row) in collections.iter().enumerate() {
             // Checking every node is costly, and most named collections have the same rules.
@@ -35,6 +38,8 @@ impl Source<'_> {
                     && other.placement == row.placement
                     && other.is_partitioned() == row.is_partitioned()
                     && needs_waiver[*earlier] == needs_waiver[place]
+                    && !unusable.contains(&other.id)
+                    && !unusable.contains(&row.id)
             };
             if let Some(earlier) = (0..place).find(is_alike) {
                 class_of.push(class_of[earlier]);
@@ -52,6 +57,7 @@ impl Source<'_> {
 
     /// A full node is open to the class if it has free space according to `waiver`.
     fn class(&self, collection: &CollectionRow, nodes: &[NodeSpec], waiver: Option<&Room<'_>>) -> Class {
+        let first_shard = ShardId(collection.id.0);
         let access = |(row, spec): (&NodeRow, &NodeSpec)| {
             let is_over_watermark = || {
                 spec.usage == NodeUse::Full
@@ -60,6 +66,8 @@ impl Source<'_> {
             };
             if self.metadata.exclusion(collection.id, row).is_some() {
                 Access::Excluded
+            } else if self.conditions().confirmed(&row.id, first_shard, Cause::Unusable).is_some() {
+                Access::Unusable
             } else if waiver.is_some_and(|room| is_over_watermark() && !room.is_full(row)) {
                 Access::Waived
             } else {
