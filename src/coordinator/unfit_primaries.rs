@@ -9,8 +9,8 @@
 //! was granted to its node before the handover has expired (`src/migration.rs`). If no other in-sync copy can serve, the unfit
 //! primary keeps its role.
 //!
-//! A primary on a stalled disk may never begin to serve. Its shard then can't take a handover, because it is still initializing,
-//! or because the move that brought the primary waits for it. Such a primary is replaced by a failover, if it is fenced by copies.
+//! An unfit primary may never begin to serve. Its shard then can't take a handover, because it is still initializing, or because
+//! the move that brought the primary waits for it. Such a primary is replaced by a failover, if it is fenced by copies.
 //!
 //! Caveat: otherwise, a move in the phase `handing_over` must end before this module starts a handover, even if the move's target
 //! turns out to be unfit.
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
-use super::verdicts::{best_primary, led_by};
+use super::verdicts::best_primary;
 use crate::leader_view::{Cause, Conditions, LeaderView, Now, Purpose};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};
 use crate::migration::Answering;
@@ -46,8 +46,25 @@ impl Handovers {
         let mut failed = None;
         let conditions = answering.conditions(leader_view);
         for (shard, condition) in conditions.refused_primaries() {
-            let Some(primary) = shard.primary.as_ref().filter(|_| !shard.founding) else { continue };
+            let Some(primary) = &shard.primary else { continue };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
+            let is_awaited = migration
+                .is_some_and(|row| row.phase == Phase::HandingOver && row.has_arrived(shard))
+                && !leader_view.has_heard_primary(metadata, shard, 0);
+            if shard.founding || is_awaited {
+                // An invalid config fails on every node, but their reports don't arrive together.
+                let can_open = |node: &&NodeId| {
+                    condition.cause != Cause::Unusable || leader_view.held(node, shard.id).is_some()
+                };
+                let among = candidates(conditions, shard)
+                    .filter(can_open)
+                    .filter(|_| metadata.is_fenced_by_copies(primary));
+                if let Some(to) = best_primary(answering, leader_view, shard, among, &mut led) {
+                    handovers.aborted.extend(shard.migration);
+                    handovers.changes.push(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to });
+                }
+                continue;
+            }
             // Its migration is the repair already, or is too far along to abort.
             if migration.is_some_and(|row| !must_be_aborted(answering, leader_view, shard, row)) {
                 continue;
@@ -66,36 +83,7 @@ impl Handovers {
             };
             handovers.hand_over(shard, migration, candidate, format!("{primary} {}", condition.sentence()));
         }
-        for (node, _) in conditions.nodes(Cause::Stalled) {
-            if answering.is_alive(node) && metadata.is_fenced_by_copies(node) {
-                handovers.fail_over_unopened(answering, leader_view, node, &mut led);
-            }
-        }
         handovers
-    }
-
-    /// Replaces the primaries on a stalled node that their shards or moves still wait for.
-    fn fail_over_unopened(
-        &mut self,
-        answering: &Answering<'_>,
-        leader_view: &LeaderView,
-        node: &NodeId,
-        led: &mut BTreeMap<NodeId, u64>,
-    ) {
-        let metadata = answering.metadata;
-        for shard in led_by(metadata, node).filter_map(|id| metadata.shard(id)).filter(|shard| !shard.lost) {
-            let migration = shard.migration.and_then(|id| metadata.migration(id));
-            let is_awaited = migration
-                .is_some_and(|row| row.phase == Phase::HandingOver && row.has_arrived(shard))
-                && !leader_view.has_heard_primary(metadata, shard, 0);
-            if !shard.founding && !is_awaited {
-                continue;
-            }
-            let among = candidates(answering.conditions(leader_view), shard);
-            let Some(to) = best_primary(answering, leader_view, shard, among, led) else { continue };
-            self.aborted.extend(shard.migration);
-            self.changes.push(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to });
-        }
     }
 
     fn hand_over(

@@ -106,7 +106,7 @@ impl Verdicts {
     }
 }
 
-pub(super) fn led_by(metadata: &Metadata, node: &NodeId) -> impl Iterator<Item = ShardId> {
+fn led_by(metadata: &Metadata, node: &NodeId) -> impl Iterator<Item = ShardId> {
     // A node that stays down is visited in every round. The count ends the scan at once if it leads nothing.
     let count = usize::try_from(metadata.primaries_of(node)).unwrap_or(usize::MAX);
     let led = metadata.roles_of(node).filter(|(_, role)| *role == Role::Primary).take(count);
