@@ -65,6 +65,9 @@ pub(crate) struct NodeReport {
     /// The collections that the node can't use, each with the cause.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) errors: Vec<(CollectionId, String)>,
+    /// The copies with rows that wait for a repair.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) damaged: Vec<ShardId>,
     #[serde(skip)]
     pub(crate) details: Details,
 }
@@ -95,7 +98,8 @@ impl NodeReport {
             integrity: beat.integrity.take(),
             blocked_compaction: beat.trouble.blocked_compaction,
             is_stalled: beat.disk.as_ref().is_some_and(|disk| disk.stalled),
-        };
+        }
+        .bounded(state);
         // A node that can't split doesn't count as supporting collections.
         let collections = beat.collections.as_ref().filter(|_| beat.splits.is_some());
         Self {
@@ -122,8 +126,14 @@ impl NodeReport {
                 .as_mut()
                 .map(|splits| ReportedSplits::new(std::mem::take(splits), state, received_ms)),
             errors: collections.map(collections::bounded_errors).unwrap_or_default(),
+            damaged: storage
+                .copies()
+                .iter()
+                .filter(|copy| copy.damaged_rows > 0)
+                .map(|copy| copy.shard)
+                .collect(),
             details: Details {
-                storage: Some(Arc::new(storage.bounded(state))),
+                storage: Some(Arc::new(storage)),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
                 index_version: beat
                     .index_version
@@ -146,6 +156,7 @@ impl NodeReport {
             lists_copies,
             splits,
             errors,
+            damaged,
             details,
         } = self;
         let Details { storage, collections, index_version } = details;
@@ -163,6 +174,7 @@ impl NodeReport {
         }
         if storage.is_none() {
             storage.clone_from(&previous.details.storage);
+            damaged.clone_from(&previous.damaged);
         }
         if collections.is_none() {
             errors.clone_from(&previous.errors);

@@ -1,5 +1,5 @@
 //! Combines what the data nodes' heartbeats say about their stored data: damage, scrubs and blocked
-//! compactions. Derives the progress of verifications from that. No placement decision uses these reports.
+//! compactions. Derives the progress of verifications from that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -256,6 +256,9 @@ impl<'a> Conditions<'a> {
                 let collection = self.metadata.collection_of(shard?);
                 errors.iter().find(|(id, _)| *id == collection).map(|(_, error)| with(Evidence::Error(error)))
             }
+            Cause::Damaged => {
+                when(report()?.damaged.contains(&shard?), "has damaged rows that wait for a repair")
+            }
             Cause::Leaving => when(row?.intent != Intent::Schedulable, "is draining or in maintenance"),
         }
     }
@@ -358,10 +361,12 @@ impl<'a> Conditions<'a> {
     pub(crate) fn ailing(self) -> BTreeSet<ShardId> {
         let troubles = &self.liveness.troubles;
         let nodes = self.detected().into_iter().chain(troubles.reach.disputed_ends().keys());
+        let damaged = self.liveness.reports().flat_map(|(_, _, report)| report.damaged.iter().copied());
         let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
         nodes
             .flat_map(|node| self.metadata.shards_of(node))
             .chain(failing)
+            .chain(damaged)
             .chain(self.unusable_shards())
             .collect()
     }

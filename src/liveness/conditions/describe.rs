@@ -22,6 +22,7 @@ impl Condition<'_> {
             Cause::Cooldown => "recently_failed",
             Cause::SlowDisk => "slow",
             Cause::FailedTransfer => "failed_transfers",
+            Cause::Damaged => "damaged",
             Cause::Cold => "cold",
             Cause::Leaving => "away",
         }

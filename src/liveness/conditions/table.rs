@@ -23,6 +23,8 @@ pub(crate) enum Cause {
     Storage,
     /// The copy's rows are intact, but its index can't answer queries.
     Index,
+    /// Rows of the copy wait for a repair from another copy.
+    Damaged,
     /// Copies fail on the node. A fault that all in-sync copies of a shard have doesn't count, since a bad row explains it.
     FailingCopies,
     /// Transfers of the shard to the node have failed repeatedly, for whatever reason.
@@ -86,6 +88,7 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::Unusable,        [Refuse,     Refuse, Refuse, Allow,   Allow,  Refuse, Allow]),
     (Cause::Storage,         [Refuse,     Refuse, Refuse, Refuse,  Allow,  Refuse, Allow]),
     (Cause::Index,           [Refuse,     Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
+    (Cause::Damaged,         [Allow,      Avoid,  Wait,   Wait,    Allow,  Allow,  Allow]),
     (Cause::FailingCopies,   [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::FailedTransfer,  [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::BrokenLink,      [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
