@@ -149,6 +149,20 @@ impl<'a> Conditions<'a> {
         self.refusal(node, scope, purpose).is_some()
     }
 
+    /// Returns what keeps the copy on `staying` from standing in for the one on `leaving`. It need not do what that can't do
+    /// either. So a fault that all copies share keeps none from leaving.
+    pub(crate) fn falls_short(
+        self,
+        staying: &NodeId,
+        leaving: &NodeId,
+        shard: ShardId,
+    ) -> Option<Condition<'a>> {
+        let lacks = |purpose| {
+            self.obstacle(staying, shard, purpose).filter(|_| !self.refuses(leaving, shard, purpose))
+        };
+        lacks(Purpose::HoldRows).or_else(|| lacks(Purpose::Serve))
+    }
+
     /// Returns the node's condition with this cause, if it is confirmed.
     pub(crate) fn confirmed(
         self,

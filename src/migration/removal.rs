@@ -16,7 +16,7 @@ pub(crate) enum Hold {
     Unconfirmed,
 }
 
-/// Returns what holds back the queued migration `row`, if it removes a working copy.
+/// Returns what holds back the queued migration `row`, if it removes a copy that has all rows.
 pub(crate) fn hold(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -24,12 +24,17 @@ pub(crate) fn hold(
     shard: &ShardRow,
     now: Now,
 ) -> Option<Hold> {
-    let works = |node: &&NodeId| {
-        shard.in_sync.contains(node)
-            && leader_view.conditions(metadata).allows(node, shard.id, Purpose::Serve)
+    let conditions = leader_view.conditions(metadata);
+    let has_rows = |node: &&NodeId| {
+        shard.in_sync.contains(node) && !conditions.refuses(node, shard.id, Purpose::HoldRows)
     };
-    let from = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove).filter(works)?;
-    let staying = || shard.full_copies().filter(|node| *node != from).filter(works);
+    let from = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove).filter(has_rows)?;
+    let stands_in = |node: &&NodeId| {
+        *node != from
+            && shard.in_sync.contains(node)
+            && conditions.falls_short(node, from, shard.id).is_none()
+    };
+    let staying = || shard.full_copies().filter(stands_in);
     // An operator may go below the replication factor, but not stop writes.
     let needed = if row.by_operator {
         metadata.min_in_sync_of(shard.id) as usize
