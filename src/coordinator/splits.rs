@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
-use crate::leader_view::{Divisibility, LeaderView, MIN_KEYS, Now, Purpose, SplitLimits};
+use crate::leader_view::{Divisibility, Effect, LeaderView, MIN_KEYS, Now, Purpose, SplitLimits};
 use crate::metadata::{ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 use crate::text::{bytes, bytes_needed};
@@ -95,11 +95,17 @@ fn interruption(state: &Metadata, view: &LeaderView, shard: &ShardRow) -> Option
     if let Some(migration) = shard.migration {
         return Some(format!("the end of migration {migration}"));
     }
-    let refusal = |node| Some((node, view.conditions(state).refusal(node, shard.id, Purpose::Split)?));
-    let refused = shard.copies().filter_map(refusal).min_by_key(|(_, condition)| condition.cause);
-    refused
-        .map(|(node, condition)| format!("{node}, which {}", condition.sentence()))
+    impaired(state, view, shard, Effect::Refuse)
         .or_else(|| (shard.lost || shard.founding).then(|| "a primary that serves".to_owned()))
+}
+
+/// Describes the shard's worst node, if its effect on a split is at least `least`.
+fn impaired(state: &Metadata, view: &LeaderView, shard: &ShardRow, least: Effect) -> Option<String> {
+    let judged =
+        shard.copies().map(|node| (node, view.conditions(state).check(node, shard.id, Purpose::Split)));
+    let (node, worst) = judged.min_by_key(|(_, judgement)| Reverse(judgement.rank()))?;
+    let condition = worst.condition.filter(|_| worst.effect >= least)?;
+    Some(format!("{node}, which {}", condition.sentence()))
 }
 
 /// Returns what the split waits for, besides its turn.
@@ -142,7 +148,9 @@ fn waits_given<'a>(
         let node = view.node_without_memory(state, shard).filter(|_| split.phase == SplitPhase::Queued)?;
         Some(format!("free memory on {node} (memory_watermark)"))
     };
-    interruption(state, view, shard).or_else(behind).or_else(own).or_else(memory)
+    let impaired =
+        || impaired(state, view, shard, Effect::Wait).filter(|_| split.phase == SplitPhase::Queued);
+    interruption(state, view, shard).or_else(behind).or_else(own).or_else(memory).or_else(impaired)
 }
 
 /// Like [`waits_for`], for operators, who also see the waits that only the leader causes.
