@@ -356,7 +356,8 @@ fn obstacle(answering: &Answering<'_>, row: &MigrationRow, shard: &ShardRow) -> 
             let collection = answering.metadata.collection_of(shard.id);
             let takes = node.is_some_and(|node| {
                 let is_eligible = answering.metadata.exclusion(collection, node).is_none();
-                node.intent == Intent::Schedulable && node.capacity.0 > 0 && is_eligible
+                let is_open = node.intent == Intent::Schedulable || answering.metadata.is_standby(&node.id);
+                is_open && node.capacity.0 > 0 && is_eligible
             });
             (is_deleting || !takes).then_some("the target can't accept a new copy")
         }

@@ -11,7 +11,8 @@
 //!
 //! - A node has at most one copy of a shard.
 //! - A shard's copies are spread over as many zones as possible, and then over as many racks as possible.
-//! - No new copy goes to a node that is down, drained or in maintenance, or that has capacity 0.
+//! - No new copy goes to a node that is down, drained or in maintenance, or that has capacity 0. A node that waits
+//!   for its turn in maintenance is the last resort.
 //! - No new copy goes to a node that is not eligible for the shard's collection. A copy on such a node stays until it is replaced.
 //! - No new copy goes to a node whose disk usage is above the configured limit (the *disk watermark*).
 //!   The same holds for memory.

@@ -130,9 +130,14 @@ impl Built {
             shard.memory_bytes = room.ratios().memory_bytes(collections[shard.collection].id, shard.bytes);
         }
         let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
+        let is_standby = |node: &NodeIndex| {
+            specs[*node].usage == NodeUse::Maintenance && metadata.is_standby(&nodes[*node])
+        };
+        let standby = (0..nodes.len()).filter(is_standby).collect();
         let is_avoided = |node: &NodeIndex| {
             let effect = || source.conditions().check(&nodes[*node], Scope::Node, Purpose::Receive).effect;
-            specs[*node].usage == NodeUse::Full && effect() == Effect::Avoid
+            (specs[*node].usage == NodeUse::Full && effect() == Effect::Avoid)
+                || (is_standby(node) && effect() <= Effect::Avoid)
         };
         let last_resort = (0..nodes.len()).filter(is_avoided).collect();
         let failed = source.conditions().failed_targets(source.now_ms);
@@ -145,6 +150,7 @@ impl Built {
             classes,
             urgent: BTreeMap::new(),
             last_resort,
+            standby,
             failed_targets: failed
                 .filter_map(|(shard, node)| place_of(&shards, shard).zip(index(&nodes, node)))
                 .collect(),

@@ -397,11 +397,17 @@ pub(crate) fn leave_maintenance(layout: &mut Layout<'_>) {
             continue;
         }
         layout.scope = layout.scope_of(shard);
-        let serves = |copy: &&Copy| copy.in_sync && layout.problem.nodes[copy.node].usage.leads();
+        let is_standby = |node: NodeIndex| layout.problem.standby.binary_search(&node).is_ok();
+        // A waiting node relieves only a node whose turn it is, or the primaries would circle among those that wait.
+        let may_lead = |node: NodeIndex| {
+            layout.problem.nodes[node].usage.leads() || (is_standby(node) && !is_standby(primary))
+        };
+        let serves = |copy: &&Copy| copy.in_sync && may_lead(copy.node);
         let successors = layout.copies[shard].iter().filter(serves).map(|copy| copy.node);
         // A copy on an excluded node is the last resort. It is still there only if it can't be replaced.
-        let rank =
-            |node: &NodeIndex| (layout.problem.excludes(shard, *node), primary_load(layout, *node), *node);
+        let rank = |node: &NodeIndex| {
+            (is_standby(*node), layout.problem.excludes(shard, *node), primary_load(layout, *node), *node)
+        };
         if let Some(to) = successors.min_by_key(rank) {
             layout.promote(shard, to);
         }

@@ -220,6 +220,8 @@ pub(crate) struct Problem {
     pub(crate) urgent: BTreeMap<usize, usize>,
     /// The nodes that take no copies by their use, except for a required copy that no other node can take.
     pub(crate) last_resort: Vec<NodeIndex>,
+    /// The nodes in maintenance that wait behind others, ascending. They take the primaries that no other node can.
+    pub(crate) standby: Vec<NodeIndex>,
     /// Shards with a node that is a last resort only for them.
     pub(crate) failed_targets: BTreeSet<(usize, NodeIndex)>,
 }

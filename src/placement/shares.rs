@@ -230,6 +230,7 @@ mod tests {
             collections: vec![0],
             urgent: [].into(),
             last_resort: vec![],
+            standby: vec![],
             failed_targets: [].into(),
             classes: vec![Class::unrestricted(3)],
         }

@@ -61,6 +61,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
         collections: vec![0],
         urgent: [].into(),
         last_resort: vec![],
+        standby: vec![],
         failed_targets: [].into(),
         classes: vec![Class::unrestricted(3)],
     }
@@ -268,7 +269,8 @@ prop_compose! {
             ShardSpec { usage, copies, has_primary: true, idle, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
-        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], failed_targets: [].into(), classes }
+        let standby = (0..nodes.len()).filter(|node| node % 2 == 0 && nodes[*node].usage == NodeUse::Maintenance).collect();
+        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], standby, failed_targets: [].into(), classes }
     }
 }
 
