@@ -1,6 +1,6 @@
 //! Hands the role of an *unfit* primary over to another in-sync copy.
 //!
-//! An unfit primary is on a live node, but the table of conditions refuses it for [`Purpose::KeepPrimary`], for example because its
+//! An unfit primary is on a live node, but the table of conditions refuses it for `Purpose::KeepPrimary`, for example because its
 //! storage fails. The handover is a repair, so it starts at once and needs no plan. The handover also
 //! ignores three things that delay other migrations: an operator's pause, the waiting time after the shard's last move, and the
 //! limits on concurrent migrations.
@@ -10,7 +10,7 @@
 //! primary keeps its role.
 //!
 //! An unfit primary may never begin to serve. Its shard then can't take a handover, because it is still initializing, or because
-//! the move that brought the primary waits for it. Such a primary is replaced by a failover, if it is fenced by copies.
+//! the move that brought the primary waits for its stalled disk. Such a primary is replaced by a failover, if it is fenced by copies.
 //!
 //! Caveat: otherwise, a move in the phase `handing_over` must end before this module starts a handover, even if the move's target
 //! turns out to be unfit.
@@ -21,7 +21,7 @@ use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::verdicts::best_primary;
-use crate::leader_view::{Cause, Conditions, LeaderView, Now, Purpose};
+use crate::leader_view::{Cause, Conditions, LeaderView, Now};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};
 use crate::migration::Answering;
 
@@ -48,8 +48,9 @@ impl Handovers {
         for (shard, condition) in conditions.refused_primaries() {
             let Some(primary) = &shard.primary else { continue };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
-            let is_awaited = migration
-                .is_some_and(|row| row.phase == Phase::HandingOver && row.has_arrived(shard))
+            // The next primary would hand over to the target again, unless that leaves the in-sync set, as a stalled one does.
+            let is_awaited = conditions.is(primary, Cause::Stalled)
+                && migration.is_some_and(|row| row.phase == Phase::HandingOver && row.has_arrived(shard))
                 && !leader_view.has_heard_primary(metadata, shard, 0);
             if shard.founding || is_awaited {
                 // An invalid config fails on every node, but their reports don't arrive together.
