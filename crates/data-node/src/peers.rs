@@ -185,6 +185,8 @@ pub(crate) struct Peers {
     layout: Arc<str>,
     /// Set if calls may go through relays.
     relays: Option<Reachability>,
+    /// A clone whose connections carry only the probes of round trips. It is created on first use.
+    for_round_trips: Arc<OnceLock<Option<Self>>>,
 }
 
 impl Peers {
@@ -201,6 +203,7 @@ impl Peers {
             cluster,
             layout: layout.into(),
             relays: None,
+            for_round_trips: Arc::default(),
         })
     }
 
@@ -239,6 +242,7 @@ impl Peers {
             http: Self::connections()?,
             tls: self.tls.clone().map(Self::tls_connections),
             relays: Some(reachability),
+            for_round_trips: Arc::default(),
             ..self.clone()
         })
     }

@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::NodeAddr;
 
 use crate::copies::{Addressee, ConfirmCall, ConfirmError, Messenger};
 use crate::peers::peer_error::{Cause, PeerError};
+use crate::peers::reachability::Reachability;
 use crate::peers::{CONFIRM_PATH, Message, Peers, Timeouts};
 use crate::replica::fencing::Confirmation;
 use crate::replica::wire::{Answer, Request};
@@ -54,7 +55,13 @@ impl Messenger for Peers {
     }
 
     async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
-        self.post(&to.node, &to.addr, CONFIRM_PATH, &call, TIMEOUTS).await.map_err(|error| match error {
+        // A request without shards measures the round trip. On a busy connection, it would wait behind the most delayed packet, so
+        // a jittery link would look like a long one.
+        let idle = call.shards.is_empty().then(|| {
+            self.for_round_trips.get_or_init(|| self.for_clients(Reachability::default()).ok()).as_ref()
+        });
+        let peers = idle.flatten().unwrap_or(self);
+        peers.post(&to.node, &to.addr, CONFIRM_PATH, &call, TIMEOUTS).await.map_err(|error| match error {
             PeerError::Status(StatusCode::NOT_FOUND) => ConfirmError::Unsupported,
             error => {
                 tracing::debug!(to = %to.node, %error, "a request for confirmations failed");
