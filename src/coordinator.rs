@@ -27,6 +27,7 @@ mod resume;
 mod routine;
 mod security;
 mod shared_faults;
+pub(crate) mod slow_nodes;
 pub(crate) mod splits;
 pub(crate) mod storage_reports;
 mod unfit_primaries;

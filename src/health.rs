@@ -39,6 +39,7 @@ pub(crate) mod rules;
 pub(crate) mod safe_to_stop;
 pub(crate) mod security;
 mod shards;
+pub(crate) mod slow_nodes;
 pub(crate) mod splits;
 mod starts;
 pub(crate) mod state;

@@ -32,6 +32,7 @@
 mod conditions;
 mod lease;
 mod reach;
+mod slowness;
 mod stalls;
 mod suspicion;
 mod trouble;
@@ -49,6 +50,7 @@ use crate::metadata::Metadata;
 use crate::node_report::NodeReport;
 use lease::NodeLease;
 use reach::LastContact;
+use slowness::Slowness;
 use stalls::Stalls;
 use suspicion::Contact;
 use trouble::Troubles;
@@ -87,6 +89,8 @@ pub struct Liveness {
     suspicions: Suspicions,
     #[serde(default, skip_serializing_if = "Stalls::is_empty")]
     stalls: Stalls,
+    #[serde(default, skip_serializing_if = "Slowness::is_empty")]
+    slowness: Slowness,
 }
 
 /// A heartbeat as received.
@@ -271,6 +275,7 @@ impl Liveness {
 
     /// Re-evaluates which nodes are unreachable or suspected, from the current reports and the committed state.
     pub fn observe_reach(&mut self, metadata: &Metadata, now_ms: u64) {
+        self.observe_slowness(metadata, now_ms);
         self.stalls.observe(metadata, (now_ms, self.heartbeat_interval_ms));
         let mut troubles = std::mem::take(&mut self.troubles);
         let heard = |node: &NodeId| {

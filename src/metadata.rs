@@ -41,6 +41,7 @@ mod security;
 mod settings;
 mod shard;
 mod since;
+pub(crate) mod slow_nodes;
 mod splits;
 mod state;
 mod state_id;

@@ -22,7 +22,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
-use ruvector_cluster_protocol::wire::{DiskReport, FullHeartbeat, MemoryReport};
+use ruvector_cluster_protocol::wire::{DiskReport, FullHeartbeat, MemoryReport, SlowPeer};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::metadata::Metadata;
@@ -48,6 +48,9 @@ pub(crate) struct NodeReport {
     /// Present if the node measures how long its disk takes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskReport>,
+    /// Present if the node's primaries time their peers, and leave out a node that is set aside.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) slow_peers: Option<Vec<SlowPeer>>,
     pub(crate) limits: ReportedLimits,
     /// Whether the node uses the lease length of each heartbeat response.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -105,6 +108,10 @@ impl NodeReport {
         Self {
             disk_total_bytes: beat.disk_total_bytes.filter(|bytes| *bytes > 0),
             disk: beat.disk.take().map(bounded_disk),
+            slow_peers: beat
+                .slow_peers
+                .as_ref()
+                .map(|all| all.iter().take(SlowPeer::MAX_LISTED).cloned().collect()),
             limits: ReportedLimits {
                 memory: beat.memory.take().filter(|memory| memory.total_bytes > 0),
                 ignores_min_in_sync: !beat.enforces_min_in_sync,
@@ -149,6 +156,7 @@ impl NodeReport {
         let Self {
             disk_total_bytes,
             disk: _,
+            slow_peers: _,
             limits: _,
             follows_lease: _,
             indexes,

@@ -27,7 +27,8 @@ const SPLIT_INTERVAL_MS: &str = "split_interval_ms";
 const STOP_GRACE_MS: &str = "stop_grace_ms";
 const START_LIMIT_MS: &str = "start_limit_ms";
 const START_STALL_MS: &str = "start_stall_ms";
-const KEYS: [&str; 11] = [
+const SET_ASIDE_SLOW_NODES: &str = "set_aside_slow_nodes";
+const KEYS: [&str; 12] = [
     WITHOUT_QUORUM,
     REPLICATION_FACTOR,
     SPLIT_BYTES,
@@ -39,6 +40,7 @@ const KEYS: [&str; 11] = [
     STOP_GRACE_MS,
     START_LIMIT_MS,
     START_STALL_MS,
+    SET_ASIDE_SLOW_NODES,
 ];
 
 #[derive(clap::Subcommand)]
@@ -52,6 +54,7 @@ Settings:
   memory_watermark=90%       data nodes that use this much of their memory take no new copies
   min_in_sync=2              refuse writes to shards with fewer in-sync copies (1 to replication_factor)
   replication_factor=3       add or remove copies until each shard has this many (1 to 7)
+  set_aside_slow_nodes=off   only report a slow data node, and keep it in service
   split_bytes=1GiB|off       split the shards that are larger; a split can't be undone
   split_hot=on|off           split the shards that have more load than any node's share
   split_interval_ms=10m      wait this long before splitting a shard again automatically
@@ -83,6 +86,7 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
         SPLIT_BYTES if size_bytes(value) == Ok(0) => return Err("must be above 0, or off".to_owned()),
         SPLIT_BYTES => (SPLIT_BYTES, size_bytes(value).map_err(|why| format!("{why}, or off"))?.into()),
         SPLIT_HOT => (SPLIT_HOT, switch(value)?.into()),
+        SET_ASIDE_SLOW_NODES => (SET_ASIDE_SLOW_NODES, switch(value)?.into()),
         SPLIT_INTERVAL_MS | "split_interval" => (SPLIT_INTERVAL_MS, millis()?.into()),
         FAILURE_TIMEOUT_MS | "failure_timeout" => (FAILURE_TIMEOUT_MS, millis()?.into()),
         STOP_GRACE_MS | "stop_grace" => (STOP_GRACE_MS, millis()?.into()),
@@ -170,6 +174,10 @@ fn rows(settings: &RuntimeSettings) -> Vec<Vec<String>> {
     ] {
         rows.extend(value_ms.map(|ms| row(key, ms.to_string(), &format!("{meaning} {}", duration(ms)))));
     }
+    let meaning = "whether a slow data node loses its primaries and leaves the in-sync sets";
+    rows.extend(
+        settings.set_aside_slow_nodes.map(|is_on| row(SET_ASIDE_SLOW_NODES, is_on.to_string(), meaning)),
+    );
     rows
 }
 

@@ -19,6 +19,7 @@ pub(crate) fn plan_change(
     let restarts = RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms };
     let has_others = replication_factor.is_some()
         || failure_timeout_ms.is_some()
+        || request.set_aside_slow_nodes.is_some()
         || !restarts.is_empty()
         || min_in_sync.is_some()
         || memory_watermark.is_some()
@@ -26,7 +27,7 @@ pub(crate) fn plan_change(
     match (without_quorum, has_others) {
         (None, false) => Err(Refusal::invalid(
             "the request has no setting: set `replication_factor`, `min_in_sync`, `memory_watermark`, \
-             `failure_timeout_ms`, `stop_grace_ms`, `start_limit_ms`, `start_stall_ms`, \
+             `failure_timeout_ms`, `stop_grace_ms`, `start_limit_ms`, `start_stall_ms`, `set_aside_slow_nodes`, \
              `split_bytes`, `split_hot` or `split_interval_ms`, or set `without_quorum` to `serve` \
              or `stop`",
         )),
@@ -35,6 +36,7 @@ pub(crate) fn plan_change(
         (_, true) => Ok(SettingsCommand::Set {
             without_quorum,
             failure_timeout_ms,
+            set_aside_slow_nodes: request.set_aside_slow_nodes,
             restarts,
             replication_factor,
             min_in_sync,

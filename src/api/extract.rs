@@ -146,7 +146,7 @@ impl Extract for HeaderMap {
 
 impl Extract for Option<RowView> {
     fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
-        Ok(request.row_view)
+        Ok(request.row_view.clone())
     }
 }
 

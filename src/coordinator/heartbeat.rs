@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::{
-    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, Trouble,
-    VerifyRequest,
+    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, SlowPeer,
+    Trouble, VerifyRequest,
 };
 
 use super::HeartbeatError;
@@ -152,6 +152,8 @@ impl<'a> Heartbeat<'a> {
         let verifications =
             state.running_verifications().filter(|row| copies_to_verify(state, row, node) > 0);
         response.verify = verifications.map(|row| VerifyRequest::new(row.id.0, row.shard)).collect();
+        response.slow_nodes = view.liveness.slowness().nodes().take(SlowPeer::MAX_LISTED).cloned().collect();
+        response.set_aside = state.set_aside().map(|(aside, _)| aside.clone());
         response.purged = purged;
         response.edited_labels = edited_labels;
         response.urgent_moves = view.urgent_moves(state, &request);

@@ -24,6 +24,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     all.extend(not_restarted(state, leader_view));
     all.extend(suspected(state, leader_view));
     all.extend(super::disks::findings(state, leader_view));
+    all.extend(super::slow_nodes::finding(state, leader_view));
     let targets = Targets::count(state, leader_view);
     let full = over_watermark(state, leader_view, &targets);
     let blockers = &Blockers::new(state, &targets, full.as_slice());

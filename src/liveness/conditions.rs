@@ -246,6 +246,8 @@ impl<'a> Conditions<'a> {
                 let primary = self.metadata.shard(shard?)?.primary.as_ref()?;
                 when(others.contains(primary), "has a broken link with this shard's primary")
             }
+            Cause::SetAside => when(self.metadata.is_set_aside(node), "is set aside because it was slow"),
+            Cause::Slow => when(self.liveness.slowness.get(node).is_some(), "is slow"),
             Cause::SlowDisk => {
                 let slowest_ms = report()?.disk.as_ref()?.slowest_ms;
                 let condition = when(slowest_ms > SLOW_DISK_MS, "has a slow disk")?;
@@ -316,7 +318,8 @@ impl<'a> Conditions<'a> {
     /// Returns the nodes of which a detector has a record.
     fn detected(self) -> BTreeSet<&'a NodeId> {
         let Liveness { troubles, stalls, suspicions, .. } = self.liveness;
-        troubles.reach.nodes().chain(stalls.nodes()).chain(suspicions.nodes()).collect()
+        let set_aside = self.metadata.set_aside().map(|(node, _)| node);
+        troubles.reach.nodes().chain(stalls.nodes()).chain(suspicions.nodes()).chain(set_aside).collect()
     }
 
     /// Returns the copies whose storage or index fails now, sorted by node and shard. Their nodes may be down.

@@ -33,6 +33,7 @@ mod roles;
 mod runtime_settings;
 mod security;
 mod shards;
+mod slow_nodes;
 mod splits;
 mod stops;
 mod timeout;
@@ -78,7 +79,7 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection. It has the time
 ///   of each collection's last backup.
 /// - Version 11: the failure timeout can change. A removed node's store is remembered, and expired tokens make room for new ones.
-///   A request for maintenance waits for a grant.
+///   A request for maintenance waits for a grant. A slow data node can be set aside.
 pub const COMMAND_VERSION: u32 = 11;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
@@ -224,6 +225,7 @@ impl Tx<'_> {
             Op::Settings(command) => self.change_settings(command),
             Op::SettleTimeout(command) => self.settle_timeout(command).map(done),
             Op::GrantMaintenance(command) => self.grant_maintenance(command).map(done),
+            Op::SlowNode(command) => self.change_slow_node(command).map(done),
             Op::Split(command) => self.run_split(command),
             Op::RecordStart(command) => {
                 self.record_start(command);

@@ -81,6 +81,10 @@
 //!
 //! 23. Only a node in maintenance is in the maintenance queue, and only a registered node has the time of its last maintenance.
 //!     A waiting node is a standby if another node is in maintenance.
+//!
+//! Invariants of slow nodes:
+//!
+//! 24. At most one node is set aside.
 
 mod collections;
 mod derived;
@@ -148,6 +152,8 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     collections::check_backups(state, &mut findings);
     check_removals(state, &mut findings);
     check_maintenance(state, &mut findings);
+    let aside = state.tables.set_aside.iter().filter(|(node, _)| state.is_set_aside(node)).count();
+    findings.require(aside <= 1, 24, || format!("{aside} nodes are set aside"));
     findings.0
 }
 

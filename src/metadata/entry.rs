@@ -17,6 +17,7 @@ use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
 use super::restarts::RecordStart;
 use super::runtime_settings::SettingsCommand;
+use super::slow_nodes::SlowNodeCommand;
 use super::splits::SplitCommand;
 use super::stops::CoordinateStops;
 use super::timeout::SettleTimeout;
@@ -46,6 +47,8 @@ pub enum Op {
     SettleTimeout(SettleTimeout),
     /// Gives a data node that has requested maintenance its turn.
     GrantMaintenance(GrantMaintenance),
+    /// Sets a slow data node aside, or readmits it.
+    SlowNode(SlowNodeCommand),
     /// Splits a shard.
     Split(SplitCommand),
     /// Records damaged data, or starts or ends a verification.

@@ -15,6 +15,7 @@ pub(super) use collections::{CollectionMessage, CollectionReason};
 
 use super::integrity::UnresolvedRows;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
+use super::slow_nodes::Obstacle;
 
 /// What an event says. `Tx::emit` adds one to the event log. The emitter bounds any text in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub(super) enum Message {
     RemovedStoreReplaced { node: NodeId },
     ExpiredTokenRemoved { name: String },
     MaintenanceGranted { node: NodeId },
+    NodeSetAside { node: NodeId, wait_ms: u64 },
+    NodeReadmitted { node: NodeId, obstacle: Option<Obstacle> },
     SettingsChanged,
     TimeoutSettled { timeout_ms: u64, except_nodes: usize },
     VerificationStarted { id: Revision },
@@ -62,6 +65,14 @@ impl Message {
             }
             Self::MaintenanceGranted { node } => {
                 ("maintenance_granted", format!("{node} has its turn in the maintenance queue"))
+            }
+            Self::NodeSetAside { node, wait_ms } => (
+                "node_set_aside",
+                format!("{node} is slow, and is set aside until it has been fast for {wait_ms} ms"),
+            ),
+            Self::NodeReadmitted { node, obstacle } => {
+                let why = obstacle.as_ref().map_or("it has recovered".to_owned(), Obstacle::to_string);
+                ("node_readmitted", format!("{node} is no longer set aside, because {why}"))
             }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::TimeoutSettled { timeout_ms, except_nodes } => {
@@ -112,6 +123,7 @@ pub(super) enum Reason {
     NodeNeedsPartitions { node: NodeId, name: String },
     PartitionsUnreported { shard: ShardId },
     CopyNeeded { node: NodeId, shard: ShardId },
+    NotSetAside { node: NodeId, obstacle: Obstacle },
     Collection(CollectionReason),
 }
 
@@ -173,6 +185,9 @@ impl Reason {
             ),
             Self::CopyNeeded { node, shard } => {
                 (Conflict, format!("shard {shard} would have too few copies without {node}"))
+            }
+            Self::NotSetAside { node, obstacle } => {
+                (Conflict, format!("{node} can't be set aside: {obstacle}"))
             }
             Self::Collection(reason) => reason.render(),
         }

@@ -217,6 +217,7 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         timeout: backup.timeout.map(|row| row.restored(|revision| raise.revision(revision))),
         // These name incarnations, which the restore raises.
         registered_leases: backup.registered_leases.emptied(),
+        set_aside: backup.set_aside.emptied(),
         stores: backup.stores.emptied(),
         fenced: backup.fenced.emptied(),
         capable: backup.capable.emptied(),

@@ -50,6 +50,9 @@ pub enum SettingsCommand {
         /// The new failure timeout, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failure_timeout_ms: Option<u64>,
+        /// Whether slow data nodes are set aside, if that changes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        set_aside_slow_nodes: Option<bool>,
         /// The new settings for restarts of data nodes.
         #[serde(default, skip_serializing_if = "super::RestartSettings::is_empty")]
         restarts: super::RestartSettings,
@@ -81,6 +84,8 @@ pub(super) struct RuntimeSettingsRow {
     pub(super) splits: Option<SplitPolicy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) limits: Option<LimitsRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) slow_nodes: Option<(bool, Revision)>,
 }
 
 impl RuntimeSettingsRow {
@@ -91,6 +96,7 @@ impl RuntimeSettingsRow {
             replication: self.replication.map(|row| ReplicationRow { revision: raise(row.revision), ..row }),
             splits: self.splits.map(|row| SplitPolicy { revision: raise(row.revision), ..row }),
             limits: self.limits.map(|row| LimitsRow { revision: raise(row.revision), ..row }),
+            slow_nodes: self.slow_nodes.map(|(is_on, revision)| (is_on, raise(revision))),
         }
     }
 }
@@ -136,13 +142,14 @@ impl Metadata {
     /// Returns the revision at which the run-time settings last changed.
     pub fn settings_revision(&self) -> Revision {
         let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
-        let RuntimeSettingsRow { quorum, replication, splits, limits } = self.runtime_settings();
+        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes } = self.runtime_settings();
         (quorum.map(|row| row.revision))
             .max(self.restart_settings_revision())
             .max(self.tables.timeout.row().map(|row| row.set_at))
             .max(replication.map(|row| row.revision))
             .max(splits.map(|row| row.revision))
             .max(limits.map(|row| row.revision))
+            .max(slow_nodes.map(|(_, revision)| revision))
             .unwrap_or(bootstrap)
     }
 

@@ -24,6 +24,7 @@ use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
 use super::restarts::{KNOWS_RESTARTS, RecordStart};
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
+use super::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
 use super::splits::{KNOWS_SPLITS, SplitCommand};
 use super::stops::{CoordinateStops, RECORDS_STOPS};
 use super::timeout::{CHANGES_TIMEOUT, SettleTimeout};
@@ -42,6 +43,11 @@ impl Op {
             }
             Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
             Self::GrantMaintenance(GrantMaintenance { node: _ }) => QUEUES_MAINTENANCE,
+            Self::SlowNode(
+                SlowNodeCommand::SetAside { node: _, incarnation: _ }
+                | SlowNodeCommand::Readmit { node: _, obstacle: _ },
+            )
+            | Self::Settings(SettingsCommand::Set { set_aside_slow_nodes: Some(_), .. }) => SETS_ASIDE,
             Self::SettleTimeout(SettleTimeout { set_at: _, following: _ })
             | Self::Settings(SettingsCommand::Set { failure_timeout_ms: Some(_), .. }) => CHANGES_TIMEOUT,
             Self::Settings(SettingsCommand::Set { restarts, .. }) if !restarts.is_empty() => KNOWS_RESTARTS,
@@ -49,6 +55,7 @@ impl Op {
             Self::Settings(SettingsCommand::Set {
                 without_quorum: _,
                 failure_timeout_ms: None,
+                set_aside_slow_nodes: None,
                 restarts: _,
                 replication_factor: _,
                 min_in_sync,

@@ -24,6 +24,7 @@ use super::removals::{DrainNotice, RemovedStore};
 use super::restarts::{RestartRow, RestartSettings};
 use super::rows::{Row, RowId, value};
 use super::runtime_settings::RuntimeSettingsRow;
+use super::slow_nodes::AsideRow;
 use super::splits::SplitRow;
 use super::timeout::TimeoutRow;
 
@@ -111,6 +112,8 @@ tables! {
     maintenance_queue: NodeId => Waiting = "maintenance_queue";
     /// The log time at which a node's last maintenance ended.
     maintenance_ends: NodeId => u64 = "maintenance_end";
+    /// The slow node that is set aside, and those that recently were.
+    set_aside: NodeId => AsideRow = "set_aside";
 }
 
 impl Tables {

@@ -22,6 +22,7 @@ mod runtime_settings;
 mod script;
 mod security;
 mod sharing;
+mod slow_nodes;
 mod timeout;
 mod wall_clock;
 

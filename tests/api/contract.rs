@@ -124,6 +124,7 @@ async fn data_nodes(served: &Served) {
     has(&call(api, "DELETE", "/v1/nodes/x1/drain", None, 200).await, "", NODE);
     let away = call(api, "POST", "/v1/nodes/x1/maintenance", Some(json!({"duration_ms": 60_000})), 200).await;
     assert_eq!(away.body["intent"], "maintenance");
+    has(&get(served, "/v1/nodes/x1?wait_for=safe_to_stop&wait_ms=0").await, "stop", "safe code detail");
     let back = call(api, "DELETE", "/v1/nodes/x1/maintenance", None, 200).await;
     assert_eq!(back.body["intent"], "schedulable");
     assert_eq!(call(api, "DELETE", "/v1/nodes/d1", None, 409).await.body["code"], "holds_shards");
@@ -257,7 +258,7 @@ async fn control_cluster(served: &Served) {
     has(&cluster, "members[]", MEMBER);
     let settings = "without_quorum replication_factor min_in_sync memory_watermark \
         failure_timeout_ms longest_failure_timeout_ms stop_grace_ms start_limit_ms start_stall_ms \
-        split_bytes split_hot split_interval_ms revision";
+        set_aside_slow_nodes split_bytes split_hot split_interval_ms revision";
     has(&get(served, "/v1/settings").await, "", settings);
     let members = get(served, "/v1/members").await;
     has(&members, "", "members next_cursor");

@@ -9,7 +9,7 @@ use crate::api::app::App;
 use crate::api::local::read_queue::NodeView;
 use crate::api::parameters::Params;
 use crate::coordinator::splits;
-use crate::health::{must_stop, newest_copy, vectors};
+use crate::health::{must_stop, newest_copy, slow_nodes, vectors};
 use crate::leader_view::LeaderView;
 use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
@@ -63,7 +63,7 @@ pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
 /// Returns a data node with the given soft fields, but without drain progress.
 pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView, now_ms: u64) -> NodeDetails {
     let mut node = NodeDetails::from(view::node(state, row, soft_fields.soft));
-    node.usage = soft_fields.usage;
+    (node.usage, node.slow) = (soft_fields.usage, soft_fields.slow);
     node.starting = state.starting(row, now_ms).map(|start| start.progress);
     node.maintenance_until = row.maintenance_until_ms.map(|until_ms| view::time(state.day_ms(until_ms)));
     node
@@ -96,7 +96,7 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
         last_heartbeat_ms: heartbeat.map(|heartbeat| heartbeat.last_heartbeat_wall_ms),
         heard_by_gossip: Some(leader_view.heard_of.has(row)),
     };
-    NodeView { soft, usage }
+    NodeView { soft, usage, slow: slow_nodes::state_of(state, leader_view, &row.id) }
 }
 
 /// Returns a shard with the given soft fields.

@@ -162,6 +162,14 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
         let is_known = row.is_down() || !leader_view.liveness.is_unheard(&row.id);
         is_known.then(|| f64::from(u8::from(!row.is_down() && conditions.is(&row.id, Cause::Stalled))))
     });
+    each(
+        "data_node_slow",
+        "Whether the primaries on other data nodes keep waiting for a data node",
+        &|row| Some(f64::from(u8::from(leader_view.liveness.slowness().get(&row.id).is_some()))),
+    );
+    each("data_node_set_aside", "Whether a data node is set aside because it is slow", &|row| {
+        Some(f64::from(u8::from(state.is_set_aside(&row.id))))
+    });
     each("data_node_starting", "Whether a data node is down and reports that it opens its copies", &|row| {
         Some(f64::from(u8::from(state.starting(row, now_ms).is_some())))
     });

@@ -37,6 +37,7 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     settings.start_stall_ms = request.start_stall_ms.or(settings.start_stall_ms);
     settings.min_in_sync = request.min_in_sync.or(settings.min_in_sync);
     settings.memory_watermark = request.memory_watermark.or(settings.memory_watermark);
+    settings.set_aside_slow_nodes = request.set_aside_slow_nodes.or(settings.set_aside_slow_nodes);
     settings.split_bytes = request.split_bytes.unwrap_or(settings.split_bytes);
     settings.split_hot = request.split_hot.unwrap_or(settings.split_hot);
     settings.split_interval_ms = request.split_interval_ms.or(settings.split_interval_ms);
@@ -55,6 +56,7 @@ fn settings_of(state: &Metadata) -> RuntimeSettings {
     settings.start_stall_ms = Some(restarts.start_stall_ms());
     settings.min_in_sync = Some(state.min_in_sync());
     settings.memory_watermark = Some(state.memory_watermark());
+    settings.set_aside_slow_nodes = Some(state.sets_aside_slow_nodes());
     let splits = state.split_policy();
     (settings.split_bytes, settings.split_hot, settings.split_interval_ms) =
         (splits.bytes, splits.hot, Some(splits.interval_ms));

@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use http::{Method, Uri};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::Usage;
+use ruvector_cluster_protocol::wire::{Intent, SlowState};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -45,10 +45,10 @@ impl Row {
     }
 
     /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain or a split,
-    /// and the copies of an unavailable shard.
+    /// whether a node may stop, and the copies of an unavailable shard.
     pub(crate) fn is_covered_by_view(&self, state: &Metadata) -> bool {
         match self {
-            Self::Node(id) => state.node(id).is_none_or(|row| row.intent != Intent::Draining),
+            Self::Node(id) => state.node(id).is_none_or(|row| row.intent == Intent::Schedulable),
             Self::Shard(id) => {
                 state.split_of(*id).is_none()
                     && !state.shard(*id).is_some_and(|row| may_be_forced(state, row))
@@ -58,16 +58,18 @@ impl Row {
 }
 
 /// The soft fields of a data node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeView {
     #[serde(flatten)]
     pub(crate) soft: NodeSoft,
     #[serde(default)]
     pub(crate) usage: Usage,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) slow: Option<SlowState>,
 }
 
 /// The soft fields of a row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RowView {
     Shard(ShardSoft),

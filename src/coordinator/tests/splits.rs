@@ -65,6 +65,7 @@ fn split_first(world: &mut World) {
 fn set(world: &mut World, splits: SplitPolicyChange) {
     world.apply(Op::Settings(SettingsCommand::Set {
         failure_timeout_ms: None,
+        set_aside_slow_nodes: None,
         restarts: Default::default(),
         without_quorum: None,
         min_in_sync: None,

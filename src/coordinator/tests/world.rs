@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::SplitReport;
+use ruvector_cluster_protocol::wire::{CollectionsReport, IntegrityReport, SplitReport};
 use ruvector_cluster_protocol::wire::{
     DiskReport, FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport,
-    MigrationKind, PatchNodeRequest, Phase, RebalancePolicy, Report, Role, Trouble,
+    MigrationKind, PatchNodeRequest, Phase, RebalancePolicy, Report, Role, SlowPeer, Trouble,
 };
 
 use super::super::decide::{Lane, decide};
@@ -38,6 +38,10 @@ pub(crate) struct DataNode {
     pub(crate) installed: Option<Revision>,
     /// Whether its heartbeats say that it can split shards.
     pub(crate) can_split: bool,
+    /// If set, the node initializes no shard.
+    pub(crate) is_broken: bool,
+    pub(crate) collections: Option<CollectionsReport>,
+    pub(crate) integrity: Option<IntegrityReport>,
 }
 
 pub(crate) struct World {
@@ -67,6 +71,8 @@ pub(crate) struct World {
     pub(crate) index_sizes: Vec<(ShardId, u64)>,
     /// The nodes that measure their disks. While a disk is stalled, its node creates, deletes and initializes no copy.
     pub(crate) disks: BTreeMap<NodeId, DiskReport>,
+    /// The slow peers of the nodes that time their peers.
+    pub(crate) slow_peers: BTreeMap<NodeId, Vec<SlowPeer>>,
 }
 
 pub(crate) fn id(name: &str) -> NodeId {
@@ -105,6 +111,7 @@ impl World {
             indexes: BTreeMap::new(),
             index_sizes: Vec::new(),
             disks: BTreeMap::new(),
+            slow_peers: BTreeMap::new(),
         };
         let settings = Settings {
             num_shards,
@@ -150,6 +157,7 @@ impl World {
     pub(crate) fn set_replication_factor(&mut self, factor: u32) {
         let set = SettingsCommand::Set {
             failure_timeout_ms: None,
+            set_aside_slow_nodes: None,
             restarts: Default::default(),
             without_quorum: None,
             min_in_sync: None,
@@ -204,6 +212,9 @@ impl World {
             trouble: Trouble::default(),
             installed: None,
             can_split: true,
+            is_broken: false,
+            collections: None,
+            integrity: None,
         };
         let known = self.nodes.entry(node).or_insert(data);
         known.incarnation = row.incarnation;
@@ -340,9 +351,11 @@ impl World {
         request.index_backlogs = self.indexes.get(node).cloned();
         request.index_sizes.clone_from(&self.index_sizes);
         request.disk = self.disks.get(node).cloned();
+        request.slow_peers = self.slow_peers.get(node).cloned();
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
         request.trouble = data.trouble.clone();
+        (request.collections, request.integrity) = (data.collections.clone(), data.integrity.clone());
         let now = self.now();
         let HeartbeatOutcome { response, grant, .. } =
             deliver(&self.metadata, &mut self.leader_view, node, request, now);
@@ -378,7 +391,7 @@ impl World {
             if !self.nodes[node].idles {
                 reports.extend(self.migration_report(node, &shard));
             }
-            if role == Role::Primary {
+            if role == Role::Primary && !(shard.founding && self.nodes[node].is_broken) {
                 reports.extend(self.in_sync_report(&shard).filter(|_| !self.holds_proposals));
             }
         }
@@ -434,6 +447,9 @@ impl World {
             .retain(|node| self.nodes[*node].runs && self.metadata.is_alive(node) && !self.is_stalled(node));
         members.sort();
         members.dedup();
+        if members.len() > 2 && migration.is_none() {
+            members.retain(|node| !self.metadata.is_set_aside(node) || shard.primary.as_ref() == Some(*node));
+        }
         if members == shard.in_sync.iter().collect::<Vec<_>>() && !shard.founding {
             return None;
         }

@@ -20,7 +20,7 @@ impl Condition<'_> {
             }
             Cause::Shortage => "shortage",
             Cause::Cooldown => "recently_failed",
-            Cause::SlowDisk => "slow",
+            Cause::SetAside | Cause::Slow | Cause::SlowDisk => "slow",
             Cause::FailedTransfer => "failed_transfers",
             Cause::Damaged => "damaged",
             Cause::Cold => "cold",

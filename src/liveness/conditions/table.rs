@@ -31,6 +31,10 @@ pub(crate) enum Cause {
     FailedTransfer,
     /// The link between the node and the shard's primary is broken, and either end may be at fault.
     BrokenLink,
+    /// The leader has set the node aside because it was slow (`metadata/slow_nodes.rs`).
+    SetAside,
+    /// The primaries on other nodes keep waiting for the node (`slowness.rs`).
+    Slow,
     /// The node has recently lost primary roles because it was suspected.
     Cooldown,
     /// The node has recently waited long for its disk. It is confirmed if that took seconds.
@@ -92,6 +96,8 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::FailingCopies,   [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::FailedTransfer,  [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::BrokenLink,      [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
+    (Cause::SetAside,        [Refuse,     Avoid,  Wait,   Allow,   Allow,  Avoid,  Allow]),
+    (Cause::Slow,            [Allow,      Avoid,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::Cooldown,        [Allow,      Avoid,  Wait,   Allow,   Allow,  Allow,  Allow]),
     (Cause::SlowDisk,        [Allow,      Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),
     (Cause::Cold,            [Allow,      Avoid,  Allow,  Allow,   Allow,  Allow,  Allow]),

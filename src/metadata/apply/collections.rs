@@ -217,6 +217,7 @@ impl Tx<'_> {
         let (without_quorum, memory_watermark, if_match) = (None, None, None);
         let command = SettingsCommand::Set {
             failure_timeout_ms: None,
+            set_aside_slow_nodes: None,
             restarts: Default::default(),
             without_quorum,
             replication_factor,

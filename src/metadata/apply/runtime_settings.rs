@@ -26,6 +26,7 @@ impl Tx<'_> {
             SettingsCommand::Set {
                 without_quorum,
                 failure_timeout_ms,
+                set_aside_slow_nodes,
                 restarts,
                 replication_factor,
                 min_in_sync,
@@ -52,6 +53,9 @@ impl Tx<'_> {
                 }
                 if let Some(timeout_ms) = failure_timeout_ms {
                     self.set_timeout(timeout_ms);
+                }
+                if let Some(is_on) = set_aside_slow_nodes {
+                    self.allow_setting_aside(is_on);
                 }
                 self.set_split_policy(splits);
                 self.set_limits(limits);

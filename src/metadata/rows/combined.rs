@@ -84,7 +84,8 @@ pub(super) struct CombinedPolicy {
 impl CombinedPolicy {
     pub(super) fn of(state: &Metadata) -> Self {
         let (PolicyRow { policy, paused, revision }, tables) = (state.policy.as_ref().clone(), &state.tables);
-        let RuntimeSettingsRow { quorum, replication, splits, limits } = state.runtime_settings();
+        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes: _ } =
+            state.runtime_settings();
         let others = tables.all().filter(|table| !COMBINED.contains(&table.name()));
         Self {
             policy,
@@ -105,7 +106,8 @@ impl CombinedPolicy {
     pub(super) fn load_into(self, state: &mut Metadata) -> Vec<Row> {
         let Self { policy, paused, revision, replication, splits, limits, .. } = self;
         state.policy = Arc::new(PolicyRow { policy, paused, revision });
-        let settings = RuntimeSettingsRow { quorum: self.settings, replication, splits, limits };
+        let settings =
+            RuntimeSettingsRow { quorum: self.settings, replication, splits, limits, slow_nodes: None };
         // An empty value must not replace the table's own row, which may be loaded already.
         state.tables.settings.fill((settings != RuntimeSettingsRow::default()).then_some(((), settings)));
         state.tables.members.fill(self.members.map(|row| ((), row)));

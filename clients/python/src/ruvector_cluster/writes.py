@@ -100,6 +100,7 @@ class Writes:
         stop_grace_ms: Optional[int] = None,
         start_limit_ms: Optional[int] = None,
         start_stall_ms: Optional[int] = None,
+        set_aside_slow_nodes: Optional[bool] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
         split_hot: Optional[bool] = None,
         split_interval_ms: Optional[int] = None,
@@ -115,7 +116,7 @@ class Writes:
 
         A data node is declared down after `failure_timeout_ms` without a heartbeat.
         Its copies are not rebuilt for `stop_grace_ms` after a graceful stop, nor while it starts. A start may take
-        `start_limit_ms`, and make no progress for `start_stall_ms`.
+        `start_limit_ms`, and make no progress for `start_stall_ms`. With `set_aside_slow_nodes=False`, a slow data node is only reported.
 
         Shards with more than `split_bytes` are split, and `split_bytes=None` turns that off. With `split_hot`, a shard is split if it
         has more load than any node's share. Neither applies within `split_interval_ms` of a shard's last split.
@@ -129,6 +130,7 @@ class Writes:
             "stop_grace_ms": stop_grace_ms,
             "start_limit_ms": start_limit_ms,
             "start_stall_ms": start_stall_ms,
+            "set_aside_slow_nodes": set_aside_slow_nodes,
             "split_hot": split_hot,
             "split_interval_ms": split_interval_ms,
         }

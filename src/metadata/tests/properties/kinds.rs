@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::metadata::collections::CollectionCommand;
 use crate::metadata::integrity::IntegrityChange;
+use crate::metadata::slow_nodes::SlowNodeCommand;
 use crate::metadata::*;
 
 /// Defines an enum with a variant for each pattern, and the command version that introduced it.
@@ -41,6 +42,8 @@ kinds! { Kind of Op:
     Collection, 9 = Op::Collection(_),
     RecordStart, 10 = Op::RecordStart(_),
     SettleTimeout, 11 = Op::SettleTimeout(_),
+    SetAside, 11 = Op::SlowNode(SlowNodeCommand::SetAside { .. }),
+    Readmit, 11 = Op::SlowNode(SlowNodeCommand::Readmit { .. }),
     GrantMaintenance, 11 = Op::GrantMaintenance(_),
 }
 
@@ -170,6 +173,7 @@ fn names_of(op: &Op) -> Vec<String> {
         | Op::RecordMembers(_)
         | Op::RecordStart(_)
         | Op::SettleTimeout(_)
+        | Op::SlowNode(_)
         | Op::GrantMaintenance(_)
         | Op::RaiseCheckpoints(_)
         | Op::CoordinateStops(_)

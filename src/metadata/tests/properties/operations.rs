@@ -15,6 +15,7 @@ use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, Ve
 use crate::metadata::maintenance::GrantMaintenance;
 use crate::metadata::members::{MemberChange, SeenMember, SeenMembers};
 use crate::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
+use crate::metadata::slow_nodes::{Obstacle, SETS_ASIDE, SlowNodeCommand};
 use crate::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use crate::metadata::*;
 
@@ -61,6 +62,9 @@ impl Generator<'_> {
                     failure_timeout_ms: (self.version >= CHANGES_TIMEOUT)
                         .then(|| self.dice.maybe([1, 3_000, 4_000, 60_000]))
                         .flatten(),
+                    set_aside_slow_nodes: (self.version >= SETS_ASIDE)
+                        .then(|| self.dice.maybe([false, true, true]))
+                        .flatten(),
                     restarts: self.restart_settings(),
                     without_quorum: self.dice.maybe(WITHOUT_QUORUM),
                     replication_factor: change.replication_factor,
@@ -83,6 +87,7 @@ impl Generator<'_> {
                     node: self.node_where(|row| state.awaits_grant(&row.id)),
                 })
             }
+            Kind::SetAside | Kind::Readmit => Op::SlowNode(self.slow_node(kind)),
             Kind::Split => Op::Split(self.any(SplitKind::up_to, Self::split)),
             Kind::CoordinateStops => {
                 let node = self.dice.node();
@@ -95,6 +100,16 @@ impl Generator<'_> {
             Kind::Integrity => Op::Integrity(self.any(IntegrityKind::up_to, Self::integrity)),
             Kind::Collection => Op::Collection(self.any(CollectionKind::up_to, Self::collection)),
         }
+    }
+
+    fn slow_node(&mut self, kind: Kind) -> SlowNodeCommand {
+        let state = self.state;
+        if kind == Kind::Readmit {
+            let node = self.node_where(|row| state.is_set_aside(&row.id));
+            return SlowNodeCommand::Readmit { node, obstacle: self.dice.maybe([Obstacle::TurnedOff]) };
+        }
+        let node = self.node_where(|row| state.obstacle_to_setting_aside(&row.id, |_, _| false).is_none());
+        SlowNodeCommand::SetAside { incarnation: incarnation_of(state, &node), node }
     }
 
     /// Returns a node that passes the test, or any node if none does.

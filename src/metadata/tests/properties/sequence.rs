@@ -164,7 +164,8 @@ fn weight(kind: Kind) -> usize {
         Kind::Split => 6,
         Kind::Integrity | Kind::RaiseCheckpoints | Kind::SetSettings | Kind::RecordStart => 2,
         Kind::GrantMaintenance => 2,
-        Kind::SettleTimeout => 1,
+        Kind::SetAside => 2,
+        Kind::SettleTimeout | Kind::Readmit => 1,
         Kind::RecordMembers | Kind::Recovery | Kind::SetWithoutQuorum | Kind::CoordinateStops => 1,
     }
 }

@@ -187,3 +187,5 @@ class Settings:
     failure_timeout_ms: Optional[int] = None
     #: The longest failure timeout that still applies to a live data node. It is higher until a lowered one is in force for all.
     longest_failure_timeout_ms: Optional[int] = None
+    #: Whether the leader takes a slow data node out of service. None from control nodes before 0.1.16.
+    set_aside_slow_nodes: Optional[bool] = None

@@ -1,0 +1,149 @@
+//! Records which slow data node is *set aside* (docs/internals/design.md, "Slow nodes").
+//!
+//! Such a node hands over its primaries, and the other primaries leave it out of their in-sync sets. It keeps its copies. The record
+//! itself changes no shard: each primary decides whether its shard can do without the node, so safety doesn't depend on it.
+//!
+//! Invariant: at most one node is set aside.
+
+use std::fmt;
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Intent;
+use serde::{Deserialize, Serialize};
+
+use super::shard::ShardRow;
+use super::state::Metadata;
+
+/// The first command version in which slow nodes are set aside.
+pub(super) const SETS_ASIDE: u32 = 11;
+
+/// A node that is set aside, or recently was.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AsideRow {
+    pub(super) incarnation: Incarnation,
+    /// How long the node must be fast to be readmitted. Once it was, this is the wait after a relapse.
+    pub(crate) wait_ms: u64,
+    /// The log time of the readmission.
+    pub(super) ended_ms: Option<u64>,
+}
+
+/// The leader's decisions about slow nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum SlowNodeCommand {
+    SetAside {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
+    /// Without an obstacle, the node has recovered.
+    Readmit {
+        node: NodeId,
+        obstacle: Option<Obstacle>,
+    },
+}
+
+/// Why a slow node can't be set aside, or can't stay so. The names are stored in events.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Obstacle {
+    TurnedOff,
+    Upgrading,
+    Failed,
+    TooFewCopies,
+    AlsoSlow(NodeId),
+    Impaired(NodeId),
+    Maintenance(NodeId),
+    Unsupported(NodeId),
+}
+
+/// A clause that follows "because".
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TurnedOff => write!(f, "set_aside_slow_nodes is off"),
+            Self::Upgrading => write!(f, "not all control nodes support that yet"),
+            Self::Failed => write!(f, "it has failed or restarted"),
+            Self::TooFewCopies => write!(f, "none of its shards has a copy to spare"),
+            Self::AlsoSlow(other) => write!(f, "{other} is slow too"),
+            Self::Impaired(other) => {
+                write!(f, "{other} is down, or has a copy that is failing or out of sync")
+            }
+            Self::Maintenance(other) => write!(f, "{other} has requested maintenance"),
+            Self::Unsupported(other) => write!(f, "{other} has not reported that it supports that"),
+        }
+    }
+}
+
+impl Metadata {
+    /// Returns the setting `set_aside_slow_nodes`.
+    pub(crate) fn sets_aside_slow_nodes(&self) -> bool {
+        self.runtime_settings().slow_nodes.is_none_or(|(is_on, _)| is_on)
+    }
+
+    /// Returns the node that is set aside.
+    pub(crate) fn set_aside(&self) -> Option<(&NodeId, &AsideRow)> {
+        self.tables.set_aside.iter().find(|(_, row)| row.ended_ms.is_none())
+    }
+
+    pub(crate) fn is_set_aside(&self, node: &NodeId) -> bool {
+        self.tables.set_aside.get(node).is_some_and(|row| row.ended_ms.is_none())
+    }
+
+    /// Returns why `node` can't be set aside now. All other nodes with copies must be well. `is_impaired` adds what the leader knows
+    /// about the other copies of the node's shards.
+    pub(crate) fn obstacle_to_setting_aside(
+        &self,
+        node: &NodeId,
+        is_impaired: impl Fn(&NodeId, ShardId) -> bool,
+    ) -> Option<Obstacle> {
+        let has_spare =
+            |shard: &ShardRow| shard.full_copies().count() > self.min_in_sync_of(shard.id).max(2) as usize;
+        let others = self.nodes().map(|row| &row.id).filter(|other| *other != node);
+        if self.command_version() < SETS_ASIDE {
+            Some(Obstacle::Upgrading)
+        } else if let Some((other, _)) = self.set_aside() {
+            Some(Obstacle::AlsoSlow(other.clone()))
+        } else if !self.initialized_shards_of(node).any(has_spare) {
+            Some(Obstacle::TooFewCopies)
+        } else {
+            let mut holders = others.filter(|other| self.copies_of(other) > 0);
+            self.obstacle_to_staying_aside(node, is_impaired)
+                .or_else(|| holders.find_map(|other| self.absence(other)))
+        }
+    }
+
+    /// Returns why `node` can't stay aside. Only the nodes that share a shard with it matter.
+    pub(crate) fn obstacle_to_staying_aside(
+        &self,
+        node: &NodeId,
+        is_impaired: impl Fn(&NodeId, ShardId) -> bool,
+    ) -> Option<Obstacle> {
+        let aside = self.tables.set_aside.get(node).filter(|row| row.ended_ms.is_none());
+        let has_restarted = |now: Incarnation| aside.is_some_and(|row| row.incarnation != now);
+        if !self.sets_aside_slow_nodes() {
+            return Some(Obstacle::TurnedOff);
+        }
+        if self.node(node).is_none_or(|row| row.is_down() || has_restarted(row.incarnation)) {
+            return Some(Obstacle::Failed);
+        }
+        self.initialized_shards_of(node).find_map(|shard| {
+            shard.full_copies().filter(|other| *other != node).find_map(|other| {
+                let fails = || !shard.in_sync.contains(other) || is_impaired(other, shard.id);
+                self.absence(other).or_else(|| fails().then(|| Obstacle::Impaired(other.clone())))
+            })
+        })
+    }
+
+    fn initialized_shards_of(&self, node: &NodeId) -> impl Iterator<Item = &ShardRow> {
+        self.shards_of(node).filter_map(|id| self.shard(id)).filter(|shard| !shard.founding)
+    }
+
+    /// Returns the obstacle if the node is down, or may be soon.
+    fn absence(&self, node: &NodeId) -> Option<Obstacle> {
+        match self.node(node)? {
+            row if row.intent == Intent::Maintenance => Some(Obstacle::Maintenance(node.clone())),
+            row => row.is_down().then(|| Obstacle::Impaired(node.clone())),
+        }
+    }
+}
