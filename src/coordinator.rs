@@ -19,6 +19,7 @@ mod decide;
 mod driver;
 mod explain;
 mod heartbeat;
+pub(crate) mod maintenance;
 pub(crate) mod minority;
 mod peer_disks;
 pub(crate) mod release;

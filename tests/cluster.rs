@@ -11,6 +11,7 @@ mod keys;
 mod kill_while_opening;
 mod leader_kill;
 mod lost_founder;
+mod maintenance_queue;
 mod member_mistakes;
 mod members;
 mod names;

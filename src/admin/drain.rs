@@ -76,6 +76,11 @@ impl Drain {
                     shown.show(&step, &figures);
                     return Ok(None);
                 }
+                if details.node.intent == Intent::Drained
+                    && details.stop.as_ref().is_some_and(|stop| !stop.safe)
+                {
+                    return Ok(None);
+                }
                 let text = match safe_to_stop::drain_end(&details) {
                     DrainEnd::Emptied => {
                         format!("{id} is empty: it is safe to stop it. Then run `nodes remove {id}`.")

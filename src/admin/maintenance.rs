@@ -1,8 +1,7 @@
 //! `nodes maintenance`: begins or ends a planned outage of a data node.
 //!
-//! With `--wait`, the command returns once the node is safe to stop. That requires two things. First, the node is not the primary
-//! of any shard. Second, stopping the node would leave each of its shards at most one copy short of
-//! the replication factor, and with at least `min_in_sync` copies. Each collection has its own values of both settings.
+//! With `--wait`, the command returns once the leader says that the node is safe to stop. If the cluster is too old to say, the
+//! command decides by itself (`health/safe_to_stop.rs`).
 
 mod blockers;
 
@@ -87,13 +86,17 @@ impl Maintenance {
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         caveats::require_resumed(cluster, unfinished).await?;
         waiting::until(self.wait.timeout, unfinished, async |shown| {
-            let (json, NodeDetails { node, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
+            let (json, NodeDetails { node, stop, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
                 return Err(Failure::failed(format!(
                     "the maintenance of {id} ended while this command was waiting"
                 )));
             }
             shown.show(&format!("Primaries left on {id}: {}", node.primaries), "");
+            if let Some(stop) = stop.as_ref().filter(|stop| stop.code != "holds_primaries") {
+                shown.notice(if stop.safe { "" } else { &stop.detail });
+                return Ok(stop.safe.then_some(json));
+            }
             let is_new = node.primaries != unchanged.0;
             if !is_new && unchanged.1.elapsed() < EXPLAIN_AFTER {
                 return Ok(None);
@@ -105,6 +108,7 @@ impl Maintenance {
                 Some(shard) => {
                     Some(cluster.get::<Explanation>(&format!("/v1/shards/{shard}/explain")).await?.1.summary)
                 }
+                None if stop.is_some() => return Ok(None),
                 None => missing_copies(cluster, &shards).await?,
             };
             shown.notice(obstacle.as_deref().unwrap_or_default());

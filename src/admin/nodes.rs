@@ -14,7 +14,7 @@ use super::drain::{self, Drain};
 use super::failure::Failure;
 use super::maintenance::Maintenance;
 use super::node_edit::Fields;
-use super::output::{View, list, maybe, time, word};
+use super::output::{View, list, maybe, time, word, yes_or_no};
 use super::repeated::Removal;
 use super::target::Target;
 use super::terminal::note;
@@ -91,7 +91,12 @@ impl Verb {
                 let progress = drain::progress(&node).map(|(step, figures)| step + &figures);
                 let shards =
                     format!("Shards: {}", maybe(node.node.shards.first().map(|_| some(&node.node.shards))));
-                let below = [shards].into_iter().chain(progress).chain(drain::obstacles(&node)).collect();
+                let stop = node
+                    .stop
+                    .as_ref()
+                    .map(|stop| format!("Safe to stop: {} ({}).", yes_or_no(stop.safe), stop.detail));
+                let below =
+                    [shards].into_iter().chain(progress).chain(drain::obstacles(&node)).chain(stop).collect();
                 target.output.print(&json, &View { below, ..view(&[node]).upright() })
             }
             Self::Set { id, fields } => {

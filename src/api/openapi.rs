@@ -194,6 +194,9 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         "state_hash" => (switch, "Adds a hash of the replicated state"),
         "state_id" => (text, "The `state_id` of earlier assignments"),
         "status" => (generator.subschema_for::<ShardStatus>().into(), "Only shards with this status"),
+        "wait_for" if route.path == "/v1/nodes/{id}" => {
+            (json!({ "type": "string", "enum": ["safe_to_stop"] }), "What ends the wait")
+        }
         "wait_for" => (one_of(["healthy", "degraded"]), "The status that ends the wait"),
         "wait_ms" => (
             json!({ "type": "integer", "format": "int64", "minimum": 0 }),

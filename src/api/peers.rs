@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-use ruvector_cluster_protocol::ids::{CollectionId, MigrationId};
+use ruvector_cluster_protocol::ids::{CollectionId, MigrationId, NodeId};
 use ruvector_cluster_protocol::wire::operator::VectorCount;
 use ruvector_cluster_protocol::wire::security::SecurityReport;
 use ruvector_cluster_protocol::wire::{Member, Problem};
@@ -134,6 +134,11 @@ impl<'a> Peers<'a> {
     /// Like [`Peers::migration`], for `GET /v1/verifications/{id}`.
     pub(crate) async fn verification(self, id: u64) -> Result<Option<Response<Bytes>>, HttpError> {
         self.get_from_leader(&format!("/v1/verifications/{id}")).await
+    }
+
+    /// Like [`Peers::migration`], for `GET /v1/nodes/{id}`.
+    pub(crate) async fn node(self, id: &NodeId) -> Result<Option<Response<Bytes>>, HttpError> {
+        self.get_from_leader(&format!("/v1/nodes/{id}")).await
     }
 
     /// `GET /v1/collections/@ID` on the leader. Returns `None` if this node is the leader.

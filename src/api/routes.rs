@@ -118,8 +118,8 @@ pub const ROUTES: &[Route] = routes! {
     // Data nodes, for operators.
     /// Lists data nodes
     GET    "/v1/nodes",                     Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "rack", "zone", "consistency"]), () => Page<NodeDetails>, nodes::list;
-    /// Returns a data node
-    GET    "/v1/nodes/{id}",                Reader,   Leader(LeaderRead),   READ,    () => NodeDetails, nodes::get;
+    /// Returns a data node; can wait until it is safe to stop
+    GET    "/v1/nodes/{id}",                Reader,   Leader(LeaderRead),   Only(&["wait_for", "wait_ms", "consistency"]), () => NodeDetails, nodes::get;
     /// Changes a data node's capacity, zone, rack or labels
     PATCH  "/v1/nodes/{id}",                Operator, Leader(Write),        NOTHING, PatchNodeRequest => NodeDetails, nodes::patch;
     /// Removes a data node that has no copies; returns `{revision}`

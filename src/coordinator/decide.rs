@@ -15,6 +15,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
 use super::batches::batches;
+use super::maintenance::plan_grants;
 use super::routine::{self, Observed};
 use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
 use super::unfit_primaries::Handovers;
@@ -41,8 +42,8 @@ pub enum Lane<'a> {
     Urgent,
     /// Steps of splits, and records of what the leader has observed, such as checkpoints and damage.
     Routine(&'a Observed),
-    /// Completed drains, stray copies, initial assignments, moves and automatic splits. These walk the whole
-    /// state.
+    /// Completed drains, grants of maintenance, stray copies, initial assignments, moves and automatic splits.
+    /// These walk the whole state.
     Background,
 }
 
@@ -83,6 +84,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
                 changes.extend(intents(metadata, leader_view, now.wall_ms.max(metadata.log_time_ms())));
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
+                decision.ops.extend(plan_grants(metadata, leader_view, now));
                 decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
             }
         }

@@ -1,4 +1,5 @@
-//! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
+//! The command line's check whether a data node can be stopped, for clusters before 0.1.16. A newer leader decides that itself
+//! (`coordinator/maintenance.rs`).
 //!
 //! - A node in maintenance is safe to stop if two conditions hold. First, the node holds no primaries. Second, each of the node's
 //!   shards keeps at least `replication_factor - 1` in-sync copies, and at least `min_in_sync`. Copies don't
@@ -6,8 +7,7 @@
 //!   dropped or still being created.
 //! - A draining node is safe to stop once the drain has finished.
 //!
-//! The decision needs only the nodes and shards that the API returns. So the command-line tool can decide by itself, even for a
-//! cluster that runs an older build.
+//! The decision needs only the nodes and shards that the API returns.
 
 use std::collections::BTreeSet;
 

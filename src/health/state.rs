@@ -56,6 +56,7 @@ pub(crate) fn assess(
     health.extend(control_nodes::gone(&gone, links));
     health.extend(links.slow());
     health.extend(paused(state));
+    health.extend(maintenance_queued(state));
     health.extend(super::drains::unexpected(state));
     health.extend(without_quorum_unset(state));
     health
@@ -132,6 +133,15 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_
     let advice =
         "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
     Some(Finding::new(Degraded, "heard_by_others", detail).about(alive).drain(advice, blockers))
+}
+
+fn maintenance_queued(state: &Metadata) -> Option<Finding> {
+    let mut queue = state.maintenance_queue();
+    queue.retain(|node| state.is_standby(node));
+    let command = format!("nodes show {}", queue.first()?);
+    let detail = format!("data nodes that wait for their turn in maintenance: {}", some(&queue));
+    let advice = "Don't stop them yet. To see what the first one waits for";
+    Some(Finding::new(Healthy, "maintenance_queued", detail).about(queue).remedy(advice, &command))
 }
 
 fn paused(state: &Metadata) -> Option<Finding> {

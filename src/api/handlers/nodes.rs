@@ -5,11 +5,15 @@ mod registration;
 mod starting;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest};
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::admission::nodes::plan_maintenance;
 use crate::api::app::App;
@@ -20,14 +24,19 @@ use crate::api::handlers::health::stalls;
 use crate::api::handlers::{new_leader, rows};
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Consistency, Params, node_id};
+use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::coordinator::release;
+use crate::coordinator::maintenance::stop_safety;
+use crate::coordinator::{self, release};
 use crate::health::drain_plan::{self, Undrainable};
-use crate::metadata::{Answer, Command, Op, Rejection, RejectionCode, RequestKey, Wish};
+use crate::metadata::{Answer, Command, Metadata, NodeRow, Op, Rejection, RejectionCode, RequestKey, Wish};
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
 pub(crate) use registration::{Registered, register};
 pub(crate) use starting::starting;
+
+/// The polling interval of `wait_for`. Safety also depends on heartbeats, so watching the replicated state is not enough.
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// `GET /v1/nodes`.
 pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
@@ -61,24 +70,78 @@ pub(crate) async fn get(
     params: Params,
 ) -> HandlerResult {
     let id = node_id(&id)?;
-    let unknown = || HttpError::not_found(format!("data node {id}"));
     if let Some(RowView::Node(view)) = from_leader {
         let state = app.published();
-        let row = state.node(&id).ok_or_else(unknown)?;
-        return response::tagged(
-            row.revision,
-            response::ok(state.revision(), &rows::node(&state, row, view, app.clock.wall_ms())),
-        );
+        let row = find(&state, &id)?;
+        let mut node = rows::node(&state, row, view, app.clock.wall_ms());
+        // The intent may have changed since this read was batched.
+        node.stop = stop_safety(&state, None, row, app.now());
+        return response::tagged(row.revision, response::ok(state.revision(), &node));
     }
-    let state = app.read(&params).await?;
-    let row = state.node(&id).ok_or_else(unknown)?;
-    let mut node = rows::node_now(&app, &state, row);
-    if row.intent == Intent::Draining
-        && let Some(leader_view) = app.leader_view()
-    {
-        node.drain = stalls::drains(&app, &state, &leader_view).await.remove(&id);
+    let wait = match params.given("wait_for") {
+        None => params.wait().map(|_| Duration::ZERO)?,
+        Some("safe_to_stop") => params.wait()?,
+        Some(other) => {
+            let detail = format!("query parameter `wait_for` must be `safe_to_stop`, not {other:?}");
+            return Err(HttpError::malformed(detail));
+        }
+    };
+    let (deadline, consistency) = (Instant::now() + wait, params.consistency()?);
+    let _permit = (!wait.is_zero()).then(|| app.limits.stream_permit()).transpose()?;
+    loop {
+        // A long poll also runs on a follower, but only the leader has the data nodes' reports.
+        let from_leader = match consistency {
+            Consistency::Stale => None,
+            Consistency::Linearizable => Peers::new(&app).node(&id).await?,
+        };
+        let (node, response) = match from_leader {
+            Some(response) => (serde_json::from_slice(response.body()).ok(), response.map(Body::from)),
+            None => {
+                let state = app.read(&params).await?;
+                let node = details(&app, &state, &id, consistency).await?;
+                let response = response::tagged(node.node.revision, response::ok(state.revision(), &node))?;
+                (Some(node), response)
+            }
+        };
+        let is_unsafe = node.and_then(|node| node.stop).is_some_and(|stop| !stop.safe);
+        if !is_unsafe || Instant::now() >= deadline || app.shutdown.is_cancelled() {
+            return Ok(response);
+        }
+        tokio::time::sleep_until(deadline.min(Instant::now() + POLL_EVERY)).await;
+        // A whole fleet may wait, so the leader is asked again only once the replicated state has no objection.
+        let is_draining =
+            |state: &Metadata| state.node(&id).is_some_and(|row| row.intent == Intent::Draining);
+        let left = deadline.saturating_duration_since(Instant::now());
+        app.wait_until(left, |state| !state.awaits_grant(&id) && !is_draining(state)).await;
     }
-    response::tagged(row.revision, response::ok(state.revision(), &node))
+}
+
+fn find<'a>(state: &'a Metadata, id: &NodeId) -> Result<&'a NodeRow, HttpError> {
+    state.node(id).ok_or_else(|| HttpError::not_found(format!("data node {id}")))
+}
+
+/// Returns a node with the progress of its drain, and whether it may stop.
+async fn details(
+    app: &Arc<App>,
+    state: &Arc<Metadata>,
+    id: &NodeId,
+    consistency: Consistency,
+) -> Result<NodeDetails, HttpError> {
+    let row = find(state, id)?;
+    let mut node = rows::node_now(app, state, row);
+    if row.intent == Intent::Schedulable {
+        return Ok(node);
+    }
+    let (view, now) = (app.leader_view(), app.now());
+    if let Some(view) = view.as_ref().filter(|_| row.intent == Intent::Draining) {
+        node.drain = stalls::drains(app, state, view).await.remove(id);
+    }
+    // After a stale read, this node may have been deposed without knowing it.
+    let view = view.filter(|_| consistency == Consistency::Linearizable);
+    let (state, row) = (Arc::clone(state), row.clone());
+    let stop = coordinator::aside(move || stop_safety(&state, view.as_deref(), &row, now)).await;
+    node.stop = stop.map_err(|_| HttpError::stopping())?;
+    Ok(node)
 }
 
 /// `PATCH /v1/nodes/{id}`.

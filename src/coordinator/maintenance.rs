@@ -1,0 +1,156 @@
+//! Decides whose turn it is in the maintenance queue, and whether a data node may be stopped now.
+//!
+//! Both ask one question: would each of the node's shards keep enough copies (`Metadata::shortfall_without`)? Here a copy counts
+//! only if this leader has also heard from its node, and the table of conditions lets it serve. A grant is committed once, but
+//! safety is computed at each read, since a copy may fail after the grant.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::operator::StopSafety;
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, MigrationKind, Phase};
+
+use crate::leader_view::{LeaderView, Now, Purpose, Scope};
+use crate::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
+use crate::metadata::{Metadata, MigrationRow, NodeRow, Op};
+use crate::text::counted;
+
+/// Returns the grants that are due, in the order of the requests. A node that can't be granted now is passed over.
+pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Op> {
+    let (queue, mut ops) = (state.maintenance_queue(), Vec::new());
+    if queue.is_empty() {
+        return ops;
+    }
+    let mut copies = WorkingCopies::of(state, view, now);
+    for node in queue {
+        match copies.shortfall_without(node) {
+            None => {
+                copies.granted.insert(node);
+                ops.push(Op::GrantMaintenance(GrantMaintenance { node: node.clone() }));
+            }
+            // A heartbeat or a verdict follows within the failure timeout. Their order must not change the queue's.
+            Some(shortfall) if shortfall.has(&Absence::Unheard) => break,
+            Some(_) => {}
+        }
+    }
+    ops
+}
+
+/// Returns whether the node may be stopped, or `None` if it is schedulable. Without the leader's `view`, it never may.
+pub(crate) fn stop_safety(
+    state: &Metadata,
+    view: Option<&LeaderView>,
+    row: &NodeRow,
+    now: Now,
+) -> Option<StopSafety> {
+    let id = &row.id;
+    Some(match (row.intent, view) {
+        (Intent::Schedulable, _) => return None,
+        (_, None) => StopSafety::new("unknown", "only a linearizable read has the leader's knowledge"),
+        _ if state.is_suspended() => StopSafety::new("unknown", "the cluster is restored, but not resumed"),
+        (Intent::Draining, _) => {
+            StopSafety::new("draining", format!("copies left on {id}: {}", state.copies_of(id)))
+        }
+        (Intent::Drained, _) => StopSafety::new("safe", format!("{id} is drained")),
+        (Intent::Maintenance, Some(view)) => in_maintenance(&WorkingCopies::of(state, view, now), id),
+    })
+}
+
+fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
+    let state = copies.state;
+    let is_waiting = state.awaits_grant(id);
+    if let Some(shortfall) = copies.shortfall_without(id) {
+        let code = match () {
+            () if is_waiting && shortfall.has(&Absence::Granted) => "queued",
+            () if shortfall.has(&Absence::Unheard) => "unknown",
+            () => "too_few_copies",
+        };
+        return StopSafety::new(code, describe(state, &shortfall));
+    }
+    if is_waiting {
+        return StopSafety::new("queued", format!("{id} waits for its turn"));
+    }
+    let is_arriving = |row: &&MigrationRow| {
+        row.to.as_ref() == Some(id)
+            && (row.kind == MigrationKind::Promote || row.phase == Phase::HandingOver)
+            && state.shard(row.shard).is_some_and(|shard| !row.has_arrived(shard))
+    };
+    // The source of a handover is needed until its end, in case the leader takes the role back.
+    let is_departing = |row: &&MigrationRow| {
+        row.from.as_ref() == Some(id) && state.shard(row.shard).is_some_and(|shard| row.has_arrived(shard))
+    };
+    let in_flight = state.active_migrations().filter(|row| is_arriving(row) || is_departing(row)).count();
+    match state.primaries_of(id) + in_flight as u64 {
+        0 => {
+            StopSafety::new("safe", format!("{id} has no primaries, and its shards have enough other copies"))
+        }
+        left => {
+            let pause = if state.paused() { ", and rebalancing is paused" } else { "" };
+            StopSafety::new(
+                "holds_primaries",
+                format!("{id} has yet to hand over {}{pause}", counted(left, "shard")),
+            )
+        }
+    }
+}
+
+fn describe(state: &Metadata, Shortfall { shard, remaining, absent }: &Shortfall<'_>) -> String {
+    let collection = state.named_collection_of(*shard).map(|row| match row.state() {
+        CollectionState::Dropped => format!(" of @{}", row.id),
+        _ => format!(" of {}", row.name),
+    });
+    let (collection, factor) = (collection.unwrap_or_default(), state.replication_factor_of(*shard));
+    let mut text = format!("Shard {shard}{collection} would be left with {remaining} of {factor} copies");
+    for (node, absence) in absent {
+        let why = match absence {
+            Absence::Granted => "has its turn in maintenance",
+            Absence::Down => "is down",
+            Absence::OutOfSync => "is out of sync",
+            Absence::Leaving => "is giving its copy away",
+            Absence::Unheard => "has sent this leader no recent heartbeat",
+            Absence::Impaired(sentence) => sentence,
+        };
+        text += &format!("; {node} {why}");
+    }
+    let min_in_sync = state.min_in_sync_of(*shard);
+    if min_in_sync > 1 && *remaining < min_in_sync as usize {
+        text += &format!(". It would refuse writes, because min_in_sync is {min_in_sync}");
+    }
+    text
+}
+
+/// Counts the copies that would serve a node's shards without it.
+struct WorkingCopies<'a> {
+    state: &'a Metadata,
+    view: &'a LeaderView,
+    granted: BTreeSet<&'a NodeId>,
+    /// The nodes that are not known to run.
+    unheard: BTreeSet<&'a NodeId>,
+}
+
+impl<'a> WorkingCopies<'a> {
+    fn of(state: &'a Metadata, view: &'a LeaderView, now: Now) -> Self {
+        let stopped: BTreeSet<_> = view.liveness.stopped().collect();
+        let is_heard = |row: &NodeRow| {
+            // A script may end the maintenance of a node that it has just killed, and that still counts as alive and in sync.
+            let ended_ms = state.maintenance_ended_ms(&row.id);
+            let last = view.nodes.get(&row.id).filter(|last| last.incarnation == row.incarnation);
+            last.is_some_and(|last| Some(last.last_heartbeat_wall_ms) > ended_ms)
+                && !view.liveness.is_suspect(&row.id, now.boot_ms)
+                && !stopped.contains(&(&row.id, row.incarnation))
+        };
+        let unheard = state.nodes().filter(|row| !is_heard(row)).map(|row| &row.id).collect();
+        let granted = state.nodes().map(|row| &row.id).filter(|node| state.is_granted(node)).collect();
+        Self { state, view, granted, unheard }
+    }
+
+    fn shortfall_without(&self, stopping: &NodeId) -> Option<Shortfall<'a>> {
+        let conditions = self.view.conditions(self.state);
+        let objection = |node: &NodeId, shard: ShardId| {
+            let obstacle = conditions.obstacle(node, Scope::Copy(shard), Purpose::Serve);
+            let impaired = obstacle.map(|condition| Absence::Impaired(condition.sentence()));
+            impaired.or_else(|| self.unheard.contains(node).then_some(Absence::Unheard))
+        };
+        self.state.shortfall_without(stopping, |node| self.granted.contains(node), objection)
+    }
+}
