@@ -10,6 +10,7 @@ mod heartbeat;
 mod indexes;
 mod limits;
 mod load;
+mod maintenance;
 mod mass_failover;
 mod only_copy;
 mod replication_factor;
