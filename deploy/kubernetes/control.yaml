@@ -69,6 +69,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: ruvector-cluster}
+      # So that no zone holds the quorum. With DoNotSchedule, no pod would start on nodes without a zone label.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: ruvector-cluster}
       containers:
         - name: ruvector-cluster
           image: ruvector-cluster:0.1.16

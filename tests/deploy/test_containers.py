@@ -75,6 +75,11 @@ class Kubernetes(Case):
         self.assertEqual(spec["volumes"][0]["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"])
         self.assertFalse(spec["enableServiceLinks"])
 
+    def test_control_pods_are_spread_over_zones(self):
+        (spec,) = (one["spec"] for one in pods.of_kind("StatefulSet") if one["metadata"]["name"] == "ruvector-cluster")
+        (spread,) = spec["template"]["spec"]["topologySpreadConstraints"]
+        self.assertEqual((spread["topologyKey"], spread["maxSkew"], spread["labelSelector"]), ("topology.kubernetes.io/zone", 1, spec["selector"]))
+
     def test_services_and_budgets_select_their_pods(self):
         services = {service["metadata"]["name"]: service["spec"] for service in pods.of_kind("Service")}
         budgets = [budget["spec"]["selector"] for budget in pods.of_kind("PodDisruptionBudget")]
