@@ -86,6 +86,18 @@ class Operating(unittest.TestCase):
         self.assertIsNone(self.client.end_maintenance("d2").maintenance_until)
         self.assertAlmostEqual((until - datetime.now(timezone.utc)).total_seconds(), 600, delta=60)
 
+    def test_the_leader_says_which_node_may_stop(self) -> None:
+        self.assertIsNone(self.client.node("d1", wait_for="safe_to_stop", wait_ms=60_000).stop)
+        self.assertEqual(self.client.health(wait_for="healthy", wait_ms=60_000).status, "healthy")
+        for node in ("d1", "d2"):
+            self.client.maintenance(node, 600_000)
+            self.addCleanup(self.client.end_maintenance, node)
+        self.assertTrue(self.client.node("d1", wait_for="safe_to_stop", wait_ms=60_000).stop.safe)
+        waiting = self.client.node("d2", wait_for="safe_to_stop", wait_ms=300).stop
+        self.assertEqual((waiting.safe, waiting.code), (False, "queued"))
+        self.client.end_maintenance("d1")
+        self.assertTrue(self.client.node("d2", wait_for="safe_to_stop", wait_ms=60_000).stop.safe)
+
     def test_reasons_name_a_dead_node_and_a_remedy(self) -> None:
         self.cluster.data["d3"].kill()
         self.addCleanup(self.cluster.wait_until_healthy)

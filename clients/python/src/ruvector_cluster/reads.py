@@ -79,9 +79,25 @@ class Reads:
         """Lists the data nodes page by page, optionally only those in `rack` and `zone`."""
         return self._pages("nodes", Node, {"rack": rack, "zone": zone}, page_size, consistency)
 
-    def node(self, id: str, *, consistency: Optional[Consistency] = None) -> Node:
-        """Returns one data node."""
-        return self._get(node_path(id), {}, consistency).read(Node)
+    def node(
+        self,
+        id: str,
+        *,
+        wait_for: Optional[Literal["safe_to_stop"]] = None,
+        wait_ms: int = 0,
+        consistency: Optional[Consistency] = None,
+    ) -> Node:
+        """Returns one data node. With `wait_for="safe_to_stop"`, first waits up to `wait_ms` until the leader allows stopping it.
+
+        Check `stop` in the result: it is not `safe` after a timeout, and None once the node's maintenance or drain is cancelled
+        or has expired.
+        """
+        path, until = node_path(id), after_ms(wait_ms)
+        while True:
+            slice_ms = next_slice_ms(until) if wait_for else 0
+            node = self._get(path, {"wait_for": wait_for, "wait_ms": slice_ms or None}, consistency, slice_ms).read(Node)
+            if wait_for is None or node.stop is None or node.stop.safe or next_slice_ms(until) == 0:
+                return node
 
     def map(self, *, consistency: Optional[Consistency] = None) -> ShardMap:
         """Fetches the whole shard map. It bypasses the cache that `route` uses."""

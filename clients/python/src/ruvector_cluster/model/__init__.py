@@ -25,7 +25,7 @@ from .enums import (
 )
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
 from .forecasts import AffectedShards, Forecast, NewNodes, NodeForecast, NodeUsage
-from .nodes import BlockedCopy, Drain, Node, StartProgress
+from .nodes import BlockedCopy, Drain, Node, StartProgress, StopSafety
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, QueryResult, Search, SearchResult, UpdateResult
 from .shards import (
@@ -115,6 +115,7 @@ __all__ = [
     "SplitOffShard",
     "SplitPhase",
     "StartProgress",
+    "StopSafety",
     "Strategy",
     "UpdateResult",
     "Verification",

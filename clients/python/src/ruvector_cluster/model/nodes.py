@@ -50,6 +50,16 @@ class Drain:
     extra: Extra = extra_field()
 
 
+@dataclass(frozen=True)
+class StopSafety:
+    """Whether a data node may be stopped now, and why."""
+
+    safe: bool
+    #: `safe`, or the obstacle: queued, holds_primaries, too_few_copies, draining or unknown.
+    code: str
+    detail: str
+
+
 @open_dataclass
 class Node:
     """`GET /v1/nodes/{id}`. `status`: alive, suspect or down; `intent`: schedulable, draining, drained or maintenance."""
@@ -85,3 +95,5 @@ class Node:
     drain: Optional[Drain] = None
     #: Set while a node with the status `down` opens its copies.
     starting: Optional[StartProgress] = None
+    #: Set by `Client.node` if the node is in maintenance, draining or drained. Not replicated.
+    stop: Optional[StopSafety] = None
