@@ -2,6 +2,7 @@
 
 mod bytes;
 mod collections;
+mod conditions;
 mod cool_down;
 mod cut_off;
 mod damage;

@@ -109,3 +109,33 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
 pub(super) fn in_doubt(confirmed: Effect, purpose: Purpose) -> Effect {
     if purpose == Purpose::Send { Allow } else { confirmed.min(Wait) }
 }
+
+#[cfg(test)]
+impl Cause {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        TABLE.iter().map(|(cause, _)| *cause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_has_every_cause_in_order() {
+        assert!(Cause::all().map(|cause| cause as usize).eq(0..=Cause::Leaving as usize));
+    }
+
+    #[test]
+    fn manual_shows_the_table() {
+        let manual = include_str!("../../../docs/concepts/conditions.md");
+        let rows = manual.lines().skip_while(|line| !line.starts_with("| Condition | Keep")).skip(2);
+        let shown = rows.take_while(|line| line.starts_with('|')).map(|line| line.replace([' ', '*'], ""));
+        let expected = TABLE.iter().map(|(cause, effects)| {
+            let cells =
+                effects.map(|effect| if effect == Allow { String::new() } else { format!("{effect:?}") });
+            format!("|{cause:?}|{}|", cells.join("|")).to_lowercase()
+        });
+        assert_eq!(shown.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+    }
+}
