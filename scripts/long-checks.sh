@@ -23,7 +23,7 @@ group() {
 
 data=^crates/data-node/src
 group 2 \
-    "chaos=^(raft|storage|verify/chaos)/|^src/(server|state_machine)" \
+    "chaos=^(raft|storage|verify/(chaos|faults))/|^src/(server|state_machine)" \
     "chaos with data=$data/(agent|gateway|replica)|^src/(coordinator|liveness|migration)" \
     "chaos with TLS=^crates/security/|^src/security" \
     "chaos with collections=^(src|crates)/.*collection" \
@@ -31,6 +31,8 @@ group 2 \
     "chaos with tenants=^(src|crates)/.*partition" \
     "chaos with a broken link=$data/peers|^src/liveness/reach" \
     "chaos with a stalled disk=$data/disk|^src/liveness/stalls|^src/coordinator/peer_disks" \
+    "chaos with a slow node=^(src|crates)/.*slow_(node|peer)" \
+    "chaos with maintenances=^src/.*maintenance" \
     "chaos with a broken collection=^src/(health|node_report)/collections|^src/coordinator/shared_faults" \
     "chaos without control nodes=$data/(control_thread|replica/fencing)" \
     "damaged files=^storage/|$data/(storage|integrity)|^src/coordinator/damage"

@@ -79,12 +79,16 @@ part() {
         tool == "chaos" && /^operations / { size += $2 }
         tool == "chaos" && /^  timeout / { timeouts += $2 }
         tool == "simulation" && match($0, /FailureTimeout [0-9]+/) { timeouts += substr($0, RSTART + 15, RLENGTH - 15) }
+        tool == "chaos" && /^slow nodes set aside / { set_aside += $5; slowed += $7 }
+        tool == "chaos" && /^stops in turn / { stops += $4 }
         tool == "chaos" && /^violations / { violations += $2 }
         END {
             if (!count && result == "passed") result = "empty"
             split(tool == "model" ? "scenarios states" : tool == "chaos" ? "faults operations" : "seeds operations", units)
-            printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d%s\n", title, seconds, violations, result, units[1], count, units[2], size,
-                timeouts ? ", changes of the timeout: " timeouts : ""
+            more = timeouts ? ", changes of the timeout: " timeouts : ""
+            if (slowed) more = more ", set aside: " set_aside " of " slowed
+            if (stops) more = more ", stops in turn: " stops
+            printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d%s\n", title, seconds, violations, result, units[1], count, units[2], size, more
         }' "$log" >>"$work/summary"
 }
 
@@ -98,9 +102,9 @@ whole_part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=15
-if [ -n "$beside" ]; then kinds=17; fi
-chaos_s=$((total_s * 55 / 100 / kinds))
+failed=0 total_s=$((minutes * 60)) shares=19
+if [ -n "$beside" ]; then shares=21; fi
+chaos_s=$((total_s * 55 / 100 / shares))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
 part "model checker" model $((total_s * 15 / 100))
@@ -114,6 +118,9 @@ part "chaos, stalled disks" chaos $chaos_s --vector-nodes --only disk-hang,disks
 # With `stop`, a primary serves only while it has a lease.
 timeouts=(--vector-nodes --without-quorum stop --only "timeout,timeout,timeout,kill-data,pause-data,kill-leader,pause-leader,move")
 part "chaos, timeouts" chaos $chaos_s "${timeouts[@]}"
+# One slow node takes about a minute. Each run injects at least one fault, however short its share is.
+part "chaos, slow nodes" chaos $((3 * chaos_s)) --vector-nodes --only slow-node
+part "chaos, maintenances" chaos $chaos_s --vector-nodes --only maintenances
 part "chaos, slow starts" chaos $chaos_s --vector-nodes --only slow-start
 part "chaos, index transfers" chaos $chaos_s --vector-nodes --only index-damage
 part "chaos, broken collection" chaos $chaos_s --vector-nodes --broken-collection

@@ -171,6 +171,7 @@ tool_steps() {
     check "chaos with tenants" scripts/chaos.sh --built "$built" --seed "$((seed + 9))" --vector-nodes --partitions --seconds 1
     check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
         --without-quorum serve --only outage,outage-kill-data --seconds 1
+    check "chaos with maintenances" scripts/chaos.sh --built "$built" --seed "$((seed + 10))" --vector-nodes --only maintenances --seconds 1
     check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12
 }
 
@@ -211,8 +212,8 @@ stalled_disks() {
 
 # The seed's remainder helps to choose this check, so its quotient chooses the case.
 broken_collections() {
-    scripts/chaos.sh --built "$built" --seed "$((seed / 11))" --vector-nodes --broken-collection --seconds 1 &&
-        scripts/chaos.sh --built "$built" --seed "$((seed / 11))" --sidecars --broken-collection --seconds 1
+    scripts/chaos.sh --built "$built" --seed "$((seed / 13))" --vector-nodes --broken-collection --seconds 1 &&
+        scripts/chaos.sh --built "$built" --seed "$((seed / 13))" --sidecars --broken-collection --seconds 1
 }
 
 other_checks() {
@@ -228,6 +229,8 @@ other_checks() {
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
     check "chaos with a stalled disk" stalled_disks
     check "chaos with a broken collection" broken_collections
+    # The leader sets a node aside only while all others are fast.
+    check "chaos with a slow node" scripts/chaos.sh --built "$built" --seed "$((seed + 11))" --vector-nodes --only slow-node --seconds 1
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi

@@ -22,7 +22,8 @@ use crate::cluster::{Cluster, RECOVERY_TIMEOUT, retry_until};
 use crate::settings;
 
 const TURN: &str = "every node in maintenance gets its turn to stop";
-const SAFE: &str = "a node that is called safe to stop leaves each shard its minimum of in-sync copies";
+const SAFE: &str =
+    "a node that is called safe to stop leaves the other copies of its shards running and in sync";
 /// The duration of a maintenance. None expires during the fault.
 const DURATION_MS: u64 = 3_600_000;
 /// The wait of one request for the turn. It is below the client's timeout.
@@ -98,9 +99,10 @@ impl Faults {
         self.wait_for_splits(cluster).await;
         let min_in_sync = self.rng.between(1, 2) as usize;
         settings::set(cluster, "min_in_sync", json!(min_in_sync)).await;
-        if wait_for_baseline(cluster).await.is_none() {
-            return Ok(());
-        }
+        let Some(baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
+        // A shard may lack only one of its copies, so nodes that share one must take turns.
+        let copies = baseline.shards().values().map(|shard| shard.in_sync.len()).min().unwrap_or(0);
+        let needed = min_in_sync.max(copies.saturating_sub(1));
         let known_reasons = health_reasons(cluster).await.map_err(Error::msg)?;
         let mut queue = cluster.data_nodes()?.names();
         queue.sort_by_cached_key(|_| self.rng.bits());
@@ -121,11 +123,14 @@ impl Faults {
         while let Some(next) = waits.next().await {
             match next {
                 Ok(Some(step)) => {
-                    self.carry_out(cluster, &step, &mut stopped, min_in_sync).await?;
+                    self.carry_out(cluster, &step, &mut stopped, needed).await?;
                     waits.push(operator.after(step));
                 }
                 Ok(None) => {}
-                Err(why) => cluster.recorder.violation(TURN, why),
+                Err(why) => {
+                    cluster.recorder.violation(TURN, why);
+                    return Ok(());
+                }
             }
         }
         cluster.heal()?;
@@ -136,18 +141,19 @@ impl Faults {
         Ok(())
     }
 
-    /// Kills or starts the process of `step`. `stopped` has the data nodes that are dead.
+    /// Kills or starts the process of `step`. `stopped` has the data nodes that are dead. Each shard must retain `needed`
+    /// in-sync copies on other nodes.
     async fn carry_out(
         &mut self,
         cluster: &mut Cluster,
         step: &Step,
         stopped: &mut BTreeSet<String>,
-        min_in_sync: usize,
+        needed: usize,
     ) -> Result<()> {
         match step {
             Step::Kill(node, shards) => {
                 stopped.insert(node.clone());
-                if let Some(why) = endangered(shards, node, stopped, min_in_sync) {
+                if let Some(why) = endangered(shards, node, stopped, needed) {
                     cluster.recorder.violation(SAFE, why);
                 }
                 let nodes = cluster.data_nodes_mut()?;
@@ -170,14 +176,14 @@ impl Faults {
 }
 
 /// Describes a shard that needs the copy on `node`, which is the latest of the `stopped` nodes.
-fn endangered(shards: &Shards, node: &str, stopped: &BTreeSet<String>, min_in_sync: usize) -> Option<String> {
+fn endangered(shards: &Shards, node: &str, stopped: &BTreeSet<String>, needed: usize) -> Option<String> {
     let needs_node = |shard: &MapShard| {
         let left = shard.in_sync.iter().filter(|copy| !stopped.contains(copy.as_str())).count();
-        left < min_in_sync && shard.in_sync.iter().any(|copy| copy.as_str() == node)
+        left < needed && shard.in_sync.iter().any(|copy| copy.as_str() == node)
     };
     let (id, shard) = shards.iter().find(|(_, shard)| needs_node(shard))?;
     Some(format!(
-        "{node} was called safe with min_in_sync={min_in_sync}; {stopped:?} are stopped; shard {id} is {shard:?}"
+        "{node} was called safe although its shards need {needed} other copies; {stopped:?} are stopped; shard {id} is {shard:?}"
     ))
 }
 
@@ -187,11 +193,11 @@ mod tests {
 
     #[test]
     fn stop_endangers_a_shard_only_if_too_few_other_copies_are_in_sync_and_running() {
-        let is_endangered = |in_sync: &[&str], stopped: &[&str], min_in_sync| {
+        let is_endangered = |in_sync: &[&str], stopped: &[&str], needed| {
             let shard = json!({ "epoch": 1, "primary": "d3", "replicas": ["d1", "d2"], "in_sync": in_sync });
             let shards = Shards::from([(ShardId(0), serde_json::from_value(shard).unwrap())]);
             let stopped = stopped.iter().map(|node| (*node).to_owned()).collect();
-            endangered(&shards, "d1", &stopped, min_in_sync).is_some()
+            endangered(&shards, "d1", &stopped, needed).is_some()
         };
         let all = ["d1", "d2", "d3"];
         assert!(!is_endangered(&all, &["d1", "d4"], 2));
