@@ -95,4 +95,8 @@ kinds! {
     ReplicationFactor,
     /// An operator sets the failure timeout to a half to three times its first value.
     FailureTimeout,
+    /// A data node's syncs take 400 ms for so long that the leader may set it aside.
+    DataSlowNode,
+    /// Several data nodes request maintenance at once, and each restarts as soon as it may stop.
+    Maintenances,
 }

@@ -90,6 +90,8 @@ impl Faults {
             FaultKind::DataDiskFull => self.full_store().await,
             FaultKind::Migration => self.migrate().await,
             FaultKind::Drain => self.drain().await,
+            FaultKind::DataSlowNode => self.slow_node().await,
+            FaultKind::Maintenances => self.maintenances().await,
             FaultKind::Rebalance => self.rebalance().await,
             FaultKind::FailureTimeout => self.change_timeout().await,
             FaultKind::Split => self.split().await,

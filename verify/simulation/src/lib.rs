@@ -17,6 +17,7 @@
 //! - In two runs of ten, the round trip between control nodes is 50 or 200 ms, and all timeouts have their defaults.
 //! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.
 //! - Operators drain nodes, rebalance, change the failure timeout, and start and cancel migrations.
+//! - Operators put several data nodes into maintenance at once, and restart each in its turn. One node's disk stays slow.
 //! - Operators split shards and change the replication factor. Disks stall before or within a cut. Backups lack cuts.
 //! - Operators create, drop and purge collections, and switch an alias between them ([`gateway`]). Backups lack collections.
 //!

@@ -106,7 +106,8 @@ impl Plan {
         let resizes = |kind: &FaultKind| matches!(kind, FaultKind::Split | FaultKind::ReplicationFactor);
         let mut faults: Vec<FaultKind> =
             FaultKind::ALL.iter().copied().filter(|kind| some(kind) && !resizes(kind)).collect();
-        faults.retain(|kind| *kind != FaultKind::FailureTimeout || is_recent(seed));
+        let recent_kinds = [FaultKind::FailureTimeout, FaultKind::DataSlowNode, FaultKind::Maintenances];
+        faults.retain(|kind| !recent_kinds.contains(kind) || is_recent(seed));
         let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
         let mixes_transports = comes("mixed-transports", 300);
         if mixes_transports && without_quorum == WithoutQuorum::Serve {

@@ -159,6 +159,14 @@ impl Faults {
         true
     }
 
+    pub(super) async fn slow_node(&self) -> bool {
+        let at = self.any_data();
+        self.cluster.with_data(at, |node| node.machine().disk.set_sync_us((400_000, 400_000)));
+        self.wait(20_000, 35_000).await;
+        self.cluster.with_data(at, |node| node.machine().disk.set_sync_us((50, 500)));
+        true
+    }
+
     pub(super) async fn full_store(&self) -> bool {
         let at = self.any_data();
         self.cluster.with_data(at, |node| node.machine().disk.set_full(true));

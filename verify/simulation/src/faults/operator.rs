@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use http::Method;
 use serde_json::json;
 
@@ -100,6 +101,32 @@ impl Faults {
             drop(self.cluster.operate(&ApiRequest::write(Method::DELETE, cancel, None)).await);
         }
         reply.status == 202
+    }
+
+    /// Returns whether any node got its turn. Other faults may keep a node from getting one.
+    pub(super) async fn maintenances(&self) -> bool {
+        let nodes = self.cluster.data_names().into_iter().enumerate().filter(|_| self.between(0, 3) > 0);
+        join_all(nodes.map(|(at, name)| self.restart_in_turn(at, name))).await.contains(&true)
+    }
+
+    async fn restart_in_turn(&self, at: usize, name: String) -> bool {
+        // The maintenance expires if the request that ends it is lost.
+        let (path, body) = (format!("/v1/nodes/{name}/maintenance"), json!({ "duration_ms": 20_000 }));
+        drop(self.cluster.operate(&ApiRequest::write(Method::POST, path.clone(), Some(body))).await);
+        let wait = ApiRequest::get(format!("/v1/nodes/{name}?wait_for=safe_to_stop&wait_ms=2000"));
+        let is_safe = self
+            .cluster
+            .insist_for(&wait, OPERATOR, |reply| reply.body["stop"]["safe"] == true)
+            .await
+            .is_some();
+        if is_safe {
+            self.cluster.with_data(at, |node| node.kill());
+            self.wait(10, 3_000).await;
+            self.revive_data(at);
+        }
+        let end = ApiRequest::write(Method::DELETE, path, None);
+        self.cluster.insist_for(&end, OPERATOR, |reply| reply.status == 200).await;
+        is_safe
     }
 
     pub(super) async fn drain(&self) -> bool {
