@@ -4,7 +4,7 @@
 //! with those to the shard's other copies (`copies/task/timing.rs`). The part of a call that neither those nor the distance
 //! explain is a *wait*. A peer is *slow* if waits for it recur, and fill a tenth of both halves of the last 20 s.
 //!
-//! Heartbeats list only the slow peers that stand out from the others. If all are slow, or this process itself is often paused, the
+//! Heartbeats list only the slow peers that stand out from the others, in both halves. If all are slow, or this process itself is often paused, the
 //! cause is probably here. The leader combines the lists. Safety never depends on them.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -74,13 +74,17 @@ impl History {
         self.seconds.iter().map(|second| second.waited_ms).sum()
     }
 
-    fn is_slow(&self, now_ms: u64) -> bool {
-        [false, true].into_iter().all(|is_recent| {
-            let half = self.seconds.iter().filter(|one| (one.number + HALF_S > now_ms / 1_000) == is_recent);
-            let waits_ms = half.map(|second| second.waited_ms).filter(|ms| *ms > 0);
-            waits_ms.clone().count() >= SLOW_SECONDS && waits_ms.sum::<u64>() >= SLOW_MS
-        })
+    /// Returns the waits in each second of the recent half of the period, or of the earlier half.
+    fn waits_ms(&self, half: Half, now_ms: u64) -> impl Iterator<Item = u64> + Clone {
+        let is_within = move |one: &&Second| (one.number + HALF_S > now_ms / 1_000) == (half == Half::Recent);
+        self.seconds.iter().filter(is_within).map(|second| second.waited_ms).filter(|ms| *ms > 0)
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Half {
+    Earlier,
+    Recent,
 }
 
 /// The waits of all of this node's primaries, and what the leader has concluded from those of all nodes.
@@ -144,16 +148,23 @@ impl SlowPeers {
             history.expire(now_ms);
             !history.seconds.is_empty()
         });
-        let mut sorted_ms: Vec<u64> = self.peers.values().map(History::waited_ms).collect();
-        sorted_ms.sort_unstable();
-        // The lower median of all peers but the slowest.
-        let usual_ms = sorted_ms.len().checked_sub(2).map_or(0, |last| sorted_ms[last / 2]);
-        let is_witness = self.own_pauses.waited_ms().max(usual_ms) < 2 * SLOW_MS;
-        let slow = self.peers.iter().filter(|(_, history)| {
-            is_witness && history.waited_ms() >= FAR_SLOWER * usual_ms && history.is_slow(now_ms)
-        });
-        let listed =
-            slow.map(|(node, history)| SlowPeer::new(node.clone(), history.waited_ms() / (20 * HALF_S)));
+        let mut slow: Vec<_> =
+            self.peers.iter().filter(|_| self.own_pauses.waited_ms() < 2 * SLOW_MS).collect();
+        for half in [Half::Earlier, Half::Recent] {
+            let mut sorted_ms: Vec<u64> =
+                self.peers.values().map(|one| one.waits_ms(half, now_ms).sum()).collect();
+            sorted_ms.sort_unstable();
+            // The lower median of all peers but the slowest.
+            let usual_ms = sorted_ms.len().checked_sub(2).map_or(0, |last| sorted_ms[last / 2]);
+            slow.retain(|(_, history)| {
+                let waits_ms = history.waits_ms(half, now_ms);
+                let recurs = waits_ms.clone().count() >= SLOW_SECONDS;
+                recurs && usual_ms < SLOW_MS && waits_ms.sum::<u64>() >= SLOW_MS.max(FAR_SLOWER * usual_ms)
+            });
+        }
+        let listed = slow
+            .into_iter()
+            .map(|(node, history)| SlowPeer::new(node.clone(), history.waited_ms() / (20 * HALF_S)));
         self.is_supported.then(|| listed.take(SlowPeer::MAX_LISTED).collect())
     }
 }

@@ -109,3 +109,20 @@ fn overlapping_waits_of_many_shards_count_once() {
     }
     assert_eq!(SlowPeers::default().report(0), None);
 }
+
+/// Regression: in a busy cluster, the usual waits filled the earlier half, and a few bad seconds then made a peer slow.
+#[test]
+fn peer_must_stand_out_in_both_halves() {
+    let (mut sensor, [d1, d2]) = (
+        SlowPeers { is_supported: true, ..SlowPeers::default() },
+        ["d1", "d2"].map(|id| NodeId::new(id).unwrap()),
+    );
+    for second in 0..30 {
+        let (d1_ms, d2_ms) = if second < 20 { (60, 120) } else { (0, 900) };
+        for (peer, wait_ms) in [(&d1, d1_ms), (&d2, d2_ms)] {
+            sensor.on_round_trip(peer, 0, second * 1_000);
+            sensor.on_call(peer, wait_ms, 0, second * 1_000);
+        }
+        assert_eq!(sensor.report(second * 1_000), Some(vec![]));
+    }
+}
