@@ -1,7 +1,7 @@
 //! Decides whose turn it is in the maintenance queue, and whether a data node may be stopped now.
 //!
 //! Both ask one question: would each of the node's shards keep enough copies (`Metadata::shortfall_without`)? Here a copy counts
-//! only if this leader has also heard from its node, and the table of conditions lets it serve. A grant is committed once, but
+//! only if this leader has also heard from its node, and it is in no worse condition than the stopping one. A grant is committed once, but
 //! safety is computed at each read, since a copy may fail after the grant.
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{CollectionState, Intent, MigrationKind, Phase};
 
-use crate::leader_view::{LeaderView, Now, Purpose, Scope};
+use crate::leader_view::{LeaderView, Now};
 use crate::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, Op};
 use crate::text::counted;
@@ -147,7 +147,7 @@ impl<'a> WorkingCopies<'a> {
     fn shortfall_without(&self, stopping: &NodeId) -> Option<Shortfall<'a>> {
         let conditions = self.view.conditions(self.state);
         let objection = |node: &NodeId, shard: ShardId| {
-            let obstacle = conditions.obstacle(node, Scope::Copy(shard), Purpose::Serve);
+            let obstacle = conditions.falls_short(node, stopping, shard);
             let impaired = obstacle.map(|condition| Absence::Impaired(condition.sentence()));
             impaired.or_else(|| self.unheard.contains(node).then_some(Absence::Unheard))
         };

@@ -149,18 +149,18 @@ impl<'a> Conditions<'a> {
         self.refusal(node, scope, purpose).is_some()
     }
 
-    /// Returns what keeps the copy on `staying` from standing in for the one on `leaving`. It need not do what that can't do
-    /// either. So a fault that all copies share keeps none from leaving.
+    /// Returns what keeps the copy on `staying` from standing in for the one on `leaving`. It need not serve better than that.
+    /// So a fault that all copies share keeps none from leaving, as long as their rows are intact.
     pub(crate) fn falls_short(
         self,
         staying: &NodeId,
         leaving: &NodeId,
         shard: ShardId,
     ) -> Option<Condition<'a>> {
-        let lacks = |purpose| {
-            self.obstacle(staying, shard, purpose).filter(|_| !self.refuses(leaving, shard, purpose))
-        };
-        lacks(Purpose::HoldRows).or_else(|| lacks(Purpose::Serve))
+        self.obstacle(staying, shard, Purpose::HoldRows).or_else(|| {
+            let serves = self.check(staying, shard, Purpose::Serve);
+            serves.condition.filter(|_| serves.effect > self.check(leaving, shard, Purpose::Serve).effect)
+        })
     }
 
     /// Returns the node's condition with this cause, if it is confirmed.

@@ -441,8 +441,8 @@ impl<'a> Source<'a> {
         if waits { ShardUse::Pinned } else { ShardUse::Open }
     }
 
-    /// Returns whether the shard has a surplus copy while one of its copies is still catching up. The choice of which to remove
-    /// waits until that copy is in sync, because it may be the only one outside a rack.
+    /// Returns whether the shard has a surplus copy while one of its copies is still catching up, or its rows are in doubt. The
+    /// choice of which to remove waits for that copy, because it may be the only one outside a rack.
     fn is_surplus_unready(&self, shard: &ShardRow) -> bool {
         let catches_up = |node: &NodeId| {
             let is_eligible =
@@ -455,8 +455,12 @@ impl<'a> Source<'a> {
                 && !shard.in_sync.contains(node)
                 && self.conditions().allows(node, shard.id, Purpose::Promote)
         };
+        let is_in_doubt = |node: &NodeId| {
+            shard.in_sync.contains(node)
+                && self.conditions().check(node, shard.id, Purpose::HoldRows).effect == Effect::Wait
+        };
         shard.full_copies().count() > self.metadata.replication_factor_of(shard.id)
-            && shard.full_copies().any(catches_up)
+            && shard.full_copies().any(|node| catches_up(node) || is_in_doubt(node))
     }
 }
 

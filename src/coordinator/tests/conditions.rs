@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde_json::json;
 
+use super::super::maintenance::plan_grants;
 use super::super::splits::{describe_wait, plan_split_steps};
 use super::super::{explain, slow_nodes};
 use super::world::{World, id};
@@ -344,6 +345,21 @@ fn copy_with_intact_rows_is_not_removed_for_worse_ones() {
         let row = metadata.active_migrations().next().unwrap();
         let held = hold(metadata, leader_view, row, metadata.shard(shard).unwrap(), scene.world.now());
         assert_eq!(held == Some(Hold::Needed), is_needed, "{of_removed:?} for {of_staying:?}");
+    }
+}
+
+#[test]
+fn only_a_fault_that_the_stopping_copy_lacks_blocks_its_maintenance() {
+    for (failing, is_granted) in [(1..2, false), (1..3, false), (0..3, true)] {
+        let mut scene = Scene::new(3, 1, 3);
+        let mut holders = scene.holders();
+        holders.reverse();
+        holders[failing].iter().for_each(|node| scene.impair(node, Cause::Index));
+        scene.impair(&holders[0], Cause::Leaving);
+        let World { metadata, leader_view, .. } = &scene.world;
+        let may_go = metadata.is_granted(&holders[0])
+            || !plan_grants(metadata, leader_view, scene.world.now()).is_empty();
+        assert_eq!(may_go, is_granted);
     }
 }
 
