@@ -31,7 +31,7 @@ const SLOW_DISK_MS: u64 = 500;
 /// A target is avoided for a shard after this many failed transfers. A single one may be the fault of its source.
 const FAILED_TRANSFERS: u32 = 2;
 
-/// How long it is avoided: twice the longest backoff of a shard (`migration/waits.rs`).
+/// How long it is avoided after the last one: twice the longest backoff of a shard (`migration/waits.rs`).
 const AVOIDED_MS: u64 = 600_000;
 
 /// What is judged.
@@ -263,8 +263,9 @@ impl<'a> Conditions<'a> {
             }
             Cause::FailedTransfer => {
                 let copy = (shard?, node);
-                let has_failed =
-                    self.failed_targets(self.metadata.log_time_ms()).any(|failed| failed == copy);
+                let has_failed = self
+                    .failed_targets(self.metadata.log_time_ms())
+                    .any(|(shard, node, _)| (shard, node) == copy);
                 when(has_failed, "has repeatedly failed to receive this shard, so other nodes come first")
             }
             Cause::Unusable => {
@@ -344,22 +345,24 @@ impl<'a> Conditions<'a> {
         shard.primary.iter().filter_map(|primary| ends.get(primary)).flatten()
     }
 
-    /// Returns the shards and nodes that have [`Cause::FailedTransfer`] at `now_ms`, which is compared with log time.
-    pub(crate) fn failed_targets(self, now_ms: u64) -> impl Iterator<Item = (ShardId, &'a NodeId)> {
+    /// Returns the shards and nodes that have [`Cause::FailedTransfer`] at `now_ms`, which is compared with log time. Each has
+    /// its number of failures.
+    pub(crate) fn failed_targets(self, now_ms: u64) -> impl Iterator<Item = (ShardId, &'a NodeId, u32)> {
         let mut failures = BTreeMap::new();
         let is_transfer = |row: &&MigrationRow| matches!(row.kind, MigrationKind::Move | MigrationKind::Add);
         for row in self.metadata.migrations().filter(is_transfer) {
             let Some(to) = &row.to else { continue };
             if row.phase == Phase::Done {
                 failures.remove(&(row.shard, to));
-            } else if row.phase == Phase::Aborted
-                && !row.by_operator
-                && now_ms < self.metadata.timeout_start_ms(row.updated_ms).saturating_add(AVOIDED_MS)
-            {
-                *failures.entry((row.shard, to)).or_insert(0) += 1;
+            } else if row.phase == Phase::Aborted && !row.by_operator {
+                let (count, last_ms) = failures.entry((row.shard, to)).or_insert((0, 0));
+                (*count, *last_ms) = (*count + 1, self.metadata.timeout_start_ms(row.updated_ms));
             }
         }
-        failures.into_iter().filter(|(_, count)| *count >= FAILED_TRANSFERS).map(|(copy, _)| copy)
+        failures.into_iter().filter_map(move |((shard, node), (count, last_ms))| {
+            (count >= FAILED_TRANSFERS && now_ms < last_ms.saturating_add(AVOIDED_MS))
+                .then_some((shard, node, count))
+        })
     }
 
     /// Returns the collections that some node can't use.

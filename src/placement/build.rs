@@ -152,7 +152,9 @@ impl Built {
             last_resort,
             standby,
             failed_targets: failed
-                .filter_map(|(shard, node)| place_of(&shards, shard).zip(index(&nodes, node)))
+                .filter_map(|(shard, node, count)| {
+                    Some(((place_of(&shards, shard)?, index(&nodes, node)?), count))
+                })
                 .collect(),
         };
         source.exempt_urgent(&mut problem, &shards, &awaited);

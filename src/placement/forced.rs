@@ -160,14 +160,16 @@ impl Force<'_, '_> {
                 && layout.is_spread(shard, *to, leaving, Counting::Staying)
                 && leaving.is_none_or(|from| may_replace(from, *to))
         };
-        let failed = layout.problem.failed_targets.range((shard, 0)..(shard + 1, 0)).map(|(_, node)| *node);
+        let failed =
+            layout.problem.failed_targets.range((shard, 0)..(shard + 1, 0)).map(|((_, node), _)| *node);
         let avoided = layout
             .problem
             .last_resort
             .iter()
             .copied()
             .chain(failed.filter(|node| layout.accepts(shard, *node)));
-        avoided.filter(fits).min_by_key(|node| (load(layout, *node), *node))
+        let failures = |node: NodeIndex| layout.problem.failed_targets.get(&(shard, node));
+        avoided.filter(fits).min_by_key(|node| (failures(*node), load(layout, *node), *node))
     }
 
     /// Returns why no node can take a copy.

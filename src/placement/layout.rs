@@ -109,7 +109,7 @@ impl<'a> Layout<'a> {
 
     /// Whether `node` has space for the shard, and is neither barred from it nor avoided for it.
     pub(crate) fn has_space(&self, shard: usize, node: NodeIndex) -> bool {
-        self.could_hold(shard, node) && !self.problem.failed_targets.contains(&(shard, node))
+        self.could_hold(shard, node) && !self.problem.failed_targets.contains_key(&(shard, node))
     }
 
     fn could_hold(&self, shard: usize, node: NodeIndex) -> bool {
@@ -274,7 +274,7 @@ impl<'a> Layout<'a> {
     /// Whether something about this shard alone keeps its copy off `node`.
     pub(crate) fn is_barred(&self, shard: usize, node: NodeIndex) -> bool {
         self.problem.shards[shard].barred.contains(&node)
-            || self.problem.failed_targets.contains(&(shard, node))
+            || self.problem.failed_targets.contains_key(&(shard, node))
     }
 
     /// Whether `node` may take a required copy that no other node can take, ignoring zones and racks.

@@ -5,7 +5,7 @@
 //! One problem has the shards of all collections. Collections with the same replication factor and the same eligible nodes share
 //! a [`Class`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
@@ -222,8 +222,8 @@ pub(crate) struct Problem {
     pub(crate) last_resort: Vec<NodeIndex>,
     /// The nodes in maintenance that wait behind others, ascending. They take the primaries that no other node can.
     pub(crate) standby: Vec<NodeIndex>,
-    /// Shards with a node that is a last resort only for them.
-    pub(crate) failed_targets: BTreeSet<(usize, NodeIndex)>,
+    /// Shards with a node that is a last resort only for them, and how often it has failed to receive them.
+    pub(crate) failed_targets: BTreeMap<(usize, NodeIndex), u32>,
 }
 
 impl Problem {

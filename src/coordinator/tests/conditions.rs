@@ -313,6 +313,25 @@ fn failed_target_is_tried_again_if_there_is_no_other() {
 }
 
 #[test]
+fn target_that_keeps_failing_comes_after_other_impaired_nodes() {
+    let mut scene = Scene::new(4, 1, 2);
+    let holders = scene.holders();
+    let spare: Vec<_> = scene.world.nodes.keys().filter(|node| !holders.contains(node)).cloned().collect();
+    // The timeout exceeds the time for which a failure is remembered.
+    scene.world.set_policy(|policy| policy.phase_timeout_ms = 700_000);
+    scene.impair(&spare[0], Cause::FailedTransfer);
+    scene.impair(&spare[1], Cause::Slow);
+    scene.world.wish(holders[1].as_str(), Wish::Drain);
+    for _ in 0..2 {
+        scene.until("a transfer", |scene| scene.world.metadata.copies_of(&spare[0]) == 1);
+        scene.tick();
+        scene.world.pass_ms(700_000);
+    }
+    scene.drain(&holders[1]);
+    assert_eq!(scene.world.ended(Phase::Aborted).len(), 2);
+}
+
+#[test]
 fn row_that_fails_on_all_copies_counts_against_no_node() {
     let mut scene = Scene::new(3, 1, 2);
     let holders = scene.holders();
