@@ -370,11 +370,20 @@ impl<'a> Conditions<'a> {
         self.liveness.reports().flat_map(|(_, _, report)| &report.errors).map(|(id, _)| *id).collect()
     }
 
-    fn unusable_shards(self) -> impl Iterator<Item = ShardId> {
-        self.unusable_collections()
-            .into_iter()
-            .flat_map(move |id| self.metadata.shards_in(id))
-            .map(|shard| shard.id)
+    /// Returns at least the shards with a copy on a live node that can't use their collection.
+    fn unusable_shards(self) -> Vec<ShardId> {
+        let (metadata, mut shards) = (self.metadata, Vec::new());
+        for (node, _, report) in self.liveness.reports() {
+            for (id, _) in report.errors.iter().take_while(|_| metadata.is_alive(node)) {
+                // Either list would do, so take the shorter.
+                if u64::from(metadata.shard_counts_in(*id).total) < metadata.copies_of(node) {
+                    shards.extend(metadata.shards_in(*id).map(|shard| shard.id));
+                } else {
+                    shards.extend(metadata.shards_of(node));
+                }
+            }
+        }
+        shards
     }
 
     /// Returns the shards for which a condition of a live node may mean more than to avoid that node.

@@ -89,7 +89,7 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::Unreachable,     [Refuse,     Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse]),
     (Cause::Stalled,         [Refuse,     Refuse, Refuse, Refuse,  Wait,   Refuse, Refuse]),
     (Cause::Shortage,        [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Wait]),
-    (Cause::Unusable,        [Refuse,     Refuse, Refuse, Allow,   Allow,  Refuse, Wait]),
+    (Cause::Unusable,        [Refuse,     Refuse, Refuse, Allow,   Allow,  Wait,   Wait]),
     (Cause::Storage,         [Refuse,     Refuse, Refuse, Refuse,  Allow,  Refuse, Wait]),
     (Cause::Index,           [Refuse,     Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
     (Cause::Damaged,         [Allow,      Avoid,  Wait,   Wait,    Allow,  Allow,  Wait]),
