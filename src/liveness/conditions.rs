@@ -256,10 +256,7 @@ impl<'a> Conditions<'a> {
             Cause::Cold => when(report()?.index_backlog(shard?).is_some(), "has an index that is not ready"),
             Cause::FailingCopies => {
                 // A caller may see only one collection, so the phrase quotes nothing.
-                when(
-                    self.failing_on(node).any(|(shard, _)| !self.fails_everywhere(node, shard)),
-                    "has failing copies",
-                )
+                when(self.has_own_faults(node), "has failing copies")
             }
             Cause::FailedTransfer => {
                 let copy = (shard?, node);
@@ -280,11 +277,18 @@ impl<'a> Conditions<'a> {
         }
     }
 
-    /// Returns whether the shard has in-sync copies besides the one on `node`, and all of them fail.
-    fn fails_everywhere(self, node: &NodeId, shard: ShardId) -> bool {
-        let in_sync = self.metadata.shard(shard).into_iter().flat_map(|row| &row.in_sync);
-        let mut others = in_sync.filter(|other| *other != node).peekable();
-        others.peek().is_some() && others.all(|other| self.failure(other, shard).is_some())
+    /// Returns whether copies fail on the node that bad rows don't explain: another in-sync copy works, or there is no other,
+    /// and most of the node's copies fail.
+    fn has_own_faults(self, node: &NodeId) -> bool {
+        let mut only_copies = 0;
+        let is_working_elsewhere = |(shard, _)| {
+            let in_sync = self.metadata.shard(shard).into_iter().flat_map(|row| &row.in_sync);
+            let mut others = in_sync.filter(|other| *other != node).peekable();
+            only_copies += u64::from(others.peek().is_none());
+            others.any(|other| self.failure(other, shard).is_none())
+        };
+        self.failing_on(node).any(is_working_elsewhere)
+            || (only_copies > 0 && 2 * only_copies > self.metadata.copies_of(node))
     }
 
     fn is_down(self, node: &NodeId, row: Option<&NodeRow>) -> bool {

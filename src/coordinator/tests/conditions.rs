@@ -342,6 +342,16 @@ fn row_that_fails_on_all_copies_counts_against_no_node() {
 }
 
 #[test]
+fn only_copy_counts_against_its_node_if_most_copies_there_fail() {
+    let (mut scene, node) = (Scene::new(2, 8, 1), id("d1"));
+    scene.impair(&node, Cause::Index);
+    assert!(scene.has(&node, Cause::FailingCopies));
+    scene.world.nodes.get_mut(&node).unwrap().trouble.failing.truncate(1);
+    scene.world.tick();
+    assert!(scene.has(&node, Cause::Index) && !scene.has(&node, Cause::FailingCopies));
+}
+
+#[test]
 fn copy_with_intact_rows_is_not_removed_for_worse_ones() {
     for (of_removed, of_staying, is_needed) in [
         (Cause::Index, Cause::Storage, true),

@@ -25,7 +25,7 @@ pub(crate) enum Cause {
     Index,
     /// Rows of the copy wait for a repair from another copy.
     Damaged,
-    /// Copies fail on the node. A fault that all in-sync copies of a shard have doesn't count, since a bad row explains it.
+    /// Copies fail on the node, and bad rows don't explain that.
     FailingCopies,
     /// Transfers of the shard to the node have failed repeatedly, for whatever reason.
     FailedTransfer,
