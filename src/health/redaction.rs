@@ -5,7 +5,7 @@
 //! finished JSON, and covers every route alike.
 //!
 //! An object belongs to the collection of the shard that it names, or else to that of its parent. A finding of the whole
-//! cluster may be about any collection.
+//! cluster may be about any collection, and so may the reason why a node is not safe to stop.
 //!
 //! To ensure correctness, a text must put each id in double quotes, or behind one of the [`MESSAGE_STARTS`].
 
@@ -22,7 +22,7 @@ const TEXTS: [&str; 6] = ["detail", "summary", "error", "reason", "advice", "wai
 /// The fields whose keys a user chooses.
 const FREE_FORM: [&str; 3] = ["config", "labels", "placement"];
 const ID_LISTS: [&str; 3] = ["damaged_ids", "lost_ids", "differing_ids"];
-/// What precedes a message of a database or a program (`Fault::sentence`). It may have any part of a row.
+/// What precedes a message of a database or a program (`Condition::sentence`). It may have any part of a row.
 const MESSAGE_STARTS: [&str; 2] = ["answer queries ", "read or write its copy "];
 /// The finding that lists such messages after its first colon.
 const COPIES_FAILING: &str = "copies_failing";
@@ -60,7 +60,8 @@ impl<'a> Redaction<'a> {
             items.iter_mut().for_each(|item| self.visit(item, inherited));
         }
         let Value::Object(object) = json else { return };
-        let as_finding = object.contains_key("remedy").then_some(self.reads_all);
+        let as_finding =
+            (object.contains_key("remedy") || object.contains_key("safe")).then_some(self.reads_all);
         let is_readable = self.is_readable(object).or(inherited).or(as_finding);
         if is_readable == Some(false) {
             self.hide(object);

@@ -198,10 +198,17 @@ impl<'a> Describer<'a> {
                 assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
             }
             NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),
-            NodeUse::Full => self.impairment(&row.id).unwrap_or_else(|| match self.memory_limit(row) {
-                Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
-                None => ("full", self.full(row)),
-            }),
+            NodeUse::Full => {
+                // A watermark keeps more copies away than a condition that is only avoided.
+                let is_over = spec.space.least() == Some(0)
+                    && self.conditions().allows(&row.id, Scope::Node, Purpose::Receive);
+                self.impairment(&row.id).filter(|_| !is_over).unwrap_or_else(|| {
+                    match self.memory_limit(row) {
+                        Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
+                        None => ("full", self.full(row)),
+                    }
+                })
+            }
             NodeUse::Open => return None,
         })
     }
@@ -464,6 +471,8 @@ fn of_many(code: &str) -> &'static str {
         "unreachable" => "are unreachable from other data nodes",
         "no_room" => "have less space available than the copy needs",
         "deleting_copy" => "are still deleting an earlier copy of this shard",
+        "failing" => "have failing copies or disks",
+        "slow" => "are slow",
         _ => "accept no new copies",
     }
 }

@@ -13,7 +13,7 @@ use super::describe::Describer;
 use super::eligibility::{Eligibility, eligibility, is_spread_instead};
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};
-use crate::leader_view::{LeaderView, Purpose};
+use crate::leader_view::{Cause, LeaderView, Purpose};
 use crate::metadata::{Metadata, ShardRow};
 
 /// The only shard of the problem.
@@ -79,12 +79,15 @@ impl<'a> WantedMove<'a> {
         let describer = Describer { metadata, leader_view, policy, now_ms, built: self.built };
         let spec = &self.built.problem.nodes[self.to];
         let named = |(_, why): (&str, String)| (format!("{} {why}", describer.name(self.to)), true);
+        let obstacle = describer.conditions().obstacle(
+            describer.name(self.to),
+            self.built.shards[SHARD],
+            Purpose::Receive,
+        );
+        let is_impaired = obstacle.is_some_and(|obstacle| obstacle.cause != Cause::Down);
         match eligibility(&self.layout, SHARD, self.to) {
-            Eligibility::Closed if spec.usage == NodeUse::Full && spec.weight > 0 => {
-                describer.use_of(self.to).map(named)
-            }
-            Eligibility::Closed if describer.impairment(describer.name(self.to)).is_some() => {
-                describer.use_of(self.to).map(named)
+            Eligibility::Closed if (spec.usage == NodeUse::Full && spec.weight > 0) || is_impaired => {
+                describer.use_for(SHARD, self.to).map(named)
             }
             // Apply rejects these cases with its own message.
             Eligibility::Closed | Eligibility::Deleting | Eligibility::Holds | Eligibility::Idle => None,

@@ -161,7 +161,9 @@ impl<'a> Assessor<'a> {
         let live = shard.in_sync.iter().filter(|node| self.state.is_alive(node)).count();
         let is_failing = |node: &NodeId| {
             !self.stopped.contains(node)
-                && self.refusal(node, shard.id).is_some_and(|fault| fault.code() == "failing")
+                && self.refusal(node, shard.id).is_some_and(|fault| {
+                    matches!(fault.cause, Cause::Stalled | Cause::Unusable | Cause::Storage | Cause::Index)
+                })
         };
         if status == ShardStatus::Unavailable {
             Some(Problem::Unavailable)

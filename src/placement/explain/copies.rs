@@ -164,7 +164,7 @@ impl Case<'_> {
             let (code, text) = match (fault.cause, state) {
                 (Cause::Unreachable, Some(state)) => state,
                 _ if role == Role::Primary
-                    && matches!(fault.cause, Cause::Suspected | Cause::CutOff | Cause::Cooldown) =>
+                    && !self.describer.conditions().refuses(node, self.row.id, Purpose::KeepPrimary) =>
                 {
                     (fault.code(), fault.sentence())
                 }
