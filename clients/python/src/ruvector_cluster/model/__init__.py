@@ -25,7 +25,7 @@ from .enums import (
 )
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
 from .forecasts import AffectedShards, Forecast, NewNodes, NodeForecast, NodeUsage
-from .nodes import BlockedCopy, Drain, Node, StartProgress, StopSafety
+from .nodes import BlockedCopy, Drain, Node, SlowState, StartProgress, StopSafety
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, QueryResult, Search, SearchResult, UpdateResult
 from .shards import (
@@ -111,6 +111,7 @@ __all__ = [
     "ShardCounts",
     "ShardMap",
     "ShardStatus",
+    "SlowState",
     "Split",
     "SplitOffShard",
     "SplitPhase",

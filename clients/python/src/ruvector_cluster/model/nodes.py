@@ -60,6 +60,15 @@ class StopSafety:
     detail: str
 
 
+@dataclass(frozen=True)
+class SlowState:
+    """The state of a data node that is slow, or is set aside because it was."""
+
+    #: Whether the node hands over its primaries, and leaves the in-sync sets.
+    set_aside: bool
+    detail: str
+
+
 @open_dataclass
 class Node:
     """`GET /v1/nodes/{id}`. `status`: alive, suspect or down; `intent`: schedulable, draining, drained or maintenance."""
@@ -97,3 +106,5 @@ class Node:
     starting: Optional[StartProgress] = None
     #: Set by `Client.node` if the node is in maintenance, draining or drained. Not replicated.
     stop: Optional[StopSafety] = None
+    #: Set while other data nodes keep waiting for this one, or while it is set aside. Not replicated.
+    slow: Optional[SlowState] = None
