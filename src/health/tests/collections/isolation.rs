@@ -5,6 +5,7 @@ use ruvector_cluster_protocol::wire::CollectionHealth;
 use super::*;
 use crate::health::collections::assessment::{Assessor, narrow};
 use crate::health::redaction::{Redaction, may_have_data};
+use crate::leader_view::Purpose;
 
 impl Cluster {
     /// Sends a heartbeat with these fields. Returns the response's `shared_faults`.
@@ -124,7 +125,11 @@ fn limited_token_sees_no_message_about_another_collection() {
     let staff = cluster.create_on("staff", &["d1"]);
     for cause in ["index", "store"] {
         cluster.send_failing("d1", &[staff], cause);
-        let migration = json!({"shard": staff, "error": cluster.view.conditions(&cluster.state).refusal(&id("d1"), staff, crate::leader_view::Purpose::Serve).unwrap().sentence()});
+        let refusal = cluster.view.conditions(&cluster.state).refusal(&id("d1"), staff, Purpose::Serve);
+        let sentence = refusal.unwrap().sentence();
+        let migration = json!({"shard": staff, "error": sentence});
+        let node = json!({"id": "d2", "stop": {"safe": false, "detail": sentence}});
+        assert!(!cluster.seen_by("shop", node).contains("secret"));
         let collection = json!({"id": staff, "aliases": [], "health": cluster.health_of("staff")});
         for json in [json!(cluster.health()), migration, collection] {
             assert!(cluster.seen_by("staff", json.clone()).contains("secret"), "{json}");
