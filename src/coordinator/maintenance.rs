@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
-use ruvector_cluster_protocol::wire::{CollectionState, Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, Phase};
 
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
@@ -72,8 +72,9 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
     }
     let is_arriving = |row: &&MigrationRow| {
         row.to.as_ref() == Some(id)
-            && (row.kind == MigrationKind::Promote || row.phase == Phase::HandingOver)
-            && state.shard(row.shard).is_some_and(|shard| !row.has_arrived(shard))
+            && state.shard(row.shard).is_some_and(|shard| {
+                !row.has_arrived(shard) && (row.from == shard.primary || row.phase == Phase::HandingOver)
+            })
     };
     // The source of a handover is needed until its end, in case the leader takes the role back.
     let is_departing = |row: &&MigrationRow| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, MigrationKind, Trouble};
 
@@ -12,7 +12,7 @@ use super::settled;
 use super::world::{World, id};
 use crate::coordinator::decide::{Lane, decide};
 use crate::coordinator::maintenance::stop_safety;
-use crate::metadata::{Change, Op, Wish};
+use crate::metadata::{Change, Command, NewMigration, Op, Wish};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -127,6 +127,21 @@ fn a_copy_that_fails_after_the_grant_makes_the_stop_unsafe() {
     world.nodes.get_mut(&id("d1")).unwrap().trouble = Trouble::default();
     world.run_queue(160);
     assert_eq!(world.safe(), ["d2"]);
+}
+
+#[test]
+fn a_node_that_is_receiving_a_primary_is_not_safe_to_stop() {
+    let mut world = cluster(1, 2, &[1, 2, 3]);
+    let shard = world.metadata.shard(ShardId(0)).unwrap().clone();
+    let target = world.nodes.keys().find(|node| shard.role_of(node).is_none()).unwrap().clone();
+    world.nodes.get_mut(&target).unwrap().idles = true;
+    let (from, to, reason) = (shard.primary, Some(target.clone()), String::new());
+    let migrations = vec![NewMigration { shard: shard.id, kind: None, from, to, if_epoch: None, reason }];
+    world.apply(Command::Migrate { migrations, plan: None });
+    world.run_queue(4);
+    world.request(&[target.as_str()]);
+    world.run_queue(4);
+    assert_eq!(world.code(target.as_str()), "holds_primaries");
 }
 
 #[test]
