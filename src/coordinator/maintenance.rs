@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{CollectionState, Intent, Phase};
 
-use crate::leader_view::{LeaderView, Now};
+use crate::leader_view::{LeaderView, Now, Purpose};
 use crate::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, Op};
 use crate::text::counted;
@@ -152,6 +152,7 @@ impl<'a> WorkingCopies<'a> {
             let impaired = obstacle.map(|condition| Absence::Impaired(condition.sentence()));
             impaired.or_else(|| self.unheard.contains(node).then_some(Absence::Unheard))
         };
-        self.state.shortfall_without(stopping, |node| self.granted.contains(node), objection)
+        let has_failed = |shard: ShardId| conditions.refuses(stopping, shard, Purpose::HoldRows);
+        self.state.shortfall_without(stopping, |node| self.granted.contains(node), has_failed, objection)
     }
 }

@@ -3,7 +3,7 @@
 //! A node in maintenance is *waiting* while it has a row in the queue, and *granted* otherwise. So the maintenances from before
 //! command version 11 are granted. Only a granted node counts as stopped for the others.
 //!
-//! Invariant: when a node is granted, each of its shards has enough in-sync copies on live nodes that are not granted.
+//! Invariant: when a node is granted, each shard that it has in sync has enough in-sync copies on live nodes that are not granted.
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Role};
@@ -92,14 +92,21 @@ impl Metadata {
 
     /// Returns the first shard that would be more than one copy short, or below `min_in_sync`, if `stopping` and all granted nodes
     /// stopped. `objection` is asked about each copy that counts according to the replicated state.
+    ///
+    /// A shard loses nothing if the live node's copy is out of sync and `has_failed`. Otherwise its repair would wait for a granted
+    /// neighbour, which can't stop without that copy.
     pub(crate) fn shortfall_without(
         &self,
         stopping: &NodeId,
         is_granted: impl Fn(&NodeId) -> bool,
+        has_failed: impl Fn(ShardId) -> bool,
         objection: impl Fn(&NodeId, ShardId) -> Option<Absence>,
     ) -> Option<Shortfall<'_>> {
         let held = self.roles_of(stopping).filter(|(_, role)| *role != Role::Retiring);
-        held.filter_map(|(id, _)| self.shard(id)).find_map(|shard| {
+        let is_useless = |shard: &ShardRow| {
+            !shard.in_sync.contains(stopping) && self.is_alive(stopping) && has_failed(shard.id)
+        };
+        held.filter_map(|(id, _)| self.shard(id)).filter(|shard| !is_useless(shard)).find_map(|shard| {
             let leaving = self.leaving_copy(shard, |node| node == stopping || is_granted(node));
             let absence = |node: &NodeId| match node {
                 _ if is_granted(node) => Some(Absence::Granted),

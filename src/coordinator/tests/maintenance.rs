@@ -145,6 +145,19 @@ fn a_node_that_is_receiving_a_primary_is_not_safe_to_stop() {
 }
 
 #[test]
+fn a_node_whose_disk_fails_does_not_wait_for_a_granted_neighbour() {
+    let mut world = cluster(6, 3, &[1, 2, 3]);
+    world.request(&["d2"]);
+    world.run_queue(40);
+    world.stall("d1");
+    world.run_queue(40);
+    assert_eq!(world.safe(), [""; 0]);
+    world.request(&["d1"]);
+    world.run_queue(40);
+    assert_eq!(world.safe(), ["d1"]);
+}
+
+#[test]
 fn a_new_leader_keeps_the_grant_but_knows_nothing_yet() {
     let mut world = cluster(6, 3, &[1, 2, 3]);
     world.request(&["d1", "d2"]);

@@ -35,7 +35,9 @@ impl Tx<'_> {
         self.require_serving()?;
         let (state, node) = (&*self.state, &command.node);
         let Some(waiting) = state.tables.maintenance_queue.get(node).copied() else { return Ok(()) };
-        if let Some(shortfall) = state.shortfall_without(node, |other| state.is_granted(other), |_, _| None) {
+        if let Some(shortfall) =
+            state.shortfall_without(node, |other| state.is_granted(other), |_| true, |_, _| None)
+        {
             return Err(Reason::CopyNeeded { node: node.clone(), shard: shortfall.shard }.into());
         }
         if waiting.competes {
