@@ -72,7 +72,7 @@ impl Maintenance {
         let mut next = "Don't stop it yet: with --wait this command returns once stopping it is safe.";
         if self.wait.wait {
             (json, next) = (
-                self.until_safe(cluster).await?,
+                self.until_safe(cluster, duration_ms).await?,
                 "It has no primaries, and the other copies are in sync: it is safe to stop it.",
             );
         }
@@ -80,17 +80,31 @@ impl Maintenance {
         target.output.print(&json, &View::done(id, &format!("{id} is in maintenance until {until}. {next}")))
     }
 
-    async fn until_safe(&self, cluster: &Connected) -> Result<Value, Failure> {
+    async fn until_safe(&self, cluster: &Connected, duration_ms: u64) -> Result<Value, Failure> {
         let (id, mut unchanged) = (&self.id, (u64::MAX, Instant::now()));
         let shards = async || all_shards(cluster, &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         caveats::require_resumed(cluster, unfinished).await?;
+        let mut requested = Instant::now();
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             let (json, NodeDetails { node, stop, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
                 return Err(Failure::failed(format!(
                     "the maintenance of {id} ended while this command was waiting"
                 )));
+            }
+            // The request must not expire in a long queue.
+            if stop.as_ref().is_some_and(|stop| stop.code == "queued")
+                && requested.elapsed() >= Duration::from_millis(duration_ms / 2)
+            {
+                cluster
+                    .write(
+                        Method::POST,
+                        &format!("/v1/nodes/{id}/maintenance"),
+                        &MaintenanceRequest { duration_ms },
+                    )
+                    .await?;
+                requested = Instant::now();
             }
             shown.show(&format!("Primaries left on {id}: {}", node.primaries), "");
             if let Some(stop) = stop.as_ref().filter(|stop| stop.code != "holds_primaries") {

@@ -107,12 +107,16 @@ pub(crate) async fn get(
         if !is_unsafe || Instant::now() >= deadline || app.shutdown.is_cancelled() {
             return Ok(response);
         }
-        tokio::time::sleep_until(deadline.min(Instant::now() + POLL_EVERY)).await;
-        // A whole fleet may wait, so the leader is asked again only once the replicated state has no objection.
-        let is_draining =
-            |state: &Metadata| state.node(&id).is_some_and(|row| row.intent == Intent::Draining);
-        let left = deadline.saturating_duration_since(Instant::now());
-        app.wait_until(left, |state| !state.awaits_grant(&id) && !is_draining(state)).await;
+        // Each check copies the leader view, and a whole fleet may wait. So a large cluster checks less often, and only once the
+        // replicated state has no objection.
+        let pause = POLL_EVERY.max(Duration::from_millis(2 * app.published().num_nodes() as u64));
+        tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
+        let may_be_safe = |state: &Metadata| match state.node(&id).map(|row| row.intent) {
+            Some(Intent::Draining) => false,
+            Some(Intent::Maintenance) => !state.awaits_grant(&id) && state.primaries_of(&id) == 0,
+            Some(Intent::Schedulable | Intent::Drained) | None => true,
+        };
+        app.wait_until(deadline.saturating_duration_since(Instant::now()), may_be_safe).await;
     }
 }
 
