@@ -273,7 +273,10 @@ impl<'a> Conditions<'a> {
             Cause::Damaged => {
                 when(report()?.damaged.contains(&shard?), "has damaged rows that wait for a repair")
             }
-            Cause::Leaving => when(row?.intent != Intent::Schedulable, "is draining or in maintenance"),
+            Cause::Leaving => when(
+                row?.intent != Intent::Schedulable && !self.metadata.is_standby(node),
+                "is draining or in maintenance",
+            ),
         }
     }
 

@@ -41,7 +41,7 @@ pub(crate) enum Cause {
     SlowDisk,
     /// The copy's index is not ready.
     Cold,
-    /// The node is draining or in maintenance.
+    /// The node is draining, or in maintenance without waiting behind other nodes.
     Leaving,
 }
 
