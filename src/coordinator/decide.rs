@@ -85,6 +85,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
                 decision.ops.extend(plan_grants(metadata, leader_view, now));
+                decision.ops.extend(super::slow_nodes::due(metadata, leader_view, now).map(Op::SlowNode));
                 decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
             }
         }

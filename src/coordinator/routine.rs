@@ -77,7 +77,6 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
     ops.extend(view.liveness.plan_settlement(state, now.boot_ms).map(Op::SettleTimeout));
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
-    ops.extend(super::slow_nodes::due(state, view, now).map(Op::SlowNode));
     ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
     ops.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Op::Integrity));
     ops.extend(

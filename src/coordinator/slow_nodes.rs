@@ -10,7 +10,7 @@ use crate::leader_view::{LeaderView, Now, Purpose, Scope};
 use crate::metadata::Metadata;
 use crate::metadata::slow_nodes::{Obstacle, SlowNodeCommand};
 
-/// Returns the command that is due, if any.
+/// Returns the command that is due, if any. It visits all shards of a slow node, so it belongs in the background lane.
 pub(super) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowNodeCommand> {
     let slowness = view.liveness.slowness();
     if let Some((node, row)) = state.set_aside() {
@@ -21,7 +21,9 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowN
         let is_over = obstacle.is_some() || slowness.fast_for_ms(now.boot_ms) >= row.wait_ms;
         return is_over.then(|| SlowNodeCommand::Readmit { node: node.clone(), obstacle });
     }
-    let row = state.node(slowness.nodes().next()?).filter(|_| !state.is_suspended())?;
+    let now_ms = now.wall_ms.max(state.log_time_ms());
+    let row =
+        state.node(slowness.nodes().next()?).filter(|row| !state.was_just_readmitted(&row.id, now_ms))?;
     let command = SlowNodeCommand::SetAside { node: row.id.clone(), incarnation: row.incarnation };
     obstacle(state, view, &row.id).is_none().then_some(command)
 }

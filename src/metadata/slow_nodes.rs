@@ -17,6 +17,9 @@ use super::state::Metadata;
 /// The first command version in which slow nodes are set aside.
 pub(super) const SETS_ASIDE: u32 = 11;
 
+/// A readmitted node is not set aside for this long, so that a copy that flaps doesn't make it flap too.
+const COOLDOWN_MS: u64 = 20_000;
+
 /// A node that is set aside, or recently was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -51,6 +54,7 @@ pub(crate) enum Obstacle {
     Upgrading,
     Failed,
     TooFewCopies,
+    Cooldown,
     AlsoSlow(NodeId),
     Impaired(NodeId),
     Maintenance(NodeId),
@@ -65,6 +69,7 @@ impl fmt::Display for Obstacle {
             Self::Upgrading => write!(f, "not all control nodes support that yet"),
             Self::Failed => write!(f, "it has failed or restarted"),
             Self::TooFewCopies => write!(f, "none of its shards has a copy to spare"),
+            Self::Cooldown => write!(f, "it was just readmitted"),
             Self::AlsoSlow(other) => write!(f, "{other} is slow too"),
             Self::Impaired(other) => {
                 write!(f, "{other} is down, or has a copy that is failing or out of sync")
@@ -88,6 +93,12 @@ impl Metadata {
 
     pub(crate) fn is_set_aside(&self, node: &NodeId) -> bool {
         self.tables.set_aside.get(node).is_some_and(|row| row.ended_ms.is_none())
+    }
+
+    /// Returns whether the node was readmitted too recently to be set aside at the log time `now_ms`.
+    pub(crate) fn was_just_readmitted(&self, node: &NodeId, now_ms: u64) -> bool {
+        let ended_ms = self.tables.set_aside.get(node).and_then(|row| row.ended_ms);
+        ended_ms.is_some_and(|ended_ms| now_ms < ended_ms.saturating_add(COOLDOWN_MS))
     }
 
     /// Returns why `node` can't be set aside now. All other nodes with copies must be well. `is_impaired` adds what the leader knows

@@ -111,6 +111,8 @@ fn readmission_needs_an_unbroken_wait_that_doubles_with_a_relapse() {
         }
         assert!(world.slow_detail("d4").starts_with("d4 was slow, and is set aside"));
         assert_eq!(world.aside_after(2_000), None);
+        world.report_slow(D4_IS_SLOW);
+        assert_eq!(world.aside_after(18_000), None, "it was just readmitted");
     }
 }
 

@@ -32,10 +32,12 @@ impl Tx<'_> {
         if self.state.is_set_aside(node) {
             return Ok(());
         }
-        if let Some(obstacle) = self.state.obstacle_to_setting_aside(node, |_, _| false) {
+        let now_ms = self.now_ms();
+        let cooldown = self.state.was_just_readmitted(node, now_ms).then_some(Obstacle::Cooldown);
+        if let Some(obstacle) = cooldown.or_else(|| self.state.obstacle_to_setting_aside(node, |_, _| false))
+        {
             return Err(Reason::NotSetAside { node: node.clone(), obstacle }.into());
         }
-        let now_ms = self.now_ms();
         let table = &mut self.state.tables.set_aside;
         let is_old = |row: &AsideRow| row.ended_ms.is_some_and(|ms| now_ms >= ms.saturating_add(RELAPSE_MS));
         let old: Vec<NodeId> =

@@ -54,6 +54,7 @@ fn one_node_at_a_time_is_set_aside_and_repeats_change_nothing() {
     assert_eq!(state.revision(), revision);
     readmit(state, "c", &Value::Null);
     assert_eq!(last_event(state), "node_readmitted: c is no longer set aside, because it has recovered");
+    assert!(set_aside(state, "c", 0).unwrap_err().ends_with("it was just readmitted"));
     set_aside(state, "f", 0).unwrap();
 }
 
@@ -98,14 +99,15 @@ fn only_a_node_that_shares_a_shard_ends_the_setting_aside() {
 #[test]
 fn wait_doubles_with_each_relapse_until_the_node_was_well_for_an_hour() {
     let state = &mut cluster(&[]);
-    let mut wait_s = |time_ms, obstacle: Value| {
+    let mut wait_s = |after_ms: u64, obstacle: Value| {
+        let time_ms = state.log_time_ms() + after_ms;
         set_aside(state, "c", time_ms).unwrap();
         let wait_ms = state.set_aside().unwrap().1.wait_ms;
         readmit(state, "c", &obstacle);
         wait_ms / 1_000
     };
-    assert_eq!(wait_s(10_000_000, json!({"impaired": "b"})), 20, "being needed is no recovery");
-    let waits: Vec<u64> = (0..8).map(|_| wait_s(10_000_000, Value::Null)).collect();
+    assert_eq!(wait_s(20_000, json!({"impaired": "b"})), 20, "being needed is no recovery");
+    let waits: Vec<u64> = (0..8).map(|_| wait_s(20_000, Value::Null)).collect();
     assert_eq!(waits, [20, 40, 80, 160, 320, 640, 1_280, 1_280]);
-    assert_eq!(wait_s(13_600_000, Value::Null), 20);
+    assert_eq!(wait_s(3_600_000, Value::Null), 20);
 }

@@ -123,9 +123,9 @@ impl SlowPeers {
         if took_ms <= others_ms + MIN_WAIT_MS {
             return false;
         }
-        // The usual round trip is somewhat above the lowest.
+        // A distant peer needs its round trip on top of the work. The usual round trip is somewhat above the lowest.
         let distance_ms = history.round_trip_ms(now_ms).map_or(took_ms, |lowest_ms| lowest_ms * 3 / 2);
-        let wait_ms = took_ms.saturating_sub(others_ms.max(distance_ms));
+        let wait_ms = took_ms.saturating_sub(others_ms + distance_ms);
         if wait_ms > MIN_WAIT_MS {
             history.add_wait(wait_ms, now_ms);
         }
@@ -134,6 +134,14 @@ impl SlowPeers {
             history.probe_due_ms = now_ms + PROBE_EVERY_MS;
         }
         is_due
+    }
+
+    /// Records a call that failed after `took_ms`. A node that is set aside must not count as fast because it has become too slow to
+    /// respond. Any other silent node leaves the in-sync sets anyway.
+    pub(crate) fn on_failure(&mut self, peer: &NodeId, took_ms: u64, now_ms: u64) {
+        if self.set_aside.as_ref() == Some(peer) && took_ms > MIN_WAIT_MS {
+            self.history(peer).add_wait(took_ms, now_ms);
+        }
     }
 
     /// Records that this process did not run for `paused_ms`.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Position};
-use ruvector_cluster_protocol::wire::{Phase, Role};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
 use super::assignment::CurrentAssignment;
 use super::conditions::Stamps;
@@ -333,6 +333,7 @@ impl Lead {
     /// Returns the in-sync set that this primary wants. `stored` is the last position that the local copy has or is storing.
     pub(super) fn desired(
         &self,
+        assignment: &CurrentAssignment,
         node: &NodeId,
         stored: Position,
         min_in_sync: u32,
@@ -348,8 +349,15 @@ impl Lead {
         // Writes wait for a joining copy already, so once it has caught up it can miss no acknowledged write.
         let mut desired: BTreeSet<NodeId> =
             stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect();
+        // A removal takes one of these copies away. So does a move, once its target is among them.
+        let is_one_leaving = assignment.migration.as_ref().is_some_and(|migration| match migration.kind {
+            MigrationKind::Remove => true,
+            MigrationKind::Move => migration.target.as_ref().is_some_and(|to| desired.contains(&to.node)),
+            MigrationKind::Add | MigrationKind::Promote => false,
+        });
+        let kept = min_in_sync.max(KEPT_DESPITE_SLOWNESS) as usize + usize::from(is_one_leaving);
         // The other copies of a new primary have yet to show that they work.
-        if self.opened && desired.len() > min_in_sync.max(KEPT_DESPITE_SLOWNESS) as usize {
+        if self.opened && desired.len() > kept {
             desired.retain(|other| !self.is_set_aside(other));
         }
         desired

@@ -184,7 +184,8 @@ impl Replica {
             return;
         };
         let now_ms = self.out.now_ms;
-        let desired = lead.desired(&self.node, copy.last(), self.min_in_sync, now_ms, &self.limits);
+        let desired =
+            lead.desired(assignment, &self.node, copy.last(), self.min_in_sync, now_ms, &self.limits);
         let has_stopped = lead.handed || lead.yielding.to.is_some();
         if !lead.adopted || has_stopped || !lead.in_sync.wants(&desired, now_ms) {
             return;

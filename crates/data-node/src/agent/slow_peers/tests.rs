@@ -126,3 +126,8 @@ fn peer_must_stand_out_in_both_halves() {
         assert_eq!(sensor.report(second * 1_000), Some(vec![]));
     }
 }
+
+#[test]
+fn distance_is_not_slowness_if_all_disks_take_long() {
+    assert_eq!(reports(&[|_| (1, 100), |_| (80, 180)]), []);
+}

@@ -72,9 +72,9 @@ impl Timing {
         }
     }
 
-    /// Stops the timer of the call that `input` completes. If a peer has responded, returns its timer, and how long the slowest
-    /// other copy has needed.
-    fn on_input(&mut self, input: &Input, now_ms: u64) -> Option<(&Timer, u64)> {
+    /// Stops the timer of the call that `input` completes. Returns that timer. If a peer has responded, also returns how long the
+    /// slowest other copy has needed.
+    fn on_input(&mut self, input: &Input, now_ms: u64) -> Option<(&Timer, Option<u64>)> {
         let (id, has_responded, sent_ms) = match input {
             Input::Answer { call, .. } => (call.0, true, None),
             // The request may have waited for those of other shards before it was sent.
@@ -93,7 +93,7 @@ impl Timing {
         let needed_ms = |other: &Timer| {
             other.last_took_ms.max(other.call.map_or(0, |(_, began_ms)| now_ms.saturating_sub(began_ms)))
         };
-        has_responded.then(|| (timer, others.map(needed_ms).max().unwrap_or(0)))
+        Some((timer, has_responded.then(|| others.map(needed_ms).max().unwrap_or(0))))
     }
 }
 
@@ -109,6 +109,9 @@ impl CopyTask {
         let Some((timer, others_ms)) = self.timing.on_input(input, now_ms) else { return };
         let Some(peer) = &timer.peer else { return };
         let mut sensor = self.parts.lease.slow_peers();
+        let Some(others_ms) = others_ms else {
+            return sensor.on_failure(&peer.node, timer.last_took_ms, now_ms);
+        };
         if timer.kind == Kind::Confirmation {
             sensor.on_round_trip(&peer.node, timer.last_took_ms, now_ms);
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::Assignment;
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId};
+use ruvector_cluster_protocol::wire::{AssignedMigration, Assignment, MigrationKind, NodeAddr, Phase};
 use tokio::time::{Instant, sleep};
 
 use super::world::{Net, Node, assignment, name};
@@ -138,4 +138,25 @@ async fn replica_that_is_set_aside_returns_when_another_fails() {
     assert_eq!(shard.commit_proposal().await, [name(1)]);
     assert_eq!(shard.commit_proposal().await, [name(1), name(3)]);
     assert!(shard.proposes_nothing().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_and_target_of_a_move_count_as_one_copy() {
+    let mut shard = Shard::open(3).await;
+    let target = Some(NodeAddr { node: name(2), addr: "d2:1".to_owned() });
+    let (phase, kind) = (Phase::Admitting, MigrationKind::Move);
+    let migration = Some(AssignedMigration { id: MigrationId(1), phase, kind, source: None, target });
+    let moving = Assignment { in_sync_version: 2, migration, ..assignment(1, 3, 1, false) };
+    shard.nodes[0].install(Some(moving)).await.unwrap();
+    shard.set_aside(Some(3));
+    assert!(shard.proposes_nothing().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_is_set_aside_stays_slow_if_its_calls_time_out() {
+    let mut shard = Shard::open(3).await;
+    shard.set_aside(Some(3));
+    shard.commit_proposal().await;
+    shard.net.set_frozen(3, true);
+    assert_eq!(shard.run(&[], read).await.0, [name(3)]);
 }
