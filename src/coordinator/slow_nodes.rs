@@ -11,7 +11,7 @@ use crate::metadata::Metadata;
 use crate::metadata::slow_nodes::{Obstacle, SlowNodeCommand};
 
 /// Returns the command that is due, if any. It visits all shards of a slow node, so it belongs in the background lane.
-pub(super) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowNodeCommand> {
+pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowNodeCommand> {
     let slowness = view.liveness.slowness();
     if let Some((node, row)) = state.set_aside() {
         let conditions = view.conditions(state);

@@ -19,7 +19,6 @@ mod restarts;
 mod restored_collections;
 mod resume;
 mod retired;
-mod slow_nodes;
 mod splits;
 mod stale_plans;
 mod stalled_disks;

@@ -5,6 +5,7 @@ mod disks;
 mod fencing;
 mod indexes;
 mod links;
+mod slow_nodes;
 mod unheard;
 mod unused_default;
 mod vector_count;

@@ -383,7 +383,7 @@ impl<'a> Conditions<'a> {
         for (node, _, report) in self.liveness.reports() {
             for (id, _) in report.errors.iter().take_while(|_| metadata.is_alive(node)) {
                 // Either list would do, so take the shorter.
-                if u64::from(metadata.shard_counts_in(*id).total) < metadata.copies_of(node) {
+                if metadata.shard_counts_in(*id).total < metadata.copies_of(node) {
                     shards.extend(metadata.shards_in(*id).map(|shard| shard.id));
                 } else {
                     shards.extend(metadata.shards_of(node));

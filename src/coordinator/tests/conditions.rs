@@ -19,6 +19,14 @@ use crate::leader_view::Cause;
 use crate::metadata::{Change, Command, NewMigration, Op, SplitCommand, Wish};
 use crate::migration::removal::{Hold, hold};
 
+fn suspected(node: &NodeId, symptom: Symptom) -> SuspectedNode {
+    SuspectedNode::new(NodeAddr { node: node.clone(), addr: format!("{node}:1") }, symptom)
+}
+
+fn unreachable(node: &NodeId) -> Vec<UnreachableNode> {
+    vec![UnreachableNode { node: node.clone(), addr: format!("{node}:1"), detail: String::new() }]
+}
+
 /// A cluster with the collection "docs", and the nodes that have a fault.
 struct Scene {
     world: World,
@@ -90,12 +98,6 @@ impl Scene {
         let held = world.nodes[node].held.clone();
         let failing = |cause| {
             held.iter().map(|shard| FailingCopy { shard: *shard, cause, detail: String::new() }).collect()
-        };
-        let suspected = |node: &NodeId, symptom| {
-            SuspectedNode::new(NodeAddr { node: node.clone(), addr: format!("{node}:1") }, symptom)
-        };
-        let unreachable = |node: &NodeId| {
-            vec![UnreachableNode { node: node.clone(), addr: format!("{node}:1"), detail: String::new() }]
         };
         let mut own = world.nodes[node].clone();
         let peers =

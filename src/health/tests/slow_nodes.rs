@@ -1,11 +1,11 @@
-//! Tests which data nodes the leader considers slow, and when it sets one aside.
+//! Tests which data nodes the leader considers slow, when it sets one aside, and how health reports that.
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, SlowPeer};
 use serde_json::json;
 
-use super::super::slow_nodes::due;
-use super::world::{TICK_MS, World, id};
+use crate::coordinator::slow_nodes::due;
+use crate::coordinator::tests::world::{TICK_MS, World, id};
 use crate::health::{data_nodes, slow_nodes};
 use crate::metadata::{Op, Wish};
 
@@ -52,6 +52,8 @@ impl World {
         self.metadata.shards().filter(|row| row.in_sync.contains(&id(name))).count()
     }
 }
+
+type Incident = fn(&mut World);
 
 const D4_IS_SLOW: &[(&str, &str)] = &[("d1", "d4"), ("d2", "d4")];
 
@@ -133,7 +135,7 @@ fn node_is_readmitted_as_soon_as_it_is_needed() {
         let command = json!({"settings": {"set": {"set_aside_slow_nodes": false}}});
         world.apply(serde_json::from_value::<Op>(command).unwrap());
     };
-    let cases: [(fn(&mut World), &str); 5] = [
+    let cases: [(Incident, &str); 5] = [
         (|world| world.kill("d3"), "d3 is down"),
         (|world| world.stall("d3"), "d3 is down, or has a copy that is failing"),
         (|world| world.wish("d3", Wish::Maintain { duration_ms: 60_000 }), "d3 has requested maintenance"),
@@ -154,7 +156,7 @@ fn node_is_readmitted_as_soon_as_it_is_needed() {
 
 #[test]
 fn node_is_only_reported_with_two_copies_an_old_primary_or_another_fault() {
-    let cases: [(u32, fn(&mut World), &str); 3] = [
+    let cases: [(u32, Incident, &str); 3] = [
         (2, |_| {}, "none of its shards has a copy to spare"),
         (3, |world| drop(world.slow_peers.remove(&id("d3"))), "d3 has not reported that it supports that"),
         (3, |world| world.stall("d3"), "d3 is down, or has a copy that is failing or out of sync"),
