@@ -41,6 +41,14 @@ async fn wait_until(cluster: &ControlCluster, path: &str, holds: impl Fn(&Value)
     }
 }
 
+async fn wait_for_readiness(node: &DataNode, expected: bool) {
+    wait_for("the node's readiness", DEADLINE, async || {
+        let status = node.api().get("/readyz").await?.status;
+        if status == if expected { 200 } else { 503 } { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
+}
+
 fn any(list: &Value, holds: impl Fn(&Value) -> bool) -> bool {
     list.as_array().unwrap().iter().any(holds)
 }
@@ -58,6 +66,7 @@ async fn starved_node_is_set_aside_until_it_has_recovered() {
         let is_aside = |node: &Value| node["slow"]["set_aside"] == true && node["primaries"] == 0;
         wait_until(&cluster, "/v1/nodes/d3", is_aside).await;
         wait_until(&cluster, "/v1/shards", |page| !any(&page["shards"], has_d3)).await;
+        wait_for_readiness(&nodes[2], false).await;
     };
     let scenario = async {
         tokio::select! { () = set_aside => {}, never = starve(&nodes[2]) => match never {} }
@@ -67,6 +76,7 @@ async fn starved_node_is_set_aside_until_it_has_recovered() {
             .await;
         cluster.wait_for_healthy(3).await;
         wait_until(&cluster, "/v1/nodes/d3", |node| node["slow"].is_null()).await;
+        wait_for_readiness(&nodes[2], true).await;
     };
     tokio::select! { () = scenario => {}, never = keep_busy(&nodes[0]) => match never {} }
 }

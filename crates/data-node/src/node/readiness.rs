@@ -3,7 +3,7 @@
 //! A load balancer asks whether requests at the node succeed. A rolling restart asks whether another node may stop. A
 //! replica that is out of sync matters only to the second question, since its shard serves without it. If every such
 //! replica counted, one broken link would take both of its ends out of the load balancer. So it counts only until the
-//! node has caught up after its start, and while its shard lacks an in-sync majority.
+//! node has caught up after its start or after it was set aside, and while its shard lacks an in-sync majority.
 //!
 //! Readiness is about the node. A fault that it shares with a collection's other nodes doesn't count, or one bad row would leave
 //! all collections without a ready node.
@@ -108,6 +108,10 @@ impl<S: ShardStore> DataNode<S> {
                 let has_majority = 2 * shard.in_sync().count() > 1 + shard.replicas().count();
                 replicas = replicas.max(if has_majority { Replicas::Behind } else { Replicas::Needed });
             }
+        }
+        if inner.lease.slow_peers().set_aside.as_ref() == Some(&inner.node_id) {
+            // Clients should go elsewhere, and no neighbour should be evicted until this node has caught up again.
+            (self.readiness().has_caught_up, replicas) = (false, replicas.max(Replicas::Behind));
         }
         // Only the control cluster can take a replica back into the in-sync set, so a node without it doesn't wait.
         let has_caught_up = !has_lease || self.readiness().observe(replicas, Instant::now());
