@@ -2,7 +2,7 @@
 //!
 //! A copy may become primary if the copy is in sync, is on a live node, and is not already primary. The state machine enforces
 //! this rule for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
-//! ([`LeaderView::fit_heirs`](crate::leader_view::LeaderView::fit_heirs)).
+//! (`liveness/conditions.rs`).
 //!
 //! The rule has three exceptions:
 //!
