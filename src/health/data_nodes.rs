@@ -13,7 +13,7 @@ use super::collections::{self, is_active, naming};
 use super::remedy::{Blockers, RAISE_WATERMARK};
 use super::targets::Targets;
 use crate::leader_view::{Cause, LeaderView};
-use crate::metadata::{Metadata, NodeRow};
+use crate::metadata::{Metadata, NodeRow, ShardRow};
 use crate::placement::Room;
 use crate::text::{percent, share, some};
 
@@ -73,7 +73,9 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
 fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let conditions = leader_view.conditions(state);
-    let refused = conditions.refused_primaries().map(|(row, _)| row).filter(|row| !row.founding);
+    let fails = |row: &ShardRow| row.primary.iter().any(|node| conditions.has_failed(node, row.id));
+    let refused =
+        conditions.refused_primaries().map(|(row, _)| row).filter(|row| !row.founding && fails(row));
     let mut stuck: BTreeSet<ShardId> =
         refused.filter(|row| conditions.candidates(row).next().is_none()).map(|row| row.id).collect();
     let responds = |node: &NodeId| state.is_alive(node) && !conditions.is_suspected(node);

@@ -149,6 +149,11 @@ impl<'a> Conditions<'a> {
         self.refusal(node, scope, purpose).is_some()
     }
 
+    /// Returns whether the copy may neither stay primary nor serve. One on a node that is set aside still serves, if it has to.
+    pub(crate) fn has_failed(self, node: &NodeId, shard: ShardId) -> bool {
+        self.refuses(node, shard, Purpose::KeepPrimary) && self.refuses(node, shard, Purpose::Serve)
+    }
+
     /// Returns what keeps the copy on `staying` from standing in for the one on `leaving`. It need not serve better than that.
     /// So a fault that all copies share keeps none from leaving, as long as their rows are intact.
     pub(crate) fn falls_short(

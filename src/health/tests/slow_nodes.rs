@@ -171,3 +171,16 @@ fn node_is_only_reported_with_two_copies_an_old_primary_or_another_fault() {
         assert!(world.slow_detail("d4").ends_with(why), "{}", world.slow_detail("d4"));
     }
 }
+
+#[test]
+fn only_copy_on_a_node_that_is_set_aside_still_counts_as_served() {
+    let mut world = World::founded(8, 3);
+    (1..=4).for_each(|number| world.join_capable(&format!("d{number}")));
+    world.create("single", 4, 1);
+    world.report_slow(&[]);
+    world.settle();
+    world.report_slow(D4_IS_SLOW);
+    assert_eq!((world.aside_after(3_000).as_deref(), world.primaries()[3]), (Some("d4"), 1));
+    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    assert_eq!(findings.iter().map(|finding| &*finding.code).collect::<Vec<_>>(), ["node_slow"]);
+}

@@ -104,8 +104,7 @@ impl<'a> Model<'a> {
         let (view, conditions) = (self.source.leader_view, self.source.conditions());
         let (spec, nodes) = (&mut self.problem.shards[self.shards.len()], &self.problem.nodes);
         let index = |id: &NodeId| ids.binary_search(id).ok();
-        let works =
-            |id: &&NodeId| !row.lost && !conditions.refuses(id, row.id, leader_view::Purpose::KeepPrimary);
+        let works = |id: &&NodeId| !row.lost && !conditions.has_failed(id, row.id);
         let working = row.in_sync.iter().filter(works).filter_map(index);
         let survivors: Vec<NodeIndex> =
             working.filter(|node| self.nodes[*node].change == Change::Kept).collect();
