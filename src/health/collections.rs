@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Collection, CollectionState};
+use ruvector_cluster_protocol::wire::{Collection, CollectionState, Intent};
 
 use crate::coordinator::collections::{CollectionReports, unsettled_primaries};
-use crate::leader_view::LeaderView;
+use crate::leader_view::{LeaderView, Purpose};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, ShardRow, view};
 use crate::text::some;
@@ -36,9 +36,37 @@ pub(crate) fn describe(
     };
     let mut shards = state.shards_in(row.id).take_while(|_| !is_unused);
     collection.vectors = shards.try_fold(0_u64, |sum, shard| Some(sum.saturating_add(vectors(shard)?)));
-    collection.error = reports.errors(state, row.id).next().map(|(node, cause)| format!("{node}: {cause}"));
+    // Clients give up a creation at its first error.
+    let error =
+        reports.errors(state, row.id).next().filter(|_| !can_still_be_created(state, leader_view, row));
+    collection.error = error.map(|(node, cause)| format!("{node}: {cause}"));
     collection.waiting_for = Some(unsettled_primaries(state, leader_view, row));
     collection
+}
+
+/// Returns whether the collection is being created, and each of its shards still has a node that may initialize it.
+fn can_still_be_created(state: &Metadata, view: &LeaderView, row: &CollectionRow) -> bool {
+    let conditions = view.conditions(state);
+    let has_target = |shard: &ShardRow| {
+        state.nodes().any(|node| {
+            let is_open = node.intent == Intent::Schedulable && node.capacity.0 > 0;
+            is_open
+                && state.exclusion(row.id, node).is_none()
+                && conditions.allows(&node.id, shard.id, Purpose::Receive)
+        })
+    };
+    let can_start = |shard: &ShardRow| {
+        let works = |node: &NodeId| conditions.allows(node, shard.id, Purpose::Promote);
+        // Only nodes that are fenced by copies replace a live primary.
+        let can_fail_over = || shard.copies().all(|node| state.is_fenced_by_copies(node));
+        if shard.primary.is_none() || conditions.must_start_elsewhere(shard) {
+            has_target(shard)
+        } else {
+            shard.copies().all(works) || (shard.copies().any(works) && can_fail_over())
+        }
+    };
+    row.state() == CollectionState::Creating
+        && state.shards_in(row.id).all(|shard| shard.was_opened() || can_start(shard))
 }
 
 /// Warns of the nodes that can't serve a partitioned collection. Rules don't matter, since any node may receive its requests.

@@ -354,7 +354,17 @@ impl<'a> Conditions<'a> {
     /// Returns the nodes that can't receive the shard, although they may receive others.
     pub(crate) fn barred(self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
         let ends = self.liveness.troubles.reach.disputed_ends();
-        shard.primary.iter().filter_map(|primary| ends.get(primary)).flatten()
+        let own = shard.primary.as_ref().filter(|_| self.must_start_elsewhere(shard));
+        shard.primary.iter().filter_map(|primary| ends.get(primary)).flatten().chain(own)
+    }
+
+    /// Returns whether a new shard's only copy is refused as its primary. An invalid config fails on every node, so an unusable
+    /// collection gets only one more attempt.
+    pub(crate) fn must_start_elsewhere(self, shard: &ShardRow) -> bool {
+        let primary = shard.primary.as_ref().filter(|_| self.metadata.may_start_elsewhere(shard));
+        let is_first_attempt = || shard.epoch.0 <= self.metadata.epoch_floor().0.saturating_add(1);
+        let refusal = primary.and_then(|node| self.refusal(node, shard.id, Purpose::KeepPrimary));
+        refusal.is_some_and(|refusal| refusal.cause != Cause::Unusable || is_first_attempt())
     }
 
     /// Returns the shards and nodes that have [`Cause::FailedTransfer`] at `now_ms`, which is compared with log time. Each has

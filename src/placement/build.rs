@@ -422,8 +422,9 @@ impl<'a> Source<'a> {
         let conditions = self.conditions();
         let is_reached = |node: &NodeId| !conditions.refuses(node, shard.id, Purpose::Send);
         if shard.founding {
-            // If none of its nodes is alive, reassign it: it has never accepted a write.
-            return if shard.copies().any(alive) { ShardUse::Initializing } else { ShardUse::Unassigned };
+            // If none of its nodes can initialize it, reassign it: it has never accepted a write.
+            let stays = shard.copies().any(alive) && !conditions.must_start_elsewhere(shard);
+            return if stays { ShardUse::Initializing } else { ShardUse::Unassigned };
         }
         if shard.lost || !shard.in_sync.iter().any(is_reached) {
             return ShardUse::Unavailable;

@@ -372,6 +372,29 @@ async fn bad_config_disturbs_no_other_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn creation_finishes_beside_a_node_that_cannot_write() {
+    let (cluster, nodes) = start(1).await;
+    // A file takes the place of each directory that the node would create.
+    let next = create(&cluster, "first", json!({})).await + 1;
+    for id in next..next + 16 {
+        std::fs::write(nodes[2].folder().join(format!("collections/{id}")), "").unwrap();
+    }
+    for (name, factor) in [("single", 1), ("double", 2), ("triple", 3)] {
+        let request = json!({"name": name, "replication_factor": factor, "config": {"dimensions": 4}});
+        change(&cluster, "POST", "/v1/collections", request).await;
+        let ended = wait_for("the end of the creation", DEADLINE, async || {
+            let one: Value = cluster.any().get_as(&format!("/v1/collections/{name}?wait_ms=1000")).await?;
+            if one["state"] == "creating" && one["error"].is_null() { Err(one.to_string()) } else { Ok(one) }
+        })
+        .await;
+        assert_eq!(ended["state"], "active", "{ended}");
+        assert!(ended["error"].as_str().unwrap().starts_with("d3: cannot write"), "{ended}");
+        fill(&nodes[0], name, 30).await;
+        assert_eq!(count(&nodes[1], name).await, Ok(30));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_recovers_a_later_collection_with_its_split_and_its_alias() {
     let (mut cluster, nodes) = start(3).await;
     create(&cluster, "v1", json!({})).await;

@@ -1,6 +1,6 @@
 //! `collections create`: creates a collection, and waits until it is active.
 //!
-//! Only data nodes can check a config, and it can't be changed. So if one refuses it, the command purges the new collection, which
+//! Only data nodes can check a config, and it can't be changed. So if they refuse it, the command purges the new collection, which
 //! frees the name for the corrected command.
 
 use http::Method;
@@ -19,6 +19,7 @@ use crate::admin::connected::{Connected, typed};
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::{View, counted};
 use crate::admin::target::Target;
+use crate::admin::terminal::note;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -128,10 +129,12 @@ impl Create {
                 };
                 Err(Failure::failed(format!("cannot create {name}: {error}\n{outcome}")))
             }
-            (_, Some(error)) => {
-                Err(Failure::failed(format!("{name} was created, but a data node reports an error: {error}")))
-            }
-            (_, None) => {
+            (_, error) => {
+                if let Some(error) = error {
+                    note(&format!(
+                        "Warning: {name} serves without a data node that reports an error: {error}"
+                    ));
+                }
                 caveats::note_missing_copies(cluster, &record).await;
                 let (shards, factor) = (counted(shards, "shard"), record.replication_factor);
                 let text =

@@ -11,10 +11,12 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde_json::json;
 
+use super::super::collections::CollectionReports;
 use super::super::maintenance::plan_grants;
 use super::super::splits::{describe_wait, plan_split_steps};
 use super::super::{explain, slow_nodes};
 use super::world::{World, id};
+use crate::health::collections::describe;
 use crate::leader_view::Cause;
 use crate::metadata::{Change, Command, NewMigration, Op, SplitCommand, Wish};
 use crate::migration::removal::{Hold, hold};
@@ -192,6 +194,23 @@ impl Scene {
         self.until("the drain", |scene| scene.world.metadata.node(node).unwrap().intent == Intent::Drained);
     }
 
+    fn error_of(&self, collection: CollectionId) -> Option<String> {
+        let World { metadata, leader_view, .. } = &self.world;
+        let reports = CollectionReports::new(metadata, leader_view);
+        describe(metadata, Some(leader_view), &reports, &metadata.collection(collection).unwrap()).error
+    }
+
+    /// Creates a collection as a client does, which gives up at an error.
+    fn create(&mut self, name: &str, shards: u32, factor: u32) {
+        let new = self.world.create(name, shards, factor);
+        self.until("the creation", |scene| {
+            let shards = || scene.world.metadata.shards_in(new);
+            let is_active = shards().all(|shard| shard.was_opened());
+            assert_eq!(scene.error_of(new).filter(|_| !is_active), None, "{:?}", scene.impaired);
+            is_active && shards().all(|shard| shard.in_sync.len() >= factor.min(2) as usize)
+        });
+    }
+
     /// Counts the copies that the leader has tried to put on the node, by shard.
     fn attempts(&self, node: &NodeId) -> Vec<usize> {
         let is_for = |change: &&Change, id: ShardId| match change {
@@ -229,10 +248,8 @@ fn work_beside(cause: Cause, spare: usize, shards: u32, factor: u32, drains_itse
         scene.world.kill(others[1].as_str());
         scene.until("the rebuild", |scene| scene.world.metadata.copies_of(&others[1]) == 0);
     }
-    let new = scene.world.create("new", shards, factor);
-    scene.until("the creation", |scene| {
-        scene.world.metadata.shards_in(new).all(|shard| shard.was_opened() && shard.in_sync.len() > 1)
-    });
+    scene.create("new", shards, factor);
+    scene.create("single", shards, 1);
 
     let most = scene.attempts(&bad).into_iter().max().unwrap();
     let allowed = match cause {
@@ -259,6 +276,32 @@ proptest! {
         drains_itself in prop::bool::weighted(0.25),
     ) {
         Cause::all().for_each(|cause| work_beside(cause, spare, shards, factor, drains_itself));
+    }
+}
+
+#[test]
+fn creation_finishes_beside_a_fault_that_only_the_new_copies_show() {
+    for cause in [Cause::Stalled, Cause::Shortage, Cause::Storage, Cause::Unusable] {
+        for factor in 1..=3 {
+            let mut scene = Scene::new(4, 1, 1);
+            let empty = scene.others(&scene.primary()).swap_remove(0);
+            scene.impaired.push((empty, cause));
+            scene.create("new", 8, factor);
+            assert_eq!(scene.world.refused, Vec::<String>::new());
+        }
+    }
+}
+
+#[test]
+fn config_that_all_nodes_refuse_ends_the_creation_after_at_most_two_attempts() {
+    for (nodes, factor, attempts) in [(1, 1, 1), (6, 1, 2), (6, 3, 1)] {
+        let mut scene = Scene::new(nodes, 1, 1);
+        scene.impaired = scene.world.nodes.keys().map(|node| (node.clone(), Cause::Unusable)).collect();
+        let bad = scene.world.create("bad", 1, factor);
+        (0..40).for_each(|_| scene.tick());
+        assert!(scene.error_of(bad).unwrap().ends_with("unknown metric"));
+        let assignments = scene.world.decided.iter().filter(|change| matches!(change, Change::Assign { .. }));
+        assert_eq!(assignments.count(), attempts);
     }
 }
 

@@ -16,9 +16,25 @@ use crate::metadata::events::Edit;
 use crate::metadata::messages::CollectionReason;
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
+use crate::metadata::state::Metadata;
+
+/// The first command version in which a new shard may leave a live node.
+const REASSIGNS_FROM_LIVE: u32 = 11;
+
+impl Metadata {
+    /// Returns whether the shard is new, and has one copy, so that no failover can replace its primary. It may then start again
+    /// elsewhere: it has no rows, and its primary serves nothing before its first proposal, which the new epoch makes stale.
+    pub(crate) fn may_start_elsewhere(&self, shard: &ShardRow) -> bool {
+        shard.founding
+            && shard.copies().count() == 1
+            && self.command_version() >= REASSIGNS_FROM_LIVE
+            && self.named_collection_of(shard.id).is_some_and(|row| !row.is_initialized)
+    }
+}
 
 impl Tx<'_> {
-    /// Assigns a shard's first copies, all empty and in sync. Also reassigns an initializing shard if none of its nodes is alive.
+    /// Assigns a shard's first copies, all empty and in sync. Also reassigns an initializing shard if none of its nodes is alive,
+    /// or if it [may start elsewhere](Metadata::may_start_elsewhere).
     pub(super) fn assign(
         &mut self,
         id: ShardId,
@@ -32,7 +48,7 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::Conflict, detail));
         }
         // That node may be initializing the shard right now, or can take over by a failover.
-        if shard.copies().any(|node| self.state.is_alive(node)) {
+        if shard.copies().any(|node| self.state.is_alive(node)) && !self.state.may_start_elsewhere(&shard) {
             let detail = format!("a node of the founding shard {id} is alive");
             return Err(reject(RejectionCode::Conflict, detail));
         }

@@ -132,7 +132,7 @@ pub struct Collection {
     pub shards: u64,
     /// The number of vectors. Not replicated, and null until every primary has reported its copy.
     pub vectors: Option<u64>,
-    /// Why a data node can't create its copies. Not replicated.
+    /// Why a data node can't create its copies. Null while a creation can still finish on other nodes. Not replicated.
     pub error: Option<String>,
     /// A sentence for each way in which its placement rules do less than they seem to, such as a value that no node has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
