@@ -72,7 +72,9 @@ impl Drain {
             while let [id, rest @ ..] = left {
                 let (json, details) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;
                 if let Some((step, figures)) = progress(&details) {
-                    shown.notice(&obstacles(&details).join("\n"));
+                    let safe = details.stop.as_ref().filter(|stop| stop.safe);
+                    let advice = safe.map(|stop| format!("Stop {id} now: {}.", stop.detail));
+                    shown.notice(&advice.unwrap_or_else(|| obstacles(&details).join("\n")));
                     shown.show(&step, &figures);
                     return Ok(None);
                 }

@@ -10,7 +10,8 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{CollectionState, Intent, Phase};
 
-use crate::leader_view::{LeaderView, Now, Purpose};
+use super::release::delays_drain;
+use crate::leader_view::{Cause, LeaderView, Now, Purpose};
 use crate::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, Op};
 use crate::text::counted;
@@ -48,18 +49,48 @@ pub(crate) fn stop_safety(
         (Intent::Schedulable, _) => return None,
         (_, None) => StopSafety::new("unknown", "only a linearizable read has the leader's knowledge"),
         _ if state.is_suspended() => StopSafety::new("unknown", "the cluster is restored, but not resumed"),
-        (Intent::Draining, _) => {
-            StopSafety::new("draining", format!("copies left on {id}: {}", state.copies_of(id)))
-        }
+        (Intent::Draining, Some(view)) => while_draining(state, view, row),
         (Intent::Drained, _) => StopSafety::new("safe", format!("{id} is drained")),
         (Intent::Maintenance, Some(view)) => in_maintenance(&WorkingCopies::of(state, view, now), id),
     })
+}
+
+/// A drain ends once the node has deleted its copies, or is down. So a node that can't delete them has to stop first.
+fn while_draining(state: &Metadata, view: &LeaderView, row: &NodeRow) -> StopSafety {
+    let (id, conditions) = (&row.id, view.conditions(state));
+    // A node that is merely unreachable, or has a failing index, still deletes.
+    let is_stuck = |shard: ShardId| {
+        [Cause::Stalled, Cause::Unusable, Cause::Storage]
+            .into_iter()
+            .any(|cause| conditions.confirmed(id, shard, cause).is_some())
+    };
+    let (copies, undeleted) = (state.copies_of(id), state.retiring_of(id).count());
+    let has_to_stop =
+        || state.retiring_of(id).all(|copy| is_stuck(copy.shard)) && !delays_drain(state, view, row);
+    if copies == 0 && undeleted > 0 && has_to_stop() {
+        let detail = format!(
+            "the copies of {id} have moved, but it can't delete them, so its drain ends once it is down"
+        );
+        return StopSafety::new("safe", detail);
+    }
+    StopSafety::new("draining", format!("copies left on {id}: {copies} to move, {undeleted} to delete"))
 }
 
 fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
     let state = copies.state;
     let is_waiting = state.awaits_grant(id);
     if let Some(shortfall) = copies.shortfall_without(id) {
+        let shard = shortfall.shard;
+        // No wait helps, so a script must be able to tell this case from the others.
+        if state.min_in_sync_of(shard) as usize >= state.replication_factor_of(shard) {
+            let lower =
+                if state.min_in_sync_of(shard) > 1 { "lower its min_in_sync" } else { "accept the outage" };
+            let detail = format!(
+                "{}. Raise the collection's replication_factor, or {lower}",
+                describe(state, &shortfall)
+            );
+            return StopSafety::new("no_spare_copy", detail);
+        }
         let code = match () {
             () if is_waiting && shortfall.has(&Absence::Granted) => "queued",
             () if shortfall.has(&Absence::Unheard) => "unknown",

@@ -112,7 +112,7 @@ pub(crate) async fn get(
         let pause = POLL_EVERY.max(Duration::from_millis(2 * app.published().num_nodes() as u64));
         tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
         let may_be_safe = |state: &Metadata| match state.node(&id).map(|row| row.intent) {
-            Some(Intent::Draining) => false,
+            Some(Intent::Draining) => state.copies_of(&id) == 0,
             Some(Intent::Maintenance) => !state.awaits_grant(&id) && state.primaries_of(&id) == 0,
             Some(Intent::Schedulable | Intent::Drained) | None => true,
         };

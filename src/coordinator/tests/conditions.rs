@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{
     CopyFault, FailingCopy, IndexBacklog, Intent, MigrationKind, NodeAddr, Phase, SlowPeer, SplitPhase,
     SuspectedNode, Symptom, UnreachableNode,
@@ -12,7 +13,7 @@ use ruvector_cluster_protocol::wire::{
 use serde_json::json;
 
 use super::super::collections::CollectionReports;
-use super::super::maintenance::plan_grants;
+use super::super::maintenance::{plan_grants, stop_safety};
 use super::super::splits::{describe_wait, plan_split_steps};
 use super::super::{explain, slow_nodes};
 use super::world::{World, id};
@@ -184,9 +185,15 @@ impl Scene {
         }
     }
 
+    fn stop(&self, node: &NodeId) -> StopSafety {
+        let World { metadata, leader_view, .. } = &self.world;
+        stop_safety(metadata, Some(leader_view), metadata.node(node).unwrap(), self.world.now()).unwrap()
+    }
+
     fn drain(&mut self, node: &NodeId) {
         self.world.wish(node.as_str(), Wish::Drain);
-        self.until("the moves of the drain", |scene| scene.world.metadata.copies_of(node) == 0);
+        self.until("the moves of the drain", |scene| scene.stop(node).safe);
+        assert_eq!(self.world.metadata.copies_of(node), 0);
         if self.has(node, Cause::Stalled) {
             // A drained node has deleted its copies, or is down.
             self.world.kill(node.as_str());
@@ -435,6 +442,27 @@ fn only_a_fault_that_the_stopping_copy_lacks_blocks_its_maintenance() {
             || !plan_grants(metadata, leader_view, scene.world.now()).is_empty();
         assert_eq!(may_go, is_granted);
     }
+}
+
+#[test]
+fn draining_node_that_cannot_delete_its_copies_is_safe_to_stop() {
+    let mut scene = Scene::new(3, 2, 2);
+    let node = scene.primary();
+    scene.impair(&node, Cause::Stalled);
+    scene.drain(&node);
+    assert_eq!(scene.stop(&node).detail, format!("{node} is drained"));
+}
+
+#[test]
+fn only_copy_is_an_obstacle_that_no_wait_removes() {
+    let mut scene = Scene::new(2, 1, 1);
+    let node = scene.primary();
+    scene.impair(&node, Cause::Leaving);
+    let stop = scene.stop(&node);
+    assert!(
+        stop.code == "no_spare_copy" && stop.detail.contains("Raise the collection's replication_factor"),
+        "{stop:?}"
+    );
 }
 
 #[test]

@@ -243,7 +243,8 @@ impl From<Node> for NodeDetails {
 pub struct StopSafety {
     /// Whether stopping the node leaves each of its shards with enough working copies.
     pub safe: bool,
-    /// `safe`, or the obstacle: `queued`, `holds_primaries`, `too_few_copies`, `draining` or `unknown`. Later releases may add codes.
+    /// `safe`, or the obstacle: `queued`, `holds_primaries`, `too_few_copies`, `no_spare_copy`, `draining` or `unknown`.
+    /// Later releases may add codes.
     pub code: String,
     /// The same as a sentence, with the shard and the nodes concerned.
     pub detail: String,

@@ -55,7 +55,7 @@ class StopSafety:
     """Whether a data node may be stopped now, and why."""
 
     safe: bool
-    #: `safe`, or the obstacle: queued, holds_primaries, too_few_copies, draining or unknown.
+    #: `safe`, or the obstacle: queued, holds_primaries, too_few_copies, no_spare_copy, draining or unknown.
     code: str
     detail: str
 
