@@ -67,9 +67,7 @@ pub(super) async fn is_default_unused(cluster: &Connected) -> bool {
 
 /// For a drain or a removal that began while `default` was in use.
 pub(super) async fn note_release(cluster: &Connected) {
-    let text = "It was released, since it was empty at its nodes' last reports. If one has crashed or is cut off, its disk \
-                may have later writes.";
-    note_unused_default(cluster, text).await;
+    note_unused_default(cluster, crate::health::collections::RELEASE_WARNING).await;
 }
 
 /// For a command that concerns `default`.

@@ -1,6 +1,6 @@
 //! Admits an operator's requests about one shard: a split, and a forced primary.
 
-use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::ShardDetails;
 
 use super::Refusal;
@@ -70,11 +70,17 @@ pub(crate) fn unreported_partitions(shard: ShardId) -> Refusal {
 }
 
 /// Returns the refusal of a forced primary without `accept_data_loss`. It says what would be lost, if the shard exists.
-pub(crate) fn unconfirmed_force(shard: Option<&ShardDetails>) -> Refusal {
+pub(crate) fn unconfirmed_force(shard: Option<&ShardDetails>, node: &NodeId) -> Refusal {
     let mut detail = "forcing a primary loses every write that only other copies have: confirm with \
                       \"accept_data_loss\": true"
         .to_owned();
-    for sentence in shard.into_iter().flat_map(newest_copy::comparison) {
+    let content = shard
+        .map(|shard| format!("{node} would become the primary. {}", newest_copy::content_of(shard, node)));
+    let newer = shard.and_then(|shard| newest_copy::newer_than(shard, node));
+    let warning = newer.map(|newest| format!("The newer copy on {newest} would be overwritten"));
+    for sentence in
+        content.into_iter().chain(shard.into_iter().flat_map(newest_copy::comparison)).chain(warning)
+    {
         detail += &format!(". {}", sentence.trim_end_matches('.'));
     }
     let must_stop = shard.into_iter().flat_map(|shard| &shard.must_stop);

@@ -122,7 +122,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/nodes/{id}",                Reader,   Leader(LeaderRead),   Only(&["wait_for", "wait_ms", "consistency"]), () => NodeDetails, nodes::get;
     /// Changes a data node's capacity, zone, rack or labels
     PATCH  "/v1/nodes/{id}",                Operator, Leader(Write),        NOTHING, PatchNodeRequest => NodeDetails, nodes::patch;
-    /// Removes a data node that has no copies; returns `{revision}`
+    /// Removes a data node that has no copies; returns `{revision, warnings?}`
     DELETE "/v1/nodes/{id}",                Operator, Leader(Write),        NOTHING, () => Value, nodes::delete;
     /// Moves all copies off a data node; a dry run returns the plan
     POST   "/v1/nodes/{id}/drain",          Operator, Leader(Write),        NOTHING, DrainRequest => Or<NodeDetails, Plan>, nodes::drain;

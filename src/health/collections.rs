@@ -15,6 +15,10 @@ use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, ShardRow, view};
 use crate::text::some;
 
+/// What an operator must know before erasing the disk of a node whose drain or removal has released `default`.
+pub(crate) const RELEASE_WARNING: &str = "It was released, since it was empty at its nodes' last reports. If one has crashed or \
+                                          is cut off, its disk may have later writes.";
+
 /// Returns a collection. Its soft fields are null without `leader_view`.
 pub(crate) fn describe(
     state: &Metadata,

@@ -28,6 +28,7 @@ use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
 use crate::coordinator::maintenance::stop_safety;
 use crate::coordinator::{self, release};
+use crate::health::collections::RELEASE_WARNING;
 use crate::health::drain_plan::{self, Undrainable};
 use crate::metadata::{Answer, Command, Metadata, NodeRow, Op, Rejection, RejectionCode, RequestKey, Wish};
 
@@ -169,15 +170,19 @@ pub(crate) async fn delete(
     let node = node_id(&id)?;
     let state = app.published();
     let is_match = |wanted| state.node(&node).is_some_and(|row| row.revision == wanted);
+    let mut body = json!({});
     if let Some(leader_view) = app.leader_view().filter(|_| write.if_match.is_none_or(is_match)) {
         for command in release::before_removal(&state, &leader_view, &node) {
             app.propose_for(&write.caller, None, Op::Collection(command)).await?;
+            body["warnings"] =
+                json!([format!("No data node holds the collection `default`. {}", RELEASE_WARNING)]);
         }
     }
     let (revision, _) = app
         .propose_for(&write.caller, write.key, Command::DeleteNode { node, if_match: write.if_match })
         .await?;
-    response::ok(revision, &json!({ "revision": revision }))
+    body["revision"] = json!(revision);
+    response::ok(revision, &body)
 }
 
 /// `POST /v1/nodes/{id}/drain`. With `dry_run`, only returns the plan.

@@ -132,7 +132,7 @@ pub(crate) async fn force_primary(
     if !write.body.accept_data_loss {
         let state = app.published();
         let shard = state.shard(id).map(|row| rows::shard_now(&app, &state, row));
-        return Err(unconfirmed_force(shard.as_ref()).into());
+        return Err(unconfirmed_force(shard.as_ref(), &write.body.node).into());
     }
     let command = Command::ForcePrimary { shard: id, node: write.body.node };
     let (revision, Answer::Shard { shard: row }) = app.propose_for(&write.caller, write.key, command).await?

@@ -146,7 +146,13 @@ async fn stray_node_can_leave_while_default_is_empty() {
     wait_for("a delete", DEADLINE, async || api.post_as::<Value>("/v1/delete", &ids).await).await;
     world.until("nodes drain d3 --dry-run", 0, &[]).await;
     world.nodes[2].stop().await;
-    world.until("nodes remove d3", 0, &["It was released"]).await;
+    world
+        .until(
+            "nodes remove d3 -o json",
+            0,
+            &["Warning: no data node holds", "It was released", "\"warnings\""],
+        )
+        .await;
     world.until("health", 0, &["2 of 2 data nodes alive; 0 shards"]).await;
 }
 

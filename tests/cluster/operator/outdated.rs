@@ -105,6 +105,14 @@ async fn forcing_an_older_copy_names_the_newest_one() {
     world.until(&format!("{force} d1"), 2, &["may have a newer copy: d2."]).await;
     world.nodes[1].spawn();
     world.until(&format!("{force} d1"), 2, &["the newer copy on d2 will be overwritten"]).await;
+    let unconfirmed = json!({"node": "d1", "accept_data_loss": false});
+    let preview = world
+        .cluster
+        .any()
+        .send("POST", "/v1/shards/0/force-primary", &[], Some(&unconfirmed))
+        .await
+        .unwrap();
+    assert!(preview.body.to_string().contains("The newer copy on d2 would be overwritten"), "{preview:?}");
     let unavailable = world.reason("shards_unavailable", true).await.unwrap().to_string();
     assert!(unavailable.contains("the newest copy on a live node: d2 for shard 0"), "{unavailable}");
     for command in ["shards show 0", "shards explain 0 -o json", "shards list"] {
