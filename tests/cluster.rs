@@ -29,7 +29,6 @@ mod restored;
 mod rolling_data_nodes;
 mod rolling_restart;
 mod set_back;
-mod slow_nodes;
 mod spares;
 mod splits;
 mod state_hash;

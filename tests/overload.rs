@@ -1,5 +1,5 @@
-//! Overloads control nodes of the built binary. These tests run one at a time, and apart from the other tests, which they would
-//! starve.
+//! Overloads nodes of the built binaries. These tests run one at a time, and apart from the other tests, which they would starve.
 
 mod crowds;
 mod load;
+mod slow_nodes;

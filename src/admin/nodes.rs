@@ -88,15 +88,7 @@ impl Verb {
             }
             Self::Show { id } => {
                 let (json, node) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;
-                let progress = drain::progress(&node).map(|(step, figures)| step + &figures);
-                let shards =
-                    format!("Shards: {}", maybe(node.node.shards.first().map(|_| some(&node.node.shards))));
-                let stop = node
-                    .stop
-                    .as_ref()
-                    .map(|stop| format!("Safe to stop: {} ({}).", yes_or_no(stop.safe), stop.detail));
-                let below =
-                    [shards].into_iter().chain(progress).chain(drain::obstacles(&node)).chain(stop).collect();
+                let below = remarks(&node);
                 target.output.print(&json, &View { below, ..view(&[node]).upright() })
             }
             Self::Set { id, fields } => {
@@ -145,6 +137,17 @@ impl Verb {
     }
 }
 
+/// Returns the lines below the table of `nodes show`.
+fn remarks(node: &NodeDetails) -> Vec<String> {
+    let progress = drain::progress(node).map(|(step, figures)| step + &figures);
+    let shards = format!("Shards: {}", maybe(node.node.shards.first().map(|_| some(&node.node.shards))));
+    let stop =
+        node.stop.as_ref().map(|stop| format!("Safe to stop: {} ({}).", yes_or_no(stop.safe), stop.detail));
+    let slow = node.slow.as_ref().map(|slow| format!("{}.", slow.detail));
+    let drain = progress.into_iter().chain(drain::obstacles(node));
+    [shards].into_iter().chain(slow).chain(drain).chain(stop).collect()
+}
+
 async fn remove_dead(target: &Target, cluster: &Connected) -> Result<(), Failure> {
     let (_, mut nodes) = cluster.list::<NodeDetails>("nodes", &Call::get("/v1/nodes")).await?;
     nodes.retain(|details| details.node.status == NodeStatus::Down);
@@ -179,14 +182,15 @@ async fn remove_if_unchanged(cluster: &Connected, details: NodeDetails) -> Resul
 }
 
 pub(super) fn view(nodes: &[NodeDetails]) -> View {
-    let row = |NodeDetails { node, usage, maintenance_until, starting, .. }: &NodeDetails| {
+    let row = |NodeDetails { node, usage, maintenance_until, starting, slow, .. }: &NodeDetails| {
+        let slow = slow.as_ref().map_or("", |slow| if slow.set_aside { ", set aside" } else { ", slow" });
         let disk = usage.disk_total_bytes.zip(usage.disk_free_bytes);
         let disk = disk.map(|(total, free)| {
             format!("{}% of {}", percent(total.saturating_sub(free), total), bytes(total))
         });
         vec![
             node.id.to_string(),
-            starting.map_or(word(&node.status), |start| {
+            starting.map_or(word(&node.status) + slow, |start| {
                 let stalled = if start.stalled { ", stalled" } else { "" };
                 format!("starting {}/{}{stalled}", start.copies_opened, start.copies_total)
             }),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::sleep;
 
+use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 /// Writes and reads through `node`, for ever. A read must return the last acknowledged write.
@@ -55,6 +56,8 @@ fn any(list: &Value, holds: impl Fn(&Value) -> bool) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn starved_node_is_set_aside_until_it_has_recovered() {
+    // The leader sets a node aside only while all others are fast.
+    let _alone = crate::ALONE.lock().await;
     let options = Options::default().shards(3);
     let cluster = ControlCluster::start_with(options).await;
     let nodes: Vec<DataNode> = (1..=3).map(|n| DataNode::start(&cluster, &format!("d{n}"), None)).collect();
@@ -67,6 +70,10 @@ async fn starved_node_is_set_aside_until_it_has_recovered() {
         wait_until(&cluster, "/v1/nodes/d3", is_aside).await;
         wait_until(&cluster, "/v1/shards", |page| !any(&page["shards"], has_d3)).await;
         wait_for_readiness(&nodes[2], false).await;
+        let mut show = tokio::process::Command::new(program("ruvector-cluster"));
+        let shown = show.args(["nodes", "show", "d3", "--url", &cluster.addrs()]).output().await.unwrap();
+        let shown = String::from_utf8(shown.stdout).unwrap();
+        assert!(shown.contains(", set aside") && shown.contains("until it has been fast"), "{shown}");
     };
     let scenario = async {
         tokio::select! { () = set_aside => {}, never = starve(&nodes[2]) => match never {} }
