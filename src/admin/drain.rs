@@ -73,7 +73,7 @@ impl Drain {
                 let (json, details) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;
                 if let Some((step, figures)) = progress(&details) {
                     let safe = details.stop.as_ref().filter(|stop| stop.safe);
-                    let advice = safe.map(|stop| format!("Stop {id} now: {}.", stop.detail));
+                    let advice = safe.map(|stop| format!("It is safe to stop {id}: {}.", stop.detail));
                     shown.notice(&advice.unwrap_or_else(|| obstacles(&details).join("\n")));
                     shown.show(&step, &figures);
                     return Ok(None);

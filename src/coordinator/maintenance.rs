@@ -69,7 +69,7 @@ fn while_draining(state: &Metadata, view: &LeaderView, row: &NodeRow) -> StopSaf
         || state.retiring_of(id).all(|copy| is_stuck(copy.shard)) && !delays_drain(state, view, row);
     if copies == 0 && undeleted > 0 && has_to_stop() {
         let detail = format!(
-            "the copies of {id} have moved, but it can't delete them, so its drain ends once it is down"
+            "the copies of {id} have moved, but a fault holds up their deletion; the drain also ends once {id} is down"
         );
         return StopSafety::new("safe", detail);
     }

@@ -13,6 +13,7 @@ use crate::coordinator::collections::{CollectionReports, unsettled_primaries};
 use crate::leader_view::{LeaderView, Purpose};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, ShardRow, view};
+use crate::placement::Room;
 use crate::text::some;
 
 /// What an operator must know before erasing the disk of a node whose drain or removal has released `default`.
@@ -51,11 +52,13 @@ pub(crate) fn describe(
 /// Returns whether the collection is being created, and each of its shards still has a node that may initialize it.
 fn can_still_be_created(state: &Metadata, view: &LeaderView, row: &CollectionRow) -> bool {
     let conditions = view.conditions(state);
+    let room = Room::of(state, view, state.policy());
     let has_target = |shard: &ShardRow| {
         state.nodes().any(|node| {
-            let is_open = node.intent == Intent::Schedulable && node.capacity.0 > 0;
+            let is_open = node.intent == Intent::Schedulable && node.capacity.0 > 0 && !room.is_full(node);
             is_open
                 && state.exclusion(row.id, node).is_none()
+                && state.retiring_in(shard.id).all(|copy| copy.node != node.id)
                 && conditions.allows(&node.id, shard.id, Purpose::Receive)
         })
     };

@@ -382,9 +382,11 @@ impl<'a> Source<'a> {
         let mut specs: Vec<ShardSpec> = ids.iter().zip(&summaries).enumerate().map(spec).collect();
         // A drain can wait until a live node has deleted its older copy.
         let is_awaited = |node: &NodeId| self.assume_draining.is_some() && self.metadata.is_alive(node);
+        let starts_elsewhere =
+            |id| self.metadata.shard(id).is_some_and(|row| self.metadata.may_start_elsewhere(row));
         for row in self.metadata.retiring().filter(|row| !is_awaited(&row.node)) {
             if let (Some(place), Some(node)) = (place_of(&ids, row.shard), index(nodes, &row.node))
-                && specs[place].usage != ShardUse::Unassigned
+                && (specs[place].usage != ShardUse::Unassigned || starts_elsewhere(row.shard))
             {
                 specs[place].barred.push(node);
             }

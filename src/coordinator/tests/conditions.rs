@@ -7,8 +7,8 @@ use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{
-    CopyFault, FailingCopy, IndexBacklog, Intent, MigrationKind, NodeAddr, Phase, SlowPeer, SplitPhase,
-    SuspectedNode, Symptom, UnreachableNode,
+    CopyFault, FailingCopy, IndexBacklog, Intent, MemoryReport, MigrationKind, NodeAddr, Phase, SlowPeer,
+    SplitPhase, SuspectedNode, Symptom, UnreachableNode,
 };
 use serde_json::json;
 
@@ -310,6 +310,16 @@ fn config_that_all_nodes_refuse_ends_the_creation_after_at_most_two_attempts() {
         let assignments = scene.world.decided.iter().filter(|change| matches!(change, Change::Assign { .. }));
         assert_eq!(assignments.count(), attempts);
     }
+}
+
+#[test]
+fn error_ends_the_creation_if_the_other_nodes_are_full() {
+    let mut scene = Scene::new(2, 1, 1);
+    scene.world.memory.insert(id("d2"), MemoryReport::new(1, 1_000));
+    scene.impaired.push((id("d1"), Cause::Unusable));
+    let new = scene.world.create("new", 1, 1);
+    scene.until("the error", |scene| scene.error_of(new).is_some());
+    assert_eq!(scene.attempts(&id("d2")).last(), Some(&0));
 }
 
 #[test]
