@@ -19,6 +19,7 @@ report_runs=(
     "operations --only move,split,restart --vectors 50000"
     "backups"
     "availability --only outage,kill,stop --tls off --minutes 0.5 --rounds 4"
+    "availability --only slow"
     "routing"
     "planner"
 )
