@@ -71,10 +71,11 @@ impl Maintenance {
         caveats::note_pause(target, cluster).await;
         let mut next = "Don't stop it yet: with --wait this command returns once stopping it is safe.";
         if self.wait.wait {
-            (json, next) = (
-                self.until_safe(cluster, duration_ms).await?,
-                "It has no primaries, and the other copies are in sync: it is safe to stop it.",
-            );
+            json = self.until_safe(cluster, duration_ms).await?;
+            next = match typed::<NodeDetails>(&json)?.node.primaries {
+                0 => "It has no primaries, and the other copies are in sync: it is safe to stop it.",
+                _ => "It is the primary only of shards whose copies all fail: it is safe to stop it.",
+            };
         }
         let until = maybe(typed::<NodeDetails>(&json)?.maintenance_until.map(time));
         target.output.print(&json, &View::done(id, &format!("{id} is in maintenance until {until}. {next}")))
@@ -85,7 +86,7 @@ impl Maintenance {
         let shards = async || all_shards(cluster, &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         caveats::require_resumed(cluster, unfinished).await?;
-        let mut requested = Instant::now();
+        let (mut requested, mut was_queued) = (Instant::now(), false);
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             let (json, NodeDetails { node, stop, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
@@ -93,10 +94,9 @@ impl Maintenance {
                     "the maintenance of {id} ended while this command was waiting"
                 )));
             }
-            // The request must not expire in a long queue.
-            if stop.as_ref().is_some_and(|stop| stop.code == "queued")
-                && requested.elapsed() >= Duration::from_millis(duration_ms / 2)
-            {
+            // The request must not expire in a long queue, or while the node before it catches up.
+            was_queued |= stop.as_ref().is_some_and(|stop| stop.code == "queued");
+            if was_queued && requested.elapsed() >= Duration::from_millis(duration_ms / 2) {
                 cluster
                     .write(
                         Method::POST,

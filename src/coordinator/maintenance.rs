@@ -96,7 +96,13 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
             () if shortfall.has(&Absence::Unheard) => "unknown",
             () => "too_few_copies",
         };
-        return StopSafety::new(code, describe(state, &shortfall));
+        let mut detail = describe(state, &shortfall);
+        // No grant is revoked, since its node may be stopping already.
+        let behind = shortfall.absent.iter().find(|(node, _)| !is_waiting && state.awaits_grant(node));
+        if let Some((node, _)) = behind {
+            detail += &format!(". To let {node} go first, end the maintenance of {id}, and request it again");
+        }
+        return StopSafety::new(code, detail);
     }
     if is_waiting {
         return StopSafety::new("queued", format!("{id} waits for its turn"));
@@ -112,7 +118,18 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
         row.from.as_ref() == Some(id) && state.shard(row.shard).is_some_and(|shard| row.has_arrived(shard))
     };
     let in_flight = state.active_migrations().filter(|row| is_arriving(row) || is_departing(row)).count();
-    match state.primaries_of(id) + in_flight as u64 {
+    // If no copy works, the role has nowhere to go, and a restart may be the repair.
+    let conditions = copies.view.conditions(state);
+    let failed = conditions.refused_primaries().map(|(row, _)| row).filter(|row| {
+        row.primary.as_ref() == Some(id)
+            && conditions.has_failed(id, row.id)
+            && row.in_sync.iter().all(|node| conditions.refuses(node, row.id, Purpose::Promote))
+    });
+    let failed = failed.count() as u64;
+    match state.primaries_of(id).saturating_sub(failed) + in_flight as u64 {
+        0 if failed > 0 => {
+            StopSafety::new("safe", format!("{id} is the primary only of shards whose copies all fail"))
+        }
         0 => {
             StopSafety::new("safe", format!("{id} has no primaries, and its shards have enough other copies"))
         }

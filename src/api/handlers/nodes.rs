@@ -114,7 +114,7 @@ pub(crate) async fn get(
         tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
         let may_be_safe = |state: &Metadata| match state.node(&id).map(|row| row.intent) {
             Some(Intent::Draining) => state.copies_of(&id) == 0,
-            Some(Intent::Maintenance) => !state.awaits_grant(&id) && state.primaries_of(&id) == 0,
+            Some(Intent::Maintenance) => !state.awaits_grant(&id),
             Some(Intent::Schedulable | Intent::Drained) | None => true,
         };
         app.wait_until(deadline.saturating_duration_since(Instant::now()), may_be_safe).await;

@@ -17,6 +17,7 @@ use super::super::maintenance::{plan_grants, stop_safety};
 use super::super::splits::{describe_wait, plan_split_steps};
 use super::super::{explain, slow_nodes};
 use super::world::{World, id};
+#[cfg(test)]
 use crate::health::collections::describe;
 use crate::leader_view::Cause;
 use crate::metadata::{Change, Command, NewMigration, Op, SplitCommand, Wish};
@@ -452,6 +453,20 @@ fn only_a_fault_that_the_stopping_copy_lacks_blocks_its_maintenance() {
             || !plan_grants(metadata, leader_view, scene.world.now()).is_empty();
         assert_eq!(may_go, is_granted);
     }
+}
+
+#[test]
+fn primary_may_stop_if_all_copies_share_its_fault() {
+    let mut scene = Scene::new(3, 1, 3);
+    let holders = scene.holders();
+    // The primary fails last, so that it has no copy to hand over to.
+    holders.iter().rev().for_each(|node| scene.impair(node, Cause::Index));
+    scene.impair(&holders[0], Cause::Leaving);
+    for grant in plan_grants(&scene.world.metadata, &scene.world.leader_view, scene.world.now()) {
+        scene.world.apply(grant);
+    }
+    assert!(scene.stop(&holders[0]).safe);
+    assert_eq!(scene.primary(), holders[0]);
 }
 
 #[test]

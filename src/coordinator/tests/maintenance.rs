@@ -130,6 +130,24 @@ fn a_copy_that_fails_after_the_grant_makes_the_stop_unsafe() {
 }
 
 #[test]
+fn a_granted_node_that_waits_for_a_queued_one_is_told_the_way_out() {
+    let mut world = cluster(6, 3, &[1, 2, 3]);
+    world.request(&["d2", "d1"]);
+    world.run_queue(40);
+    world.kill("d1");
+    world.run_queue(40);
+    let detail = world.stop("d2").unwrap().detail;
+    assert!(
+        detail.ends_with("To let d1 go first, end the maintenance of d2, and request it again"),
+        "{detail}"
+    );
+    world.wish("d2", Wish::EndMaintenance);
+    world.request(&["d2"]);
+    world.run_queue(40);
+    assert_eq!(world.granted(), ["d1"]);
+}
+
+#[test]
 fn a_node_that_is_receiving_a_primary_is_not_safe_to_stop() {
     let mut world = cluster(1, 2, &[1, 2, 3]);
     let shard = world.metadata.shard(ShardId(0)).unwrap().clone();
