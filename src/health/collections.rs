@@ -52,7 +52,7 @@ pub(crate) fn describe(
 /// Returns whether the collection is being created, and each of its shards still has a node that may initialize it.
 fn can_still_be_created(state: &Metadata, view: &LeaderView, row: &CollectionRow) -> bool {
     let conditions = view.conditions(state);
-    let room = Room::of(state, view, state.policy());
+    let room = Room::for_first_copies(state, view, state.policy(), row);
     let has_target = |shard: &ShardRow| {
         state.nodes().any(|node| {
             let is_open = node.intent == Intent::Schedulable && node.capacity.0 > 0 && !room.is_full(node);

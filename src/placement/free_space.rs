@@ -74,7 +74,7 @@ impl<'a> Room<'a> {
     }
 
     /// Takes the nodes' reports, with the watermarks that apply to the first copies of a collection.
-    pub(super) fn for_first_copies(
+    pub(crate) fn for_first_copies(
         metadata: &'a Metadata,
         leader_view: &'a LeaderView,
         policy: &'a RebalancePolicy,
