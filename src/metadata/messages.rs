@@ -71,7 +71,9 @@ impl Message {
                 format!("{node} is slow, and is set aside until it has been fast for {wait_ms} ms"),
             ),
             Self::NodeReadmitted { node, obstacle } => {
-                let why = obstacle.as_ref().map_or("it has recovered".to_owned(), Obstacle::to_string);
+                let why = obstacle
+                    .as_ref()
+                    .map_or("no primary waits for it any more".to_owned(), Obstacle::to_string);
                 ("node_readmitted", format!("{node} is no longer set aside, because {why}"))
             }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),

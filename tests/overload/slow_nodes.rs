@@ -78,7 +78,8 @@ async fn starved_node_is_set_aside_until_it_has_recovered() {
     let scenario = async {
         tokio::select! { () = set_aside => {}, never = starve(&nodes[2]) => match never {} }
         nodes[2].process().resume();
-        let has_recovered = |event: &Value| event["detail"].as_str().unwrap().ends_with("it has recovered");
+        let has_recovered =
+            |event: &Value| event["detail"].as_str().unwrap().ends_with("waits for it any more");
         wait_until(&cluster, "/v1/events?kind=node_readmitted", |page| any(&page["events"], has_recovered))
             .await;
         cluster.wait_for_healthy(3).await;

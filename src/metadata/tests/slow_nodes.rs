@@ -53,7 +53,10 @@ fn one_node_at_a_time_is_set_aside_and_repeats_change_nothing() {
     assert_eq!(set_aside(state, "f", 0).unwrap_err(), "f can't be set aside: c is slow too");
     assert_eq!(state.revision(), revision);
     readmit(state, "c", &Value::Null);
-    assert_eq!(last_event(state), "node_readmitted: c is no longer set aside, because it has recovered");
+    assert_eq!(
+        last_event(state),
+        "node_readmitted: c is no longer set aside, because no primary waits for it any more"
+    );
     assert!(set_aside(state, "c", 0).unwrap_err().ends_with("it was just readmitted"));
     set_aside(state, "f", 0).unwrap();
 }

@@ -63,7 +63,8 @@ impl<S: ShardStore> Gateway<S> {
         let in_sync = self.router.in_sync_copies_near(shard, zone).into_iter().rev();
         let mut nodes: Vec<_> = in_sync.map(|node| NodeAddr { node: node.id, addr: node.addr }).collect();
         nodes.retain(|at| !self.is_suspected(at));
-        nodes.sort_by_key(|at| at.node == self.node);
+        let slow = self.lease.slow_peers().named.clone();
+        nodes.sort_by_key(|at| (at.node == self.node, !slow.contains(&at.node)));
         nodes
     }
 
