@@ -30,7 +30,7 @@ pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowN
 
 /// Returns why the slow `node` can't be set aside.
 pub(crate) fn obstacle(state: &Metadata, view: &LeaderView, node: &NodeId) -> Option<Obstacle> {
-    if let Some(other) = view.liveness.slowness().nodes().find(|other| *other != node) {
+    if let Some(other) = view.liveness.slowness().other_than(node) {
         return Some(Obstacle::AlsoSlow(other.clone()));
     }
     let conditions = view.conditions(state);

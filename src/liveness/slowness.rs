@@ -4,6 +4,8 @@
 //! only one shard is busy. But a slow node, or one end of a slow link, may take the others for slow. So a report counts only if
 //! its reporter is named by fewer nodes than its subject. If all nodes name each other, none is slow.
 //!
+//! When an overload of all nodes ends, their reports end one by one. The last must not single out a node, so the recent ones are kept.
+//!
 //! Caveat: nobody measures a node that has only primaries.
 
 use std::collections::BTreeMap;
@@ -14,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Liveness;
 use crate::metadata::Metadata;
+
+/// How long a report is remembered: the period over which a reporter watches its peers.
+const REMEMBERED_MS: u64 = 20_000;
 
 /// The evidence against a slow node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -41,6 +46,8 @@ pub(crate) struct Slowness {
     nodes: BTreeMap<NodeId, Slow>,
     /// Since when the node that is set aside has not been slow. A new leader starts this again.
     fast_since_ms: Option<u64>,
+    /// For each node that was named recently, its reporters and the time of their last report.
+    recent: BTreeMap<NodeId, BTreeMap<NodeId, u64>>,
 }
 
 impl Slowness {
@@ -50,6 +57,12 @@ impl Slowness {
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.nodes.keys()
+    }
+
+    /// Returns another node that is slow, or was named recently. The reports of `node` itself may follow from its slowness.
+    pub(crate) fn other_than(&self, node: &NodeId) -> Option<&NodeId> {
+        let named = self.recent.iter().filter(|(_, reporters)| reporters.keys().any(|by| by != node));
+        self.nodes().chain(named.map(|(other, _)| other)).find(|other| *other != node)
     }
 
     /// Returns how long the node that is set aside has been fast.
@@ -86,6 +99,15 @@ impl Liveness {
             slow.map(|(node, slow)| ((*node).clone(), slow.clone())).collect();
         let is_fast = metadata.set_aside().is_some_and(|(node, _)| !nodes.contains_key(node));
         let fast_since_ms = is_fast.then(|| self.slowness.fast_since_ms.unwrap_or(now_ms));
-        self.slowness = Slowness { nodes, fast_since_ms };
+        let mut recent = std::mem::take(&mut self.slowness.recent);
+        recent.retain(|_, reporters| {
+            reporters.retain(|_, at_ms| now_ms < *at_ms + REMEMBERED_MS);
+            !reporters.is_empty()
+        });
+        for (node, slow) in named {
+            let reports = slow.reporters.into_iter().map(|by| (by, now_ms));
+            recent.entry(node.clone()).or_default().extend(reports);
+        }
+        self.slowness = Slowness { nodes, fast_since_ms, recent };
     }
 }

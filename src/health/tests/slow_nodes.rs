@@ -77,6 +77,17 @@ fn report_counts_only_if_its_reporter_is_named_less_often() {
 }
 
 #[test]
+fn last_report_of_a_general_overload_sets_no_node_aside() {
+    let mut world = cluster(3);
+    let reports = [("d1", "d2"), ("d2", "d3"), ("d3", "d4"), ("d4", "d1")];
+    for ended in 0..reports.len() {
+        world.report_slow(&reports[ended..]);
+        assert_eq!(world.aside_after(3_000), None, "after {ended} reports have ended");
+    }
+    assert_eq!(world.aside_after(20_000).as_deref(), Some("d1"), "that report has lasted");
+}
+
+#[test]
 fn slow_node_loses_its_primaries_but_keeps_its_copies() {
     let mut world = cluster(3);
     let copies = world.copies();
