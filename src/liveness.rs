@@ -27,7 +27,7 @@
 //! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
-//! no lease depends on those reports. Decisions see them only through [`Conditions`].
+//! no lease depends on those reports. Decisions see them only through `Conditions`.
 
 mod conditions;
 mod lease;
