@@ -8,9 +8,7 @@
 //! are byte-identical.
 
 mod apply;
-pub(crate) mod attached;
 mod bounds;
-pub(crate) mod brought;
 pub mod check;
 mod checkpoints;
 pub(crate) mod collections;
@@ -31,7 +29,6 @@ mod messages;
 mod migration;
 mod node;
 mod outcome;
-pub(crate) mod profile;
 mod promotion;
 mod read;
 mod recovery;

@@ -89,7 +89,6 @@ enum Obstacle {
     Down,
     Unhealthy,
     ZeroCapacity,
-    Brought,
     HasCopy,
 }
 
@@ -108,7 +107,6 @@ impl Obstacle {
                 "Nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
             }
             Self::ZeroCapacity => "Nodes with capacity 0",
-            Self::Brought => "Nodes that brought their own copy along (see `health`)",
             Self::HasCopy => "Nodes that already have a copy",
         }
     }
@@ -209,7 +207,6 @@ impl<'a> Shortage<'a> {
     fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> Obstacle {
         match node.intent {
             _ if shard.role_of(&node.id).is_some() => Obstacle::HasCopy,
-            _ if self.state.keeps_brought(shard.id, &node.id) => Obstacle::Brought,
             _ if self.state.exclusion(self.state.collection_of(shard.id), node).is_some() => {
                 Obstacle::Excluded
             }
@@ -339,7 +336,6 @@ impl<'a> Shortage<'a> {
             | Obstacle::Down
             | Obstacle::Unhealthy
             | Obstacle::ZeroCapacity
-            | Obstacle::Brought
             | Obstacle::HasCopy => plain(node, tally),
         };
         format!("{}: {}", obstacle.describe(), listed(nodes.iter().map(entry), nodes.len()))

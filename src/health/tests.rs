@@ -1,4 +1,3 @@
-mod attached;
 mod bounds;
 mod collections;
 mod control_faults;

@@ -11,6 +11,7 @@ mod ledger;
 mod round;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use futures::future::join_all;
@@ -30,11 +31,14 @@ use crate::operator::{back_up, change};
 use crate::points::DIMENSIONS;
 use crate::rounds::DATA_NODES;
 use crate::run::RunConfig;
-use crate::summary::{Steps, Summary};
+use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 
 /// Low enough that every shard with a part of the dominant tenant has an index.
 const INDEX_THRESHOLD: usize = 400;
+
+/// How often each step took effect.
+pub(crate) type Events = BTreeMap<&'static str, u64>;
 
 /// Runs one round after another, until the configured time is up. Always completes the last round.
 ///
@@ -51,7 +55,7 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     recover(&mut cluster).await?;
 
     let (started, rng) = (Instant::now(), SharedRng::new(config.seed));
-    let (counts, mut events) = (RefCell::default(), Steps::new());
+    let (counts, mut events) = (RefCell::default(), Events::new());
     for number in 0_u64.. {
         let ended = run_round(&mut cluster, &format!("tenants-{number}"), &rng, &counts, &mut events).await;
         cluster.check_processes();
@@ -70,7 +74,7 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     let (faults, found) = (Faults::new(rng), history.violations.clone());
     let mut summary =
         Summary::of(history, &faults, &MonitorStats::default(), found, Vec::new(), started.elapsed());
-    summary.steps = Some(events);
+    summary.tenant_events = Some(events);
     Ok(summary)
 }
 
@@ -79,7 +83,7 @@ async fn run_round(
     name: &str,
     rng: &SharedRng,
     counts: &RefCell<Counts>,
-    events: &mut Steps,
+    events: &mut Events,
 ) -> Result<()> {
     let mut backup = back_up(cluster, "before-the-collection").await?;
     let config = json!({"dimensions": DIMENSIONS, "index_threshold": INDEX_THRESHOLD});

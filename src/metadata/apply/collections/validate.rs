@@ -25,12 +25,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub(in crate::metadata::apply) fn check_range(
-    field: &str,
-    value: u64,
-    least: u64,
-    most: u64,
-) -> Result<(), Rejection> {
+pub(super) fn check_range(field: &str, value: u64, least: u64, most: u64) -> Result<(), Rejection> {
     if (least..=most).contains(&value) {
         return Ok(());
     }
