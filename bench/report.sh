@@ -13,6 +13,7 @@ report_runs=(
     "search --only indexing,cpu,exact-hnsw"
     "search --only i8-memory,i8-disk --disk-dimensions 384"
     "sidecar --vectors 1000,10000 --queries 1000"
+    "attach"
     "collections"
     "migration --migrations 50"
     "split --only splits,traffic --splits 10 --load 35"

@@ -18,6 +18,7 @@
 #   scripts/bench.sh operations   the cost of restarts, moves and splits under a searching client, at two sizes; exits with 1 on a miss
 #   scripts/bench.sh backups      the time, CPU time and memory of backups and restores, at 4 and 512 shards; exits with 1 on a miss
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
+#   scripts/bench.sh attach       attached servers: a shard's pause in a move and after a kill, and an idle sidecar; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
@@ -76,7 +77,7 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    report | writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | tenants | operations | backups | sidecar | routing | planner) part=$1 && shift ;;
+    report | writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | tenants | operations | backups | sidecar | attach | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
@@ -130,6 +131,7 @@ done
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
+if wants attach; then command -v python3 >/dev/null || apt_install python3; fi
 # The benchmarks in Python, each with a pattern for the requirements that it needs.
 case "$part" in
     search) module=search needs=. ;;
@@ -202,6 +204,7 @@ if wants collections; then
     run bench-migration collections
     "$bin/bench-placement" --collections || status=$?
 fi
+if wants attach; then run bench-migration attach; fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
 if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}; fi
 if [ -n "$module" ]; then

@@ -16,6 +16,8 @@
 #                                            failed request to another
 #   scripts/chaos.sh --partitions ..         with --vector-nodes or --sidecars: each tenant must see exactly its own points
 #                                            across splits, failovers and restores of the control nodes
+#   scripts/chaos.sh --attached STORAGE ..   attached servers with shared, local or read-only storage: kills and pauses them and
+#                                            their sidecars, moves shards, restores the control nodes, and audits all grants
 #   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
 #                                            in a directory of that name, plain or as .xz); with --vector-nodes, add
 #                                            --new-control-nodes to mix only the data nodes
@@ -35,7 +37,7 @@ while [ $# -gt 0 ]; do
         --release) use_profile release; shift ;;
         --beside) revision=$2; shift 2 ;;
         --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
-        --sidecars) packages+=(-p ruvector-sidecar); binaries+=(ruvector-sidecar); others+=("$1"); shift ;;
+        --sidecars | --attached | --attached=*) packages+=(-p ruvector-sidecar); binaries+=(ruvector-sidecar); others+=("$1"); shift ;;
         --sweep | --sweep=*) packages+=(-p vector-node); others+=("$1"); shift ;;
         --mutant) export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
         --) break ;;

@@ -12,9 +12,9 @@ tools="${CARGO_TARGET_DIR:-target}/lint"
 # mypy needs only the package's own annotations. Installing and analysing its dependencies would take half a minute.
 "$tools/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --no-deps 'langchain-core<2'
 
-"$tools/bin/ruff" check --no-cache --config clients/python/pyproject.toml bench/search clients/python examples/sidecar scripts tests verify/chaos \
+"$tools/bin/ruff" check --no-cache --config clients/python/pyproject.toml bench/search clients/python examples scripts tests verify/chaos \
     verify/released
 "$tools/bin/python" -m mypy --strict --cache-dir "$tools/cache" bench/search clients/python/src clients/python/tests/typed_usage.py \
-    examples/sidecar/*.py scripts/*.py verify/chaos/index.py verify/released/*.py
+    examples/{attach,sidecar}/*.py scripts/*.py verify/chaos/*.py verify/released/*.py
 "$tools/bin/shellcheck" --shell bash --external-sources --severity warning scripts/*.sh .ci/* .cargo/rustc-wrapper deploy/debian/* \
     bench/*.sh deploy/kubernetes/*.sh verify/*.sh verify/released/*.sh

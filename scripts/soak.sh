@@ -102,8 +102,8 @@ whole_part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) shares=19
-if [ -n "$beside" ]; then shares=21; fi
+failed=0 total_s=$((minutes * 60)) shares=22
+if [ -n "$beside" ]; then shares=24; fi
 chaos_s=$((total_s * 55 / 100 / shares))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -127,6 +127,13 @@ part "chaos, broken collection" chaos $chaos_s --vector-nodes --broken-collectio
 part "chaos, broken index" chaos $chaos_s --sidecars --broken-collection
 part "chaos with tenants" chaos $chaos_s --vector-nodes --partitions
 part "chaos, sidecar tenants" chaos $chaos_s --sidecars --partitions
+# A run injects every fault at least once, which takes over a minute. The seed chooses the storage that gets TLS.
+storages=(shared local read-only)
+secure_storage=${storages[seed / 1000 % 3]}
+for storage in "${storages[@]}"; do
+    if [ "$storage" = "$secure_storage" ]; then secure=(--secure); else secure=(); fi
+    part "attached, $storage${secure[0]+, TLS}" chaos $chaos_s --attached "$storage" "${secure[@]}"
+done
 part "damaged files" chaos $chaos_s --sweep 324
 if [ -n "$beside" ]; then
     part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests ruvector-sidecar and the programs of examples/sidecar in real clusters of the binaries in BIN_DIR. Needs Linux.
+# Tests ruvector-sidecar and the programs of examples/sidecar and examples/attach in real clusters of the binaries in BIN_DIR.
+# Needs Linux. The tests `attach_*` start a PostgreSQL server of their own, which apt installs if it is missing.
 #
 #   scripts/test-sidecar.sh BIN_DIR [NAME...]    NAME runs tests/sidecar/test_NAME.py alone; NAME.Class.test_x runs one test
 # `ruvector` runs only if you name it, since it installs that npm package.
@@ -40,11 +41,23 @@ if [ $# = 0 ]; then
     # shellcheck disable=SC2046
     set -- $(basename -s .py tests/sidecar/test_*.py | sed 's/^test_//; /^ruvector$/d')
 fi
-if [[ " $*" == *" ruvector"* ]]; then
+# install_packages EXAMPLE: installs the example's npm packages outside the source tree.
+install_packages() {
+    local prefix=$tools/npm-${1##*/}
     command -v npm >/dev/null || apt_install npm
-    install -D -m 644 -t "$tools/npm" examples/sidecar/ruvector/package.json
-    npm install --prefix "$tools/npm" --no-package-lock --ignore-scripts --no-audit --no-fund --loglevel=error
-    export NODE_PATH="$tools/npm/node_modules"
+    install -D -m 644 -t "$prefix" "$1/package.json"
+    npm install --prefix "$prefix" --no-package-lock --ignore-scripts --no-audit --no-fund --loglevel=error
+    export NODE_PATH="$prefix/node_modules${NODE_PATH:+:$NODE_PATH}"
+}
+if [[ " $*" == *" ruvector"* ]]; then install_packages examples/sidecar/ruvector; fi
+if [[ " $*" == *" attach_"* ]]; then
+    install_packages examples/attach/postgres
+    command -v curl >/dev/null || apt_install curl
+    if ! command -v initdb >/dev/null; then
+        # Debian keeps the server's programs off the PATH.
+        compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || apt_install postgresql
+        PATH=$(dirname "$(compgen -G '/usr/lib/postgresql/*/bin/initdb' | sort -V | tail -n 1)"):$PATH
+    fi
 fi
 begin_work sidecar
 printf '%s\n' "$@" >"$work/names"

@@ -168,6 +168,7 @@ tool_steps() {
     check "chaos with collections" scripts/chaos.sh --built "$built" --seed "$((seed + 5))" --vector-nodes --collections \
         --seconds 15
     check "chaos with sidecars" scripts/chaos.sh --built "$built" --seed "$((seed + 6))" --sidecars --seconds 15
+    check "chaos with attached servers" attached_servers
     check "chaos with tenants" scripts/chaos.sh --built "$built" --seed "$((seed + 9))" --vector-nodes --partitions --seconds 1
     check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
         --without-quorum serve --only outage,outage-kill-data --seconds 1
@@ -212,8 +213,15 @@ stalled_disks() {
 
 # The seed's remainder helps to choose this check, so its quotient chooses the case.
 broken_collections() {
-    scripts/chaos.sh --built "$built" --seed "$((seed / 13))" --vector-nodes --broken-collection --seconds 1 &&
-        scripts/chaos.sh --built "$built" --seed "$((seed / 13))" --sidecars --broken-collection --seconds 1
+    scripts/chaos.sh --built "$built" --seed "$((seed / 14))" --vector-nodes --broken-collection --seconds 1 &&
+        scripts/chaos.sh --built "$built" --seed "$((seed / 14))" --sidecars --broken-collection --seconds 1
+}
+
+# The quotient also chooses the storage, and whether to use TLS. A run of 1 s injects every fault once.
+attached_servers() {
+    local storages=(shared local read-only) choice=$((seed / 14)) secure=()
+    if ((choice % 2)); then secure=(--secure); fi
+    scripts/chaos.sh --built "$built" --seed "$choice" --attached "${storages[choice % 3]}" "${secure[@]}" --seconds 1
 }
 
 other_checks() {

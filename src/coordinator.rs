@@ -11,6 +11,7 @@
 //! only the committed state to continue.
 
 mod batches;
+mod brought;
 mod checkpoints;
 pub(crate) mod collections;
 mod compat;
@@ -31,6 +32,7 @@ mod shared_faults;
 pub(crate) mod slow_nodes;
 pub(crate) mod splits;
 pub(crate) mod storage_reports;
+mod takeovers;
 mod unfit_primaries;
 mod verdicts;
 

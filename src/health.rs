@@ -13,6 +13,7 @@
 //! - The findings cover all collections. The shards of a collection that is `creating` or `dropped` cause only notices.
 
 pub(crate) mod backups;
+mod brought;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod collections;

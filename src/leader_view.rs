@@ -147,7 +147,9 @@ impl LeaderView {
             let assigned_at = metadata.assignment_changed_at(primary, shard.id)?;
             let is_present = reported.incarnation == metadata.node(primary)?.incarnation;
             let timeout_ms = metadata.timeout().timeout_ms;
-            let lists_none = || reported.complete && reported.held.is_empty();
+            // An attached server lists every copy that it has.
+            let lists_none =
+                || reported.complete && reported.held.is_empty() && metadata.attached_storage().is_none();
             let was_filled = |row: &MigrationRow| {
                 row.has_arrived(shard) && row.target_incarnation == Some(reported.incarnation)
             };
@@ -171,7 +173,14 @@ impl LeaderView {
         let is_in_sync =
             |held: &HeldShard| metadata.shard(held.id).is_some_and(|row| row.in_sync.contains(node));
         let is_unready = |held: &HeldShard| held.begins || (held.filling && is_in_sync(held));
-        reported.held.len() != metadata.num_roles_of(node) || reported.held.values().any(is_unready)
+        let is_kept = |id: &&ShardId| {
+            metadata.brought_copy(**id, node).is_some() && metadata.role_of(**id, node).is_none()
+        };
+        let surplus = reported.held.len().checked_sub(metadata.num_roles_of(node));
+        // The copies that the node brought along have no assignment.
+        let agrees = surplus
+            .is_some_and(|surplus| surplus == 0 || surplus == reported.held.keys().filter(is_kept).count());
+        !agrees || reported.held.values().any(is_unready)
     }
 
     /// Returns whether this heartbeat could complete a migration: the node has installed newer assignments, or begun to serve as

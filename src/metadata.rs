@@ -8,7 +8,9 @@
 //! are byte-identical.
 
 mod apply;
+pub(crate) mod attached;
 mod bounds;
+pub(crate) mod brought;
 pub mod check;
 mod checkpoints;
 pub(crate) mod collections;
@@ -29,6 +31,7 @@ mod messages;
 mod migration;
 mod node;
 mod outcome;
+pub(crate) mod profile;
 mod promotion;
 mod read;
 mod recovery;

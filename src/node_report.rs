@@ -63,6 +63,9 @@ pub(crate) struct NodeReport {
     pub(crate) index_bytes: BTreeMap<ShardId, u64>,
     /// Whether any heartbeat had the field `shards`. `None` before the first one.
     pub(crate) lists_copies: Option<bool>,
+    /// When the first heartbeat arrived, on the boot clock. Present only while the node's store is new.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) new_store_since_ms: Option<u64>,
     /// Present once the node has reported that it can split its copies.
     pub(crate) splits: Option<ReportedSplits>,
     /// The collections that the node can't use, each with the cause.
@@ -128,6 +131,7 @@ impl NodeReport {
                 .filter(|(shard, _)| shard.0 < state.shard_id_bound())
                 .collect(),
             lists_copies: Some(beat.lists_copies()),
+            new_store_since_ms: None,
             splits: beat
                 .splits
                 .as_mut()
@@ -162,6 +166,7 @@ impl NodeReport {
             indexes,
             index_bytes: _,
             lists_copies,
+            new_store_since_ms,
             splits,
             errors,
             damaged,
@@ -172,6 +177,7 @@ impl NodeReport {
             index_version.clone_from(&previous.details.index_version);
         }
         *disk_total_bytes = disk_total_bytes.or(previous.disk_total_bytes);
+        *new_store_since_ms = new_store_since_ms.map(|ms| previous.new_store_since_ms.unwrap_or(ms));
         *lists_copies = previous.lists_copies.max(*lists_copies);
         if let Some(known) = &previous.indexes {
             indexes.get_or_insert_default().inherit(known);

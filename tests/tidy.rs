@@ -158,6 +158,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "copies",
             "disk",
             "gateway",
+            "handler",
             "index_transfer",
             "integrity",
             "peers",
@@ -168,7 +169,10 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "system_memory",
         ],
     ),
-    ("unstable", &["agent", "copies", "disk", "gateway", "key_map", "node", "replica", "storage", "store"]),
+    (
+        "unstable",
+        &["agent", "copies", "disk", "files", "gateway", "key_map", "node", "replica", "storage", "store"],
+    ),
 ];
 
 /// The modules of src that hold no I/O of any kind, and the exceptions within.
@@ -186,7 +190,7 @@ const PURE: &[&str] = &[
     "text",
 ];
 /// The modules of crates/protocol that pure modules may use.
-const PURE_PROTOCOL: &[&str] = &["ids", "wire", "hashing"];
+const PURE_PROTOCOL: &[&str] = &["ids", "wire", "hashing", "unstable"];
 /// Shells inside the pure modules: the coordinator's driver.
 const SHELLS: &[&str] = &["src/coordinator/driver.rs", "src/coordinator/driver/"];
 

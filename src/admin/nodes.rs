@@ -17,7 +17,7 @@ use super::node_edit::Fields;
 use super::output::{View, list, maybe, time, word, yes_or_no};
 use super::repeated::Removal;
 use super::target::Target;
-use super::terminal::note;
+use super::terminal::{Consent, note};
 use crate::text::{bytes, counted, percent, some};
 
 /// The number of concurrent requests of `nodes remove --dead`. They share the log's syncs.
@@ -64,6 +64,19 @@ pub(super) enum Verb {
         /// Remove all nodes that are down and hold no copies, unless they are starting or in maintenance
         #[arg(long, conflicts_with = "ids")]
         dead: bool,
+    },
+    /// Give up the copies that a data node brought along when it joined, so that the cluster may delete or overwrite them
+    Discard {
+        /// The data node
+        id: NodeId,
+        /// Only its copy of this shard
+        #[arg(long, value_name = "ID")]
+        shard: Option<u32>,
+        /// Confirm that the rows of these copies will be lost
+        #[arg(long, required = true)]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Revoke a data node's lost or leaked key; the node then needs a join token to get a new one
     Rekey {
@@ -120,6 +133,16 @@ impl Verb {
                     done(json, id, "is removed. If it is still running, it will register again, as drained")?;
                 }
                 Ok(())
+            }
+            Self::Discard { id, shard, accept_data_loss, consent } => {
+                let what =
+                    shard.map_or("all copies".to_owned(), |shard| format!("the copy of shard {shard}"));
+                consent.confirm(&format!(
+                    "The cluster may then delete or overwrite {what} that {id} brought along."
+                ))?;
+                let request = json!({"shard": shard, "accept_data_loss": accept_data_loss});
+                let json = cluster.write(Method::POST, &format!("/v1/nodes/{id}/discard"), &request).await?;
+                done(json, &id, &format!("has given up {what} that it brought along"))
             }
             Self::Rekey { id } => {
                 let json = Removal::Key(&id).send(&cluster).await?;

@@ -126,9 +126,14 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
         nodes.iter().filter_map(drain::progress).take(MAX_NAMED).map(|(step, figures)| step + &figures),
     );
     lines.push(format!("Control nodes that may still fail: {}", status.health.failures_tolerated));
-    lines.extend(status.without_quorum.map(|value| {
-        format!("Settings: without_quorum={value} replication_factor={}", status.replication_factor)
-    }));
+    let factor = status.replication_factor;
+    lines.extend(match nodes.first().and_then(|node| node.attached.as_ref()) {
+        // They stop without a quorum, whatever the setting is.
+        Some(storage) => Some(format!("Attached servers: storage={storage} replication_factor={factor}")),
+        None => status
+            .without_quorum
+            .map(|value| format!("Settings: without_quorum={value} replication_factor={factor}")),
+    });
     lines.push(format!(
         "Last backup: {} (metadata)",
         status.last_backup_at.map_or("none since the control nodes started".to_owned(), time)

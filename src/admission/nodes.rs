@@ -1,11 +1,14 @@
 //! Admits the registration and the maintenance of a data node.
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, check_host_port};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
 
 use super::Refusal;
 use crate::health::must_stop;
+use crate::metadata::attached::KNOWS_ATTACHED;
 use crate::metadata::collections::{CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS};
+use crate::metadata::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
 use crate::metadata::{
     Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
     end_the_drain,
@@ -31,9 +34,24 @@ pub(crate) struct ReplacedStore {
     pub(crate) must_stop_addr: Option<String>,
 }
 
+/// Whether the registration is that of an attached server.
+fn is_attached(request: &FullRegistration) -> bool {
+    request.kind.as_deref().and_then(AttachedStorage::from_kind).is_some()
+}
+
 /// Refuses a data node that can't work in this cluster.
 pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -> Result<(), Refusal> {
-    if state.requires_splits() && !request.splits {
+    if is_attached(request) {
+        if state.command_version() < KNOWS_ATTACHED {
+            return Err(Refusal::Busy(
+                "attached servers need all control nodes to run 0.1.16 or later: retry after their upgrade"
+                    .to_owned(),
+            ));
+        }
+        if request.collections {
+            return Err(Refusal::invalid("an attached server can't declare `collections`"));
+        }
+    } else if state.requires_splits() && !request.splits {
         return Err(Refusal::invalid(
             "this cluster splits shards, and this data node can't: run vector-node 0.1.7 or later, or a node that is built on \
              `DataNode` of that version",
@@ -96,6 +114,8 @@ pub(crate) fn plan_registration(
     lease_over_of: Option<Incarnation>,
     if_match: Option<Revision>,
 ) -> Op {
+    // The kind says what a node stores in named collections, so it has always been ignored without those.
+    let has_kind = request.collections || is_attached(&request);
     let body = request.node;
     let register = Register {
         node,
@@ -110,6 +130,16 @@ pub(crate) fn plan_registration(
         lease_over_of,
         if_match,
     };
+    if state.command_version() >= KNOWS_PROFILES {
+        let declared =
+            [(Feature::Collections, request.collections), (Feature::Partitions, request.partitions)];
+        let profile = NodeProfile {
+            features: declared.into_iter().filter_map(|(feature, is_on)| is_on.then_some(feature)).collect(),
+            kind: request.kind.filter(|_| has_kind),
+            named_only: request.named_only,
+        };
+        return Op::RegisterNode(RegisterNode { register, profile });
+    }
     if request.partitions && state.command_version() >= KNOWS_PARTITIONS {
         let (named_only, kind) = (request.named_only, request.kind);
         return Op::Collection(CollectionCommand::RegisterPartitions { register, named_only, kind });

@@ -7,6 +7,7 @@ use super::Refusal;
 use crate::coordinator::splits::{needs_all_nodes, node_without_space, unable_nodes};
 use crate::health::{must_stop, newest_copy};
 use crate::leader_view::LeaderView;
+use crate::metadata::attached::Unsupported;
 use crate::metadata::{Metadata, ShardRow};
 use crate::text::some;
 
@@ -35,6 +36,9 @@ pub(crate) fn check_initialized(
 /// Refuses a split unless the data nodes support it, and have the memory and the disk space for it.
 pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow) -> Result<(), Refusal> {
     let id = shard.id;
+    if state.attached_storage().is_some() {
+        return Err(Refusal::invalid(Unsupported::Splits.sentence()));
+    }
     if let Some(node) = view.node_without_memory(state, shard) {
         return Err(Refusal::invalid(format!(
             "{node} lacks the memory to split shard {id}: the halves must fit below memory_watermark"

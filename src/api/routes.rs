@@ -18,13 +18,14 @@ use ruvector_cluster_protocol::wire::security::{
     TokenDetails,
 };
 use ruvector_cluster_protocol::wire::{
-    AddMemberRequest, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, ClusterView, Collection,
-    CreateCollectionRequest, CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, Forecast,
-    FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
-    MigrateRequest, MigrationDetails, NodeHistory, PartitionRoute, PatchCollectionRequest, PatchNodeRequest,
-    PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest, RouteBatch, RouteDetails, RouteRequest,
-    RuntimeSettings, ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest,
-    Verification, VerificationRequest, WatchResponse, WhatIfRequest,
+    AddMemberRequest, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
+    CreateCollectionRequest, CurrentGeneration, DiscardRequest, DrainRequest, Explanation,
+    ForcePrimaryRequest, Forecast, FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots,
+    MaintenanceRequest, Member, MigrateRequest, MigrationDetails, NodeHistory, PartitionRoute,
+    PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest,
+    RouteBatch, RouteDetails, RouteRequest, RuntimeSettings, ShardDetails, SplitRequest, StartReport,
+    StartResponse, TransferRequest, UndropRequest, Verification, VerificationRequest, WatchResponse,
+    WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -132,6 +133,8 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/nodes/{id}/maintenance",    Operator, Leader(Write),        NOTHING, MaintenanceRequest => NodeDetails, nodes::maintain;
     /// Ends a data node's maintenance
     DELETE "/v1/nodes/{id}/maintenance",    Operator, Leader(Write),        NOTHING, () => NodeDetails, nodes::end_maintenance;
+    /// Gives up copies that a data node brought along when it joined
+    POST   "/v1/nodes/{id}/discard",        Admin,    Leader(Write),        NOTHING, DiscardRequest => NodeDetails, nodes::discard;
 
     // Called by data nodes.
     /// Reports the progress of a data node that opens its copies
@@ -179,7 +182,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Returns this control node's settings and latest log lines
     GET    "/v1/debug",                     Admin,    Any,                  NOTHING, () => DebugReport, status::debug;
     /// Returns the leader, the members and the bootstrap settings
-    GET    "/v1/cluster",                   Routing,  Any,                  Only(&["consistency", "state_hash"]), () => ClusterView, cluster::cluster;
+    GET    "/v1/cluster",                   Routing,  Any,                  Only(&["consistency", "state_hash"]), () => cluster::FullClusterView, cluster::cluster;
     /// Returns the settings that can be changed at run time
     GET    "/v1/settings",                  Reader,   Any,                  READ,    () => RuntimeSettings, settings::get;
     /// Changes the given settings

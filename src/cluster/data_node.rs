@@ -4,20 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::OptionFuture;
-use ruvector_cluster_data_node::agent::{
-    Agent, AgentConfig, AgentError, AssignmentUpdate, HostError, LeaseWatch, Outbox, ShardHost,
-};
+use ruvector_cluster_data_node::agent::{Agent, AgentConfig, AgentError, LeaseWatch, Outbox};
 use ruvector_cluster_data_node::copies::TokioSpawn;
 use ruvector_cluster_data_node::handler::{HandlerHost, HandlerOptions, ShardHandler};
-use ruvector_cluster_data_node::node::{DataDir, keep_cluster_id, keep_generation};
+use ruvector_cluster_data_node::node::DataDir;
+use ruvector_cluster_data_node::unstable::PersistingHost;
 use ruvector_cluster_protocol::clock::SystemClock;
 use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach};
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_protocol::wire::security::CertificateRequest;
-use ruvector_cluster_protocol::wire::{HeldShard, RegisterRequest, Report, ReportResult, Trouble};
 use ruvector_cluster_security::{Credentials, REREAD_EVERY};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -66,14 +64,13 @@ impl DataNode {
         let spawn = Arc::new(TokioSpawn);
         let handled =
             HandlerHost::start(self.node.clone(), self.handler, lease.clone(), reporter, spawn, options);
-        let host = Arc::new(PersistingHost { handled: handled.clone(), dir: self.dir });
+        let host = Arc::new(PersistingHost::new(handled.clone(), self.dir.clone()));
         let reserving = self
             .credentials
             .as_ref()
             .map(|_| reserve_name(self.node.clone(), control.clone(), state.clone()));
         let config = AgentConfig::new(self.node, self.registration);
-        let agent =
-            Agent::new(config, control, host.clone(), clock, lease, outbox).remembering_in(host.dir.path());
+        let agent = Agent::new(config, control, host, clock, lease, outbox).remembering_in(self.dir.path());
         let gossiping = async {
             match self.gossip {
                 Some(config) => gossip(config, self.credentials, state).await,
@@ -136,65 +133,4 @@ async fn gossip(
         gossip.set_cluster_id(&cluster_id);
     }
     std::future::pending().await
-}
-
-/// Wraps a handler's host to persist the cluster id and generation. Reports the directory's free space if the handler reports
-/// none.
-struct PersistingHost {
-    handled: Arc<HandlerHost>,
-    dir: Arc<DataDir>,
-}
-
-#[async_trait]
-impl ShardHost for PersistingHost {
-    fn generation(&self) -> u64 {
-        self.handled.generation().max(self.dir.identity().generation)
-    }
-
-    async fn save_generation(&self, generation: u64) -> std::result::Result<(), HostError> {
-        keep_generation(&self.dir, generation).await?;
-        self.handled.save_generation(generation).await
-    }
-
-    fn cluster_id(&self) -> Option<String> {
-        self.handled.cluster_id().or_else(|| self.dir.saved_cluster_id())
-    }
-
-    async fn save_cluster_id(&self, cluster_id: &str) -> std::result::Result<(), HostError> {
-        keep_cluster_id(&self.dir, cluster_id).await?;
-        self.handled.save_cluster_id(cluster_id).await
-    }
-
-    async fn pause(&self) {
-        self.handled.pause().await;
-    }
-
-    async fn begin(&self, incarnation: Incarnation) {
-        self.handled.begin(incarnation).await;
-    }
-
-    async fn install(&self, update: &AssignmentUpdate) -> std::result::Result<(), HostError> {
-        self.handled.install(update).await
-    }
-
-    fn held(&self) -> Vec<HeldShard> {
-        self.handled.held()
-    }
-
-    fn disk_free_bytes(&self) -> Option<u64> {
-        self.handled.disk_free_bytes().or_else(|| self.dir.free_bytes())
-    }
-
-    /// A handler that knows its free bytes keeps the copies on a disk of its own, whose size is unknown here.
-    fn disk_total_bytes(&self) -> Option<u64> {
-        self.dir.space().filter(|_| self.handled.disk_free_bytes().is_none()).map(|space| space.total_bytes)
-    }
-
-    fn trouble(&self) -> Trouble {
-        self.handled.trouble()
-    }
-
-    async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {
-        self.handled.reported(tag, report, result).await;
-    }
 }

@@ -8,6 +8,7 @@
 //! leader makes that plan when no data node has joined for two heartbeat intervals, or at the latest 10 s after the first node
 //! joined.
 //! That wait applies only to the collection `default`. A named collection is placed at once, since a client waits for it.
+//! A shard that a data node has brought along starts on that node instead (`brought.rs`).
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
 use super::batches::batches;
+use super::brought;
 use super::maintenance::plan_grants;
 use super::routine::{self, Observed};
 use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
@@ -79,11 +81,15 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
             }
             // After a restore, the map is outdated until the operator resumes.
             Lane::Urgent | Lane::Background if metadata.is_suspended() => {}
-            Lane::Urgent => changes.extend(urgent_changes(metadata, leader_view, now)),
+            Lane::Urgent => {
+                changes.extend(urgent_changes(metadata, leader_view, now));
+                decision.ops.extend(super::takeovers::due(metadata, leader_view, now));
+            }
             Lane::Background => {
                 changes.extend(intents(metadata, leader_view, now.wall_ms.max(metadata.log_time_ms())));
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
+                decision.ops.extend(brought::due(metadata, leader_view).into_iter().map(Op::Brought));
                 decision.ops.extend(plan_grants(metadata, leader_view, now));
                 decision.ops.extend(super::slow_nodes::due(metadata, leader_view, now).map(Op::SlowNode));
                 decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
@@ -112,7 +118,7 @@ fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Ve
     let after_verdicts = verdicts.answering(metadata);
     let handovers = Handovers::due(&after_verdicts, leader_view, now);
     let mut steps = migration::steps(&after_verdicts, leader_view, now);
-    steps.retain(|step| handovers.leaves(step));
+    steps.retain(|step| handovers.leaves(step) && !brought::is_premature(metadata, leader_view, step, now));
     let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
     changes.extend(others);
     changes
@@ -146,8 +152,17 @@ fn planned_changes(
     let mut planned = plan(metadata, leader_view, now);
     decision.balancing = Some(planned.is_levelling);
     decision.load_watch = watched(metadata, leader_view, &planned, now);
-    planned.assigned.retain(|(shard, _)| is_settled || !metadata.collection_of(*shard).is_default());
+    // Any of these nodes may turn out to have brought a shard of `default`.
+    let awaited = brought::awaited(metadata, leader_view, now);
+    let may_start_default = is_settled && awaited.is_empty();
+    planned.assigned.retain(|(shard, copies)| match metadata.collection_of(*shard).is_default() {
+        true => may_start_default,
+        false => copies.iter().all(|node| awaited.binary_search(&node).is_err()),
+    });
     let mut changes = assignments(metadata, leader_view, &planned);
+    if may_start_default {
+        changes.extend(brought::adoptions(metadata));
+    }
     if !leader_view.all_holders_reported(metadata) {
         // Skip balancing until every node with copies has reported whether it can serve.
         planned.plan.moves.truncate(planned.forced);
@@ -232,7 +247,7 @@ fn intents(metadata: &Metadata, leader_view: &LeaderView, now_ms: u64) -> Vec<Ch
 /// Retires copies that a node holds but is not assigned, once the shard has all its wanted copies in sync.
 ///
 /// Skips a node that has not installed the latest assignment, since it may list a copy that it has deleted since. Also skips a
-/// copy with a higher epoch than its shard's, since that belongs to another, unknown cluster.
+/// copy with a higher epoch than its shard's, since that belongs to another, unknown cluster, and one that was brought along.
 fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
     let mut changes = Vec::new();
     for (node, reported) in &leader_view.nodes {
@@ -250,6 +265,7 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
             let changed = metadata.assignment_changed_at(node, *id);
             if changed.is_some_and(|changed| reported.installed_revision < changed)
                 || held.epoch > shard.epoch
+                || brought::is_spared(metadata, node, reported, held)
             {
                 continue;
             }

@@ -14,11 +14,12 @@ use ruvector_cluster_protocol::wire::{
 use super::decide::{is_settled, is_swap, migrations, plan_options};
 use super::splits::is_dividing;
 use crate::leader_view::{LeaderView, Now};
+use crate::metadata::brought::Start;
 use crate::metadata::view::{awaited, time};
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow};
 use crate::migration::{self, Lacking, Parties, Slots, Turn};
 use crate::placement::{self, Explained, Planned, Room};
-use crate::text::{bytes, bytes_needed, reword_stored};
+use crate::text::{bytes, bytes_needed, reword_stored, some};
 
 /// Explains `shard` using the plan that the coordinator would make now. Returns `None` if there is no such shard. Without
 /// `leader_view`, which only the leader has, sizes are unknown.
@@ -114,6 +115,7 @@ impl Case<'_> {
         if !self.explained.assigned.is_empty() {
             waits.extend(self.settling());
         }
+        waits.extend(self.brought_along());
         if let Some(first) = self.explained.next.first().filter(|_| !self.starts()) {
             self.holds(first, &mut waits);
         }
@@ -137,6 +139,31 @@ impl Case<'_> {
         let may_migrate = !self.metadata.is_suspended() && !self.metadata.paused();
         let planned = &self.explained.planned;
         may_migrate && migrations(self.metadata, self.view, planned, self.now).iter().any(is_own)
+    }
+
+    /// Returns what the shard waits for because of copies that nodes have brought along, or may have.
+    fn brought_along(&self) -> Option<Reason> {
+        let mut awaited = super::brought::awaited(self.metadata, self.view, self.now);
+        match self.metadata.start_of_shard(self.row) {
+            Start::Waits(wait) => return Some(reason("brought_along", wait.to_string())),
+            Start::On(holders) if awaited.is_empty() => {
+                let detail = format!(
+                    "the shard is about to start from a copy that was brought along, on {}",
+                    some(holders)
+                );
+                return Some(reason("brought_along", detail));
+            }
+            Start::On(_) | Start::Anywhere => {}
+        }
+        let target = self.pending.filter(|row| row.phase == Phase::Queued).and_then(|row| row.to.as_ref());
+        // Only the leader knows who has sent a list.
+        let is_leader = |node: &NodeId| self.view.liveness.silence_ms(node, self.now.boot_ms).is_some();
+        awaited.retain(|node| is_leader(node) && (self.row.primary.is_none() || target == Some(*node)));
+        let detail = format!(
+            "the leader has yet to record which copies these nodes brought along: {}",
+            some(&awaited)
+        );
+        (!awaited.is_empty()).then(|| reason("copies_unlisted", detail))
     }
 
     fn settling(&self) -> Option<Reason> {

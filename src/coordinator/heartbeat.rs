@@ -68,7 +68,8 @@ impl<'a> Heartbeat<'a> {
     pub fn new(state: &Metadata, node: &'a NodeId, mut request: FullHeartbeat, received: Now) -> Self {
         let stored = request.collections.iter().flat_map(|report| &report.stored);
         let purged = stored.filter(|stored| state.has_purged(**stored)).map(|stored| stored.id).collect();
-        let report = NodeReport::take_from(&mut request, state, received.boot_ms);
+        let mut report = NodeReport::take_from(&mut request, state, received.boot_ms);
+        report.new_store_since_ms = state.has_new_store(node).then_some(received.boot_ms);
         let trouble = Some(bounded_trouble(state, std::mem::take(&mut request.trouble)));
         Self { node, received, request, report, trouble, purged, edited_labels: state.edited_labels(node) }
     }
@@ -77,7 +78,10 @@ impl<'a> Heartbeat<'a> {
     fn record_copies(&self, state: &Metadata, view: &mut LeaderView) -> bool {
         let Self { node, request, received, .. } = self;
         // A restored cluster may lack shards that were split off after its backup.
-        let lists_unknown = state.is_suspended() && !request.partial && self.report.splits.is_some();
+        let may_be_split = state.is_suspended() && self.report.splits.is_some();
+        // A node may bring along a copy with any id.
+        let may_bring = state.has_new_store(node) || state.adopts_shards();
+        let lists_unknown = !request.partial && (may_be_split || may_bring);
         let id_bound = if lists_unknown { u32::MAX } else { state.shard_id_bound() };
         let is_incomplete = view.record_heartbeat(node, request, id_bound, received.wall_ms);
         view.observe_load(state, node, received.boot_ms);
@@ -193,6 +197,8 @@ pub fn handle_heartbeat(
     // This compares with the previous heartbeat, so it comes first.
     let may_end_handover = view.may_complete_migration(heartbeat.node, &heartbeat.request)
         && state.active_migrations().any(|row| row.phase == Phase::HandingOver);
+    let is_first_list =
+        state.has_new_store(heartbeat.node) && heartbeat.request.lists_copies() && !heartbeat.request.partial;
     let want_all = heartbeat.record_copies(state, view);
     heartbeat.record_checkpoints(state, view, observed);
     // For a new incarnation, this creates the lease entry that holds the report.
@@ -221,7 +227,11 @@ pub fn handle_heartbeat(
         response,
         grant,
         has_new_trouble,
-        wakes_driver: has_new_trouble || grant == Grant::Returning || may_suspect || may_end_handover,
+        wakes_driver: has_new_trouble
+            || grant == Grant::Returning
+            || may_suspect
+            || may_end_handover
+            || is_first_list,
     })
 }
 

@@ -85,10 +85,11 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
         if state.min_in_sync_of(shard) as usize >= state.replication_factor_of(shard) {
             let lower =
                 if state.min_in_sync_of(shard) > 1 { "lower its min_in_sync" } else { "accept the outage" };
-            let detail = format!(
-                "{}. Raise the collection's replication_factor, or {lower}",
-                describe(state, &shortfall)
-            );
+            let remedy = match state.attached_storage() {
+                Some(_) => "Drain the server instead",
+                None => "Raise the collection's replication_factor",
+            };
+            let detail = format!("{}. {remedy}, or {lower}", describe(state, &shortfall));
             return StopSafety::new("no_spare_copy", detail);
         }
         let code = match () {

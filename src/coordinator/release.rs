@@ -104,7 +104,8 @@ pub(super) fn first_copies<'a>(
     planned: &'a [NodeId],
 ) -> Option<&'a [NodeId]> {
     let written = |node: &NodeId| {
-        view.held(node, shard.id).filter(|held| has_rows(held)).map(|held| (held.epoch, held.position))
+        let own = view.held(node, shard.id).filter(|_| state.brought_copy(shard.id, node).is_none());
+        own.filter(|held| has_rows(held)).map(|held| (held.epoch, held.position))
     };
     if !shard.is_released() {
         // The node that got its rows back may have failed before it initialized the shard.

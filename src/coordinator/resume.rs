@@ -107,7 +107,8 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
         if has_reported(&row) {
             plan.heard.push(HeardNode { node: row.id.clone(), incarnation: row.incarnation });
             heard.insert(&row.id);
-            for held in copies_after_cuts(metadata, leader_view, &row.id) {
+            let listed = copies_after_cuts(metadata, leader_view, &row.id).into_iter();
+            for held in listed.filter(|held| !is_still_brought(metadata, &row.id, held)) {
                 copies.entry(held.id).or_default().push(ReportedCopy { node: &row.id, held });
             }
         } else if without.contains(&row.id) {
@@ -125,6 +126,7 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
         // The data nodes' record may show that the shard was initialized after the backup.
         let is_recovered = metadata.named_collection_of(row.id).is_some_and(|of| of.is_initialized);
         if (row.was_opened() || is_recovered || !metadata.cuts_of(row.id).is_empty())
+            && !metadata.has_shared_storage()
             && reported.iter().all(|reported| reported.held.filling || !is_current(reported.held))
         {
             plan.unheld.push(row.id);
@@ -138,6 +140,14 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
         ));
     }
     plan
+}
+
+/// Returns whether the node brought this copy along, and has not written to it since. Its position then says nothing about the
+/// shard's own copies.
+fn is_still_brought(metadata: &Metadata, node: &NodeId, held: &HeldShard) -> bool {
+    let position = Position { epoch: held.epoch, n: held.position };
+    metadata.keeps_brought(held.id, node)
+        && metadata.brought_copy(held.id, node).is_some_and(|copy| copy.position == position)
 }
 
 fn choice(

@@ -15,7 +15,7 @@ pub(crate) const RESTORE_ADVICE: &str = "With a backup, run `vector-node restore
 
 /// Iterates over the active collections with the time of their last backup. Empty while the cluster can't record backups.
 pub(crate) fn last_backups(state: &Metadata) -> impl Iterator<Item = (Arc<CollectionRow>, Option<Time>)> {
-    let is_recorded = state.command_version() >= RECORDS_BACKUPS;
+    let is_recorded = records_backups(state);
     in_use(state).filter(move |row| is_recorded && row.state() == CollectionState::Active).map(move |row| {
         let at = view::collections::last_backup_at(state, row.id);
         (row, at)
@@ -27,7 +27,12 @@ pub(crate) fn summary(state: &Metadata) -> Option<DataBackups> {
     let mut summary = DataBackups::default();
     summary.oldest_at = last_backups(state).filter_map(|(_, at)| at).min();
     summary.missing = last_backups(state).filter(|(_, at)| at.is_none()).count() as u64;
-    (state.command_version() >= RECORDS_BACKUPS).then_some(summary)
+    records_backups(state).then_some(summary)
+}
+
+/// Attached servers back up their own storage.
+fn records_backups(state: &Metadata) -> bool {
+    state.command_version() >= RECORDS_BACKUPS && state.attached_storage().is_none()
 }
 
 /// Says how to restore the rows that `node` has lost of `shard`. Returns `None` if its kind has no such command.

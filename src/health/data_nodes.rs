@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{CopyFault, Intent};
+use ruvector_cluster_protocol::wire::{CopyFault, Intent, Phase};
 
 use super::Remedy;
 use super::collections::{self, is_active, naming};
@@ -16,6 +16,11 @@ use crate::leader_view::{Cause, LeaderView};
 use crate::metadata::{Metadata, NodeRow, ShardRow};
 use crate::placement::Room;
 use crate::text::{percent, share, some};
+
+/// How the sidecar of an attached server begins the errors that abort a migration.
+const TASK_ERRORS: [&str; 3] = ["load failed: ", "open failed: ", "flush failed: "];
+/// How long such an error is shown, in log time.
+const TASK_ERROR_MS: u64 = 600_000;
 
 /// Returns the findings about faults and full disks of data nodes.
 pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
@@ -29,6 +34,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     let full = over_watermark(state, leader_view, &targets);
     let blockers = &Blockers::new(state, &targets, full.as_slice());
     all.extend(failing(state, leader_view, blockers));
+    all.extend(failed_tasks(state));
     let cut_off = unreachable(state, leader_view).into_iter().chain(cut_off(state, leader_view));
     all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blockers)));
     all.extend(broken_links(leader_view));
@@ -171,6 +177,27 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
     by_cause.into_iter().map(finding).collect()
 }
 
+/// Returns the notice for the shards whose last migration an attached server has failed. The abort retires the target's copy, so
+/// no heartbeat keeps reporting that error.
+fn failed_tasks(state: &Metadata) -> Option<Finding> {
+    state.attached_storage()?;
+    let last: BTreeMap<ShardId, _> = state.migrations().map(|row| (row.shard, row)).collect();
+    let failed = last.values().filter_map(|row| {
+        let (to, error) = (row.to.as_ref()?, row.error.as_ref()?);
+        let is_recent = state.log_time_ms().saturating_sub(row.updated_ms) < TASK_ERROR_MS;
+        let is_from_task = TASK_ERRORS.iter().any(|start| error.starts_with(*start));
+        (row.phase == Phase::Aborted && is_recent && is_from_task)
+            .then(|| (row.shard, format!("shard {} to {to} ({error})", row.shard)))
+    });
+    let (shards, texts): (Vec<ShardId>, Vec<String>) = failed.unzip();
+    let command = format!("shards explain {}", shards.first()?);
+    let detail = format!("migrations that an attached server has failed: {}", some(texts));
+    Some(
+        Finding::new(Healthy, "migrations_failed", detail)
+            .remedy("See the servers' logs. To see the shard", &command),
+    )
+}
+
 fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let nodes = leader_view.conditions(state).nodes(Cause::Unreachable).filter_map(|(node, condition)| {
         Some((node, format!("{node} at {} (tried by {})", state.node(node)?.addr, some(condition.reports()))))
@@ -234,10 +261,11 @@ fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> 
     // A drained node is not expected to return.
     nodes.retain(|node| state.node(node).is_some_and(|row| row.intent != Intent::Drained));
     nodes.first()?;
-    let detail = format!(
-        "data nodes that were stopped and have not restarted: {}; start them again before you stop others",
-        some(&nodes)
-    );
+    let what = match state.attached_storage() {
+        Some(_) => "attached servers that no longer poll their sidecar, or whose sidecar was stopped",
+        None => "data nodes that were stopped and have not restarted",
+    };
+    let detail = format!("{what}: {}; start them again before you stop others", some(&nodes));
     let held = collections::on_nodes(state, &nodes).into_iter().filter_map(|id| state.collection(id));
     let mut settings = held.filter(|row| !row.is_dropped).map(|row| row.settings);
     let advice = if settings.any(|own| own.min_in_sync > 1 && own.min_in_sync == own.replication_factor) {

@@ -89,6 +89,7 @@ enum Obstacle {
     Down,
     Unhealthy,
     ZeroCapacity,
+    Brought,
     HasCopy,
 }
 
@@ -107,6 +108,7 @@ impl Obstacle {
                 "Nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
             }
             Self::ZeroCapacity => "Nodes with capacity 0",
+            Self::Brought => "Nodes that brought their own copy along (see `health`)",
             Self::HasCopy => "Nodes that already have a copy",
         }
     }
@@ -207,6 +209,7 @@ impl<'a> Shortage<'a> {
     fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> Obstacle {
         match node.intent {
             _ if shard.role_of(&node.id).is_some() => Obstacle::HasCopy,
+            _ if self.state.keeps_brought(shard.id, &node.id) => Obstacle::Brought,
             _ if self.state.exclusion(self.state.collection_of(shard.id), node).is_some() => {
                 Obstacle::Excluded
             }
@@ -336,6 +339,7 @@ impl<'a> Shortage<'a> {
             | Obstacle::Down
             | Obstacle::Unhealthy
             | Obstacle::ZeroCapacity
+            | Obstacle::Brought
             | Obstacle::HasCopy => plain(node, tally),
         };
         format!("{}: {}", obstacle.describe(), listed(nodes.iter().map(entry), nodes.len()))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CollectionState, ShardCounts, ShardStatus};
@@ -65,6 +66,11 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
             finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
         );
     }
+    if state.attached_storage() == Some(AttachedStorage::Shared) {
+        let advice = "The data is in shared storage, and any server takes these shards over. Start one, or end a drain or a \
+                      maintenance. To see the servers";
+        return Some(finding.remedy(advice, "nodes list"));
+    }
     let stray = match state.has_named_only_nodes() && affected.rows().any(|row| row.id.is_default()) {
         true => " If `default` is empty and not needed, `nodes remove` of its nodes releases it.",
         false => "",
@@ -79,6 +85,9 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
 
 fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> Option<Finding> {
     let finding = affected.finding(state, Unavailable, "shards_unassigned", "no initialized primary yet")?;
+    if let Some(waiting) = super::brought::waiting(state, &finding) {
+        return Some(waiting);
+    }
     if let Some(initializing) = initializing(state, &finding, affected.total()) {
         return Some(initializing);
     }

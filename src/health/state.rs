@@ -58,6 +58,7 @@ pub(crate) fn assess(
     health.extend(paused(state));
     health.extend(maintenance_queued(state));
     health.extend(super::drains::unexpected(state));
+    health.extend(super::brought::unused(state));
     health.extend(without_quorum_unset(state));
     health
         .extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
@@ -101,7 +102,12 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
     let finding = Finding::new(status, "nodes_down", format!("data nodes down: {names}"));
     let finding = finding.about(down.iter().map(|row| &row.id));
     let addresses = some(down.iter().map(|row| format!("{} at {}", row.id, row.addr)));
-    let start = format!("Check the network of {addresses}, or start or resume them if they have stopped");
+    let start = match state.attached_storage() {
+        Some(_) => format!(
+            "Check that the servers {addresses} run and poll their sidecars, and that those reach the control nodes"
+        ),
+        None => format!("Check the network of {addresses}, or start or resume them if they have stopped"),
+    };
     let remove = |finding: Finding, advice: &str| match down.len() {
         ..=MAX_NAMED => finding.remedy_for_nodes(advice, "nodes remove"),
         _ => finding.remedy(advice, "nodes remove --dead"),

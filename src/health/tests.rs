@@ -1,3 +1,4 @@
+mod attached;
 mod bounds;
 mod collections;
 mod control_faults;

@@ -13,6 +13,8 @@
 //! through `Tx::event` and `reject`. Never change those, since they are part of the state and of its hash. To
 //! improve one's wording, add a template to `src/text/stored/templates.rs`, which rewords it only for display.
 
+mod attached;
+mod brought;
 mod checkpoints;
 mod collections;
 mod commit;
@@ -24,6 +26,7 @@ mod members;
 mod migrations;
 mod node_effects;
 mod nodes;
+mod profile;
 mod recovery;
 mod registration;
 mod reports;
@@ -49,6 +52,7 @@ use super::effects::Effects;
 use super::entry::{LogEntry, Op};
 use super::node::NodeRow;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
+use super::profile::NodeProfile;
 use super::rows::{Layout, RowId, combined};
 use super::state::Metadata;
 use tx::{About, Tx};
@@ -79,7 +83,8 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection. It has the time
 ///   of each collection's last backup.
 /// - Version 11: the failure timeout can change. A removed node's store is remembered, and expired tokens make room for new ones.
-///   A request for maintenance waits for a grant. A slow data node can be set aside.
+///   A request for maintenance waits for a grant. A slow data node can be set aside. Data nodes register with a profile, and
+///   may be attached servers. The copies that a new store brings along are kept.
 pub const COMMAND_VERSION: u32 = 11;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
@@ -144,6 +149,7 @@ fn apply_unchecked(
     // Rows get their revisions only at the commit. Other operations return no stored rows.
     let result = match entry.op {
         Op::Command(_)
+        | Op::RegisterNode(_)
         | Op::Collection(
             CollectionCommand::Register { .. }
             | CollectionCommand::RegisterKind { .. }
@@ -197,11 +203,13 @@ impl Tx<'_> {
     /// Raises the command version. The rules of a version take effect with its first command.
     fn adopt(&mut self, version: u32) {
         if version > self.state.command_version() {
+            let old_version = self.state.command_version();
             self.state.command_version = version;
             self.upgraded = true;
             let detail = format!("commands are applied by the rules of version {version}");
             self.event("upgraded", About::default(), detail);
             self.default_settings();
+            self.mark_new_stores(old_version);
         }
     }
 
@@ -226,6 +234,9 @@ impl Tx<'_> {
             Op::SettleTimeout(command) => self.settle_timeout(command).map(done),
             Op::GrantMaintenance(command) => self.grant_maintenance(command).map(done),
             Op::SlowNode(command) => self.change_slow_node(command).map(done),
+            Op::RegisterNode(command) => self.register_store(command),
+            Op::TakeOver(all) => self.take_over_all(all),
+            Op::Brought(command) => self.change_brought(command).map(done),
             Op::Split(command) => self.run_split(command),
             Op::RecordStart(command) => {
                 self.record_start(command);
@@ -241,7 +252,7 @@ impl Tx<'_> {
         let done = |()| Answer::Done;
         match command {
             Command::Found { cluster_id, settings } => self.found(cluster_id, settings).map(done),
-            Command::Register(register) => self.register_without_support(register),
+            Command::Register(register) => self.register_node(register, &NodeProfile::default()),
             Command::PatchNode { node, if_match, patch } => self.patch_node(node, *if_match, patch),
             Command::DeleteNode { node, if_match } => self.delete_node(node, *if_match).map(done),
             Command::SetIntent { node, if_match, wish } => self.set_intent(node, *if_match, *wish),

@@ -41,13 +41,15 @@
 //! 11. A shard's epoch never decreases. A change of primary raises the epoch. Such a change also raises the `assigned_revision`
 //!     of the old primary's node. Despite its name, that field is the last revision in which the node lost a primary role.
 //! 12. A change of the in-sync set raises the set's version.
-//! 13. A new primary was in sync before the command, with four exceptions:
+//! 13. A new primary was in sync before the command, with five exceptions:
+//!     - This node took the shard over in shared storage, and no other member of the in-sync set is alive.
 //!     - An operator forced this copy to become primary.
 //!     - The shard is initializing.
 //!     - The old primary restarted, and gave up its role because this copy has later writes.
 //!     - This copy was chosen when the cluster resumed after a restore.
 //! 14. At least one member of the in-sync set stays in the set. From command version 2 on, declaring a node down removes no
-//!     member at all. The whole set may be replaced in only four cases:
+//!     member at all. The whole set may be replaced in only five cases:
+//!     - The shard is taken over, as in 13.
 //!     - The shard is released.
 //!     - The shard is initializing.
 //!     - An operator forced a copy to become primary.
@@ -85,6 +87,15 @@
 //! Invariants of slow nodes:
 //!
 //! 24. At most one node is set aside.
+//!
+//! Invariants of attached servers:
+//!
+//! 25. If one node is an attached server, all are, and have the same storage. The settings suit that storage.
+//!
+//! Invariants of copies that were brought along:
+//!
+//! 26. Such a copy is on a registered node, and is recorded once. That node has no role in the shard, not even `retiring`, unless
+//!     the shard is initializing with that node as its primary. Such records exist only from command version 11 on.
 
 mod collections;
 mod derived;
@@ -100,6 +111,8 @@ use ruvector_cluster_protocol::wire::Intent;
 pub(super) use step::check_operation;
 pub use step::check_step;
 
+use super::attached::Unsupported;
+use super::brought::KNOWS_BROUGHT;
 use super::effects::{Effects, Modified};
 use super::entry::Op;
 use super::node::NodeRow;
@@ -152,6 +165,8 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     collections::check_backups(state, &mut findings);
     check_removals(state, &mut findings);
     check_maintenance(state, &mut findings);
+    check_attached(state, &mut findings);
+    check_brought(state, &mut findings);
     let aside = state.tables.set_aside.iter().filter(|(node, _)| state.is_set_aside(node)).count();
     findings.require(aside <= 1, 24, || format!("{aside} nodes are set aside"));
     findings.0
@@ -166,6 +181,37 @@ fn check_removals(state: &Metadata, findings: &mut Findings) {
     let is_known = state.command_version() >= REMEMBERS_REMOVALS || notices.len() + stores == 0;
     findings.require(is_known && stores <= MAX_REMOVED_STORES, 22, || {
         format!("the state has {stores} removed stores in command version {}", state.command_version())
+    });
+}
+
+fn check_attached(state: &Metadata, findings: &mut Findings) {
+    let storage = state.attached_storage();
+    for row in state.nodes() {
+        let own = state.storage_named(state.kind_of(&row.id));
+        findings.require(own == storage, 25, || format!("{} has {own:?} beside {storage:?}", row.id));
+    }
+    let unsupported = storage
+        .and_then(|storage| Unsupported::among(storage, state.replication_setting(), state.min_in_sync()));
+    findings.require(unsupported.is_none(), 25, || format!("{storage:?} has {unsupported:?}"));
+}
+
+fn check_brought(state: &Metadata, findings: &mut Findings) {
+    for (shard, copies) in state.tables.brought.iter() {
+        let is_sorted = !copies.is_empty() && copies.windows(2).all(|pair| pair[0].node < pair[1].node);
+        findings.require(is_sorted, 26, || format!("shard {shard} has the brought copies {copies:?}"));
+    }
+    for (shard, copy) in state.all_brought() {
+        let node = &copy.node;
+        let initializes =
+            state.shard(shard).is_some_and(|row| row.founding && row.primary.as_ref() == Some(node));
+        let holds = state.node(node).is_some() && (initializes || state.role_of(shard, node).is_none());
+        findings.require(holds, 26, || {
+            format!("{node} brought shard {shard}, but is removed or has a role in it")
+        });
+    }
+    let rows = state.tables.brought.len() + state.tables.new_stores.len() + state.tables.former_stores.len();
+    findings.require(rows == 0 || state.command_version() >= KNOWS_BROUGHT, 26, || {
+        format!("command version {} knows no copies that were brought along", state.command_version())
     });
 }
 

@@ -61,7 +61,7 @@ impl Metadata {
         declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
     }
 
-    /// Returns the state without its checkpoints and start reports, which can differ between states of the same revision.
+    /// Returns the state without its checkpoints, start reports and new stores, which can differ between states of the same revision.
     #[must_use]
     pub fn without_checkpoints(&self) -> Self {
         let mut state = self.clone();
@@ -69,6 +69,7 @@ impl Metadata {
         state.tables.stores = self.tables.stores.emptied();
         state.tables.fenced = self.tables.fenced.emptied();
         state.tables.restarts = self.tables.restarts.emptied();
+        state.tables.new_stores = self.tables.new_stores.emptied();
         state
     }
 }

@@ -8,12 +8,15 @@
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::apply::COMMAND_VERSION;
+use super::attached::TakeOver;
+use super::brought::BroughtCommand;
 use super::checkpoints::RaiseCheckpoints;
 use super::collections::CollectionCommand;
 use super::command::{Change, Command, RequestKey};
 use super::integrity::IntegrityChange;
 use super::maintenance::GrantMaintenance;
 use super::members::RecordMembers;
+use super::profile::RegisterNode;
 use super::recovery::RecoveryCommand;
 use super::restarts::RecordStart;
 use super::runtime_settings::SettingsCommand;
@@ -49,6 +52,12 @@ pub enum Op {
     GrantMaintenance(GrantMaintenance),
     /// Sets a slow data node aside, or readmits it.
     SlowNode(SlowNodeCommand),
+    /// Registers a data node. It supersedes the registrations in `Command` and `Collection`.
+    RegisterNode(RegisterNode),
+    /// Gives shards in shared storage a new primary, after all their holders have failed.
+    TakeOver(Vec<TakeOver>),
+    /// Records the copies that data nodes have brought along, or ends such records.
+    Brought(BroughtCommand),
     /// Splits a shard.
     Split(SplitCommand),
     /// Records damaged data, or starts or ends a verification.

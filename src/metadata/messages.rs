@@ -6,13 +6,16 @@
 //!
 //! Command versions 1 to 7 store sentences instead. Those are frozen, and `text/stored.rs` rewords them.
 
+mod brought;
 mod collections;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId, Thousandths};
 use serde::{Deserialize, Serialize};
 
+pub(super) use brought::{BroughtMessage, BroughtReason};
 pub(super) use collections::{CollectionMessage, CollectionReason};
 
+use super::attached::Unsupported;
 use super::integrity::UnresolvedRows;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 use super::slow_nodes::Obstacle;
@@ -30,6 +33,7 @@ pub(super) enum Message {
     MaintenanceGranted { node: NodeId },
     NodeSetAside { node: NodeId, wait_ms: u64 },
     NodeReadmitted { node: NodeId, obstacle: Option<Obstacle> },
+    TakenOver { from: NodeId, to: NodeId },
     SettingsChanged,
     TimeoutSettled { timeout_ms: u64, except_nodes: usize },
     VerificationStarted { id: Revision },
@@ -39,6 +43,7 @@ pub(super) enum Message {
     RowsLost { rows: u64, ids: String },
     RowsDiffer { rows: u64, ids: String },
     RowsResolved { lost: u64, differing: u64 },
+    Brought(BroughtMessage),
     Collection(CollectionMessage),
 }
 
@@ -76,6 +81,9 @@ impl Message {
                     .map_or("no primary waits for it any more".to_owned(), Obstacle::to_string);
                 ("node_readmitted", format!("{node} is no longer set aside, because {why}"))
             }
+            Self::TakenOver { from, to } => {
+                ("failover", format!("{to} takes over from {from} in shared storage"))
+            }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::TimeoutSettled { timeout_ms, except_nodes } => {
                 let mut text = format!("the failure timeout of {timeout_ms} ms is in force");
@@ -105,6 +113,7 @@ impl Message {
             Self::RowsResolved { lost, differing } => {
                 ("rows_resolved", format!("rows left: {lost} lost, {differing} differing"))
             }
+            Self::Brought(message) => message.render(),
             Self::Collection(message) => message.render(),
         }
     }
@@ -126,6 +135,10 @@ pub(super) enum Reason {
     PartitionsUnreported { shard: ShardId },
     CopyNeeded { node: NodeId, shard: ShardId },
     NotSetAside { node: NodeId, obstacle: Obstacle },
+    OtherStorage { kind: Option<String>, other: NodeId, its_kind: Option<String> },
+    NotForAttached(Unsupported),
+    NoTakeOver { shard: ShardId, to: NodeId },
+    Brought(BroughtReason),
     Collection(CollectionReason),
 }
 
@@ -191,9 +204,25 @@ impl Reason {
             Self::NotSetAside { node, obstacle } => {
                 (Conflict, format!("{node} can't be set aside: {obstacle}"))
             }
+            Self::OtherStorage { kind, other, its_kind } => {
+                (Invalid, other_storage(kind.as_deref(), other, its_kind.as_deref()))
+            }
+            Self::NotForAttached(what) => (Invalid, what.sentence().to_owned()),
+            Self::NoTakeOver { shard, to } => (Conflict, format!("{to} may not take over shard {shard}")),
+            Self::Brought(reason) => reason.render(),
             Self::Collection(reason) => reason.render(),
         }
     }
+}
+
+fn other_storage(kind: Option<&str>, other: &NodeId, its_kind: Option<&str>) -> String {
+    let named = |kind: Option<&str>| kind.map_or("no kind".to_owned(), |kind| format!("the kind {kind:?}"));
+    format!(
+        "this data node has {}, but {other} is registered with {}. Attached servers need a cluster of their own, in which all \
+         have the same `--storage`. Check this node's flags and coordinators",
+        named(kind),
+        named(its_kind)
+    )
 }
 
 /// Inside the state machine, and so in a cached outcome, `detail` holds the reason as JSON. Released answers

@@ -4,12 +4,13 @@
 //! this rule for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
 //! (`liveness/conditions.rs`).
 //!
-//! The rule has three exceptions:
+//! The rule has four exceptions:
 //!
 //! - If a primary's copy is lost and no other candidate is left, an in-sync copy on a down node is promoted.
 //! - A restarted primary may give up its role to a replica that has later writes, even if that replica is not in sync
 //!   (`apply/checkpoints.rs`).
 //! - An operator may force a copy to become primary. The operator thereby accepts the loss of any writes that this copy lacks.
+//! - In shared storage, any live node may take over a shard that has no such copy (`attached.rs`).
 
 use ruvector_cluster_protocol::ids::NodeId;
 

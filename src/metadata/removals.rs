@@ -26,6 +26,9 @@ pub(super) struct RemovedStore {
     pub(super) node: NodeId,
     /// In log time.
     pub(super) at_ms: u64,
+    /// Whether it may have copies that it brought along. If it returns, it is then a new store again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_brought: bool,
 }
 
 /// Why a node is drained, although no operator has drained it with its current store.

@@ -243,6 +243,10 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
             .maintenance_queue
             .map(|waiting| Waiting { requested: raise.revision(waiting.requested), ..*waiting }),
         maintenance_ends: backup.maintenance_ends.emptied(),
+        // Such a store may have been given copies since, among which the resume must choose.
+        new_stores: backup.new_stores.emptied(),
+        former_stores: backup.former_stores.clone(),
+        brought: backup.brought.clone(),
     }
 }
 

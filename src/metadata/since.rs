@@ -7,6 +7,8 @@
 //! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a
 //! new variant to a new field: other programs construct the released variants, and a new field would break their code.
 
+use super::attached::KNOWS_ATTACHED;
+use super::brought::KNOWS_BROUGHT;
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::collections::{
     CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection,
@@ -20,6 +22,7 @@ use super::integrity::{IntegrityChange, KNOWS_INTEGRITY};
 use super::labels::OWNS_LABELS;
 use super::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
 use super::members::RECORDS_MEMBERS;
+use super::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
 use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
 use super::restarts::{KNOWS_RESTARTS, RecordStart};
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
@@ -95,6 +98,9 @@ impl Op {
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
             Self::Collection(command) => of_collection(command),
+            Self::RegisterNode(RegisterNode { register: _, profile }) => of_profile(profile),
+            Self::TakeOver(_) => KNOWS_ATTACHED,
+            Self::Brought(_) => KNOWS_BROUGHT,
         }
     }
 }
@@ -176,6 +182,13 @@ fn of_collection(command: &CollectionCommand) -> u32 {
         CollectionCommand::ReleaseDefault(_) => RELEASES_DEFAULT,
         CollectionCommand::RecordBackup { id: _, started_ms: _ } => RECORDS_BACKUPS,
     }
+}
+
+fn of_profile(NodeProfile { features, kind: _, named_only: _ }: &NodeProfile) -> u32 {
+    let of_feature = |feature: &Feature| match feature {
+        Feature::Collections | Feature::Partitions => KNOWS_PROFILES,
+    };
+    features.iter().map(of_feature).fold(KNOWS_PROFILES, u32::max)
 }
 
 fn of_register(register: &Register) -> u32 {

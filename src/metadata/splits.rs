@@ -244,7 +244,7 @@ impl Metadata {
 
     /// Returns the id for the next split or collection, unless this generation's ids are used up.
     pub(crate) fn next_shard_id(&self) -> Option<ShardId> {
-        self.unused_shard_ids().next().map(ShardId)
+        self.free_shard_ids().next().map(ShardId)
     }
 
     /// Returns the ids that this generation has yet to give out.

@@ -3,6 +3,8 @@
 //! A new kind of state needs one line in the list below. Storage, snapshots and backups then include it. A
 //! row's key is the table's name, a slash and the encoded key, so a name never changes once it is released.
 //!
+//! A table whose key is a [`NodeId`] belongs to the nodes: a node's rows are deleted with it.
+//!
 //! Nodes, shards, migrations, events and security have their own codecs (`rows.rs`), since their formats are
 //! older than tables. Up to command version 7, the first tables are stored inside those rows
 //! (`rows/combined.rs`).
@@ -14,6 +16,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::brought::BroughtCopy;
 use super::collections::{CollectionRow, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
@@ -47,6 +50,13 @@ macro_rules! tables {
 
             pub(super) fn all(&self) -> impl Iterator<Item = &dyn StoredTable> {
                 [$(&self.$field as &dyn StoredTable),*].into_iter()
+            }
+
+            /// Deletes the rows that belong to a node.
+            #[must_use = "pass the ids to `Tx::changed`, or the rows stay in storage"]
+            pub(super) fn delete_node(&mut self, node: &NodeId) -> Vec<RowId> {
+                let deleted = [$(<$key as TableKey>::of_node(node).and_then(|key| self.$field.delete(&key))),*];
+                deleted.into_iter().flatten().collect()
             }
 
             pub(super) fn named_mut(&mut self, name: &str) -> Option<&mut dyn StoredTable> {
@@ -114,6 +124,12 @@ tables! {
     maintenance_ends: NodeId => u64 = "maintenance_end";
     /// The slow node that is set aside, and those that recently were.
     set_aside: NodeId => AsideRow = "set_aside";
+    /// The nodes whose store is new: its first complete list of copies is not recorded yet.
+    new_stores: NodeId => () = "new_store";
+    /// The store that a node had before its current one, if all copies in it were this cluster's.
+    former_stores: NodeId => String = "former_store";
+    /// The copies that data nodes have brought along, sorted by node. The shard may not exist.
+    brought: ShardId => Vec<BroughtCopy> = "brought";
 }
 
 impl Tables {
@@ -152,6 +168,15 @@ impl<K: TableKey, V: Clone> Table<K, V> {
         self.rows.remove(key).map(|_| self.id(key))
     }
 
+    /// Puts the value, or deletes the row if there is none.
+    #[must_use = "pass the id to `Tx::changed`, or the change is not stored"]
+    pub(super) fn set(&mut self, key: &K, value: Option<V>) -> Option<RowId> {
+        match value {
+            Some(value) => Some(self.put(key.clone(), value)),
+            None => self.delete(key),
+        }
+    }
+
     /// Adds rows to a state that is being loaded or built, and is stored as a whole.
     pub(super) fn fill(&mut self, rows: impl IntoIterator<Item = (K, V)>) {
         rows.into_iter().for_each(|(key, value)| _ = self.rows.insert(key, value));
@@ -184,6 +209,11 @@ impl<V: Clone> Table<(), V> {
 pub(super) trait TableKey: Ord + Clone + Send + Sync + 'static {
     fn encode(&self) -> Vec<u8>;
     fn decode(bytes: &[u8]) -> Option<Self>;
+
+    /// Returns the key of the node's row, if such tables belong to the nodes.
+    fn of_node(_: &NodeId) -> Option<Self> {
+        None
+    }
 }
 
 impl TableKey for () {
@@ -223,6 +253,10 @@ impl TableKey for NodeId {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         Self::new(std::str::from_utf8(bytes).ok()?).ok()
+    }
+
+    fn of_node(node: &NodeId) -> Option<Self> {
+        Some(node.clone())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Builds the planner's input from the replicated state and the leader view. That input is a `Problem`, in which nodes, racks and
 //! shards are identified by plain integers.
 
+mod brought;
 mod classes;
 mod restarts;
 
@@ -115,6 +116,7 @@ impl Built {
         is_measured: impl Fn(&NodeId) -> bool,
     ) -> Self {
         let metadata = source.metadata;
+        source.spare_brought(&nodes, &shards, &mut specs_of_shards);
         let (racks, zone_of_rack, zones) =
             number_racks(metadata.nodes().map(|node| (node.zone.as_deref(), node.rack.as_deref())));
         let is_held_back = is_mass_failure(metadata, source.policy, source.now_ms)

@@ -255,6 +255,14 @@ impl<'a> Describer<'a> {
     pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<Finding> {
         match eligibility(layout, shard, node) {
             Eligibility::Closed => self.use_for(shard, node),
+            Eligibility::Deleting
+                if self.metadata.keeps_brought(self.built.shards[shard], self.name(node)) =>
+            {
+                Some((
+                    "brought_copy",
+                    "brought its own copy of this shard along, which is never overwritten".to_owned(),
+                ))
+            }
             Eligibility::Deleting => {
                 let judgement =
                     self.conditions().check(self.name(node), self.built.shards[shard], Purpose::Receive);
@@ -471,6 +479,7 @@ fn of_many(code: &str) -> &'static str {
         "unreachable" => "are unreachable from other data nodes",
         "no_room" => "have less space available than the copy needs",
         "deleting_copy" => "are still deleting an earlier copy of this shard",
+        "brought_copy" => "brought their own copies of this shard along",
         "failing" => "have failing copies or disks",
         "slow" => "are slow",
         _ => "accept no new copies",

@@ -215,7 +215,9 @@ impl View<'_> {
     /// Describes a shard that no move can relieve, as a phrase without a subject.
     fn overload_advice(&self, id: ShardId) -> String {
         let otherwise = "serve reads from replicas, or give its node more capacity";
-        let advice = if self.metadata.split_of(id).is_some() {
+        let advice = if self.metadata.attached_storage().is_some() {
+            "attached servers can't split it, so give its server more capacity".to_owned()
+        } else if self.metadata.split_of(id).is_some() {
             "it is splitting".to_owned()
         } else if self.has_kept_its_load(id) {
             let unit = if self.metadata.separator_of(id).is_some() { "key or partition" } else { "key" };

@@ -81,6 +81,7 @@ export function healthView(model, status) {
   // Each collection has its own factor.
   const factor = model.hasCollections || health.shards.total === 0 ? "" : ` × ${count(status.replication_factor, "copy", "copies")}`;
   const known = model.live ? "" : ", last known";
+  const attached = model.nodes.values().next().value?.attached;
   return h("div", { key: "health", class: `panel verdict ${tone}` },
     h("div", "summary",
       h("h2", { "aria-live": "polite" }, badge(tone, lost ? `was ${health.status}` : health.status)),
@@ -88,10 +89,10 @@ export function healthView(model, status) {
         [`Data nodes${known}`, `${number(health.healthy_nodes)} of ${number(health.total_nodes)} healthy`],
         [`Shards${known}`, shards ? `${shards} of ${number(health.shards.total)}`
           : `${number(health.shards.total)}${factor}`],
-        [`Vectors${status.vectors ? known : ""}`, vectorsText(status)],
+        attached ? ["Attached storage", attached] : [`Vectors${status.vectors ? known : ""}`, vectorsText(status)],
         ["Migrations", moving.migrations > 0 ? `${number(moving.migrations)} active` : status.paused ? "paused" : "none"],
         ["Metadata backup", status.last_backup_at ? ago(status.last_backup_at, model.now) : "none since start"],
-        ["Data backup", dataBackupsText(model, status)],
+        ["Data backup", !attached && dataBackupsText(model, status)],
       ])),
     health.reasons.map((reason) => finding(model, reason)));
 }

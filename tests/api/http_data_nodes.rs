@@ -1,5 +1,6 @@
 //! Data nodes that speak HTTP without the library, and make the mistakes of a first version.
 
+mod brought;
 mod damage;
 mod partitions;
 mod retries;

@@ -71,6 +71,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/rebalance/resume           operator admin control
     POST   /v1/leader/transfer            operator admin control
     POST   /v1/shards/{id}/force-primary  admin control
+    POST   /v1/nodes/{id}/discard         admin control
     PATCH  /v1/settings                   admin control
     POST   /v1/collections                admin control
     PATCH  /v1/collections/{id}           admin control

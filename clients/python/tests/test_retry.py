@@ -269,6 +269,10 @@ class Arguments(Scripted):
              ("GET", "/v1/migrations?active=true&shard=0&limit=1000&consistency=linearizable", b"", None)),
             (lambda: client.migrate(3, "d2", if_epoch=0), ("POST", "/v1/migrations", b'{"shard":3,"to":"d2","if_epoch":0}', None)),
             (lambda: client.patch_node("d1", rack="", labels={}, if_revision=4), ("PATCH", "/v1/nodes/d1", b'{"rack":"","labels":{}}', '"4"')),
+            (
+                lambda: client.discard_copies("d1", shard=3, accept_data_loss=True),
+                ("POST", "/v1/nodes/d1/discard", b'{"shard":3,"accept_data_loss":true}', None),
+            ),
             (lambda: client.undrain("d1"), ("DELETE", "/v1/nodes/d1/drain", b"{}", None)),
         ]:
             with self.assertRaises(Invalid):

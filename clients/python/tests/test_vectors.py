@@ -150,8 +150,9 @@ class Real(Scripted):
 
     def test_the_examples_of_the_readme_work(self) -> None:
         blocks = (REPOSITORY / "clients" / "python" / "README.md").read_text("utf-8").split("```python\n")
-        # tests/sidecar/test_check.py runs the sidecar's example.
-        for block in (block for block in blocks[2:] if not block.startswith("from ruvector_cluster.sidecar ")):
+        # tests/sidecar/test_check.py runs the sidecar's example, and test_attach.py that of an attached server.
+        tested_elsewhere = ("from ruvector_cluster.sidecar ", "from ruvector_cluster.attach ")
+        for block in (block for block in blocks[2:] if not block.startswith(tested_elsewhere)):
             code, printed = block.split("```")[0], io.StringIO()
             self.assertIn("127.0.0.1:7001", code)
             with contextlib.redirect_stdout(printed):

@@ -5,6 +5,7 @@
 mod attempt;
 mod endpoint;
 mod gateways;
+mod node_list;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -17,7 +18,7 @@ use http::{HeaderMap, Method, StatusCode};
 use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::CollectionId;
-use ruvector_cluster_protocol::wire::{Node, NodeStatus};
+use ruvector_cluster_protocol::wire::NodeStatus;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, TOKEN_VARIABLE};
 use ruvector_cluster_server::raw::BINARY;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +28,7 @@ use attempt::collection_id;
 pub(crate) use endpoint::collection_name;
 pub use endpoint::{Connection, Endpoint};
 use gateways::Gateways;
+pub(crate) use node_list::NodeList;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a retry doubles from the first value to the second.
@@ -188,10 +190,6 @@ impl Client {
     /// # Errors
     /// If no data node responds.
     pub async fn find_data_node(&mut self, partition: Option<&str>) -> Result<(), RequestError> {
-        #[derive(serde::Deserialize)]
-        struct Nodes {
-            nodes: Vec<Node>,
-        }
         let (method, path, body) = self.probe(partition);
         match self.request(method.clone(), &path, body.clone()).await {
             // A control node has no such route, and its certificate is not that of a data node.
@@ -209,7 +207,8 @@ impl Client {
             ) => return Ok(()),
             listed => listed?,
         };
-        let Ok(Nodes { nodes }) = serde_json::from_slice(&listed) else { return Ok(()) };
+        let Ok(listed) = serde_json::from_slice::<NodeList>(&listed) else { return Ok(()) };
+        let nodes = listed.with_rows()?;
         let detail = format!("{} is a control node, and its cluster has no live data node", self.address);
         let mut failure = RequestError::Rejected { status: StatusCode::SERVICE_UNAVAILABLE, detail };
         for node in nodes.into_iter().filter(|node| node.status == NodeStatus::Alive) {

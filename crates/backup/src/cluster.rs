@@ -6,10 +6,9 @@ use ruvector_cluster_protocol::control::{Call, ControlClient, StaleReads};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{Collection, CollectionConfig, CollectionState, Node, NodeStatus};
-use serde::Deserialize;
 use tokio::time::{Duration, Instant};
 
-use crate::client::{Client, Endpoint, RequestError};
+use crate::client::{Client, Endpoint, NodeList, RequestError};
 use crate::kind::{Kind, Layout};
 
 /// The duration of one long poll.
@@ -34,17 +33,13 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn connect(kind: &'static dyn Kind, endpoint: &Endpoint) -> anyhow::Result<Self> {
-        #[derive(Deserialize)]
-        struct Nodes {
-            nodes: Vec<Node>,
-        }
         let client = Client::at(endpoint)?;
         let (control, given) = client.find_control_nodes().await?;
         let mut collections = control.collections().await.context("cannot list the collections")?;
         collections.retain(|one| one.record.state != CollectionState::Dropped);
         collections.retain(|one| one.shards > 0 || !one.record.id.is_default());
-        let listed = control.send::<Nodes>(&Call::get("/v1/nodes").query("limit", 1_000)).await;
-        let mut nodes = listed.context("cannot list the data nodes")?.body.nodes;
+        let listed = control.send::<NodeList>(&Call::get("/v1/nodes").query("limit", 1_000)).await;
+        let mut nodes = listed.context("cannot list the data nodes")?.body.with_rows()?;
         nodes.retain(|node| node.status != NodeStatus::Down);
         if nodes.is_empty() && given.is_none() {
             bail!("the cluster has no live data node: `ruvector-cluster health` shows why");

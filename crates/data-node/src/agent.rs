@@ -58,7 +58,7 @@ use ruvector_cluster_protocol::wire::{
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use collections::{CollectionHost, CollectionShards};
@@ -260,6 +260,8 @@ pub enum AgentError {
 enum SessionEnd {
     /// The control nodes don't know the incarnation any more.
     Unknown,
+    /// The host wants new epochs.
+    Restarted,
     /// The node stops.
     Stopped,
 }
@@ -271,6 +273,10 @@ pub struct Agent {
     host: Arc<dyn ShardHost>,
     /// Set if the node can hold the copies of named collections.
     collections: Option<Arc<dyn CollectionHost>>,
+    /// The kind of a node without named collections.
+    kind: Option<String>,
+    /// Its `notify_waiters` ends the session, so that the node registers again.
+    restart: Arc<Notify>,
     clock: Arc<dyn Clock>,
     lease: LeaseWatch,
     outbox: Outbox,
@@ -318,6 +324,8 @@ impl Agent {
             control,
             host,
             collections: None,
+            kind: None,
+            restart: Arc::default(),
             clock,
             lease,
             outbox,
@@ -340,12 +348,27 @@ impl Agent {
         }
     }
 
+    /// Makes the node register with `kind`, although it holds no named collections.
+    pub(crate) fn of_kind(self, kind: String) -> Self {
+        Self { kind: Some(kind), ..self }
+    }
+
+    /// Returns the signal whose `notify_waiters` makes the node register again.
+    pub(crate) fn restart_signal(&self) -> Arc<Notify> {
+        self.restart.clone()
+    }
+
     /// Registers and runs sessions until `shutdown`, then waits up to 2 s for other nodes to take over. When this returns, the
     /// lease has ended and nothing is served under any assignment, so a process that keeps running may register again.
     ///
     /// # Errors
     /// [`AgentError`]. The process should print it and exit.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), AgentError> {
+        self.run_until(shutdown).await
+    }
+
+    /// Like [`Agent::run`], but may be repeated.
+    pub(crate) async fn run_until(&mut self, shutdown: CancellationToken) -> Result<(), AgentError> {
         let stopped = CancellationToken::new();
         let persisting = self.seen.persist(stopped.clone());
         let serving = async {
@@ -366,7 +389,11 @@ impl Agent {
         let mut outbox = std::mem::take(&mut self.outbox);
         loop {
             match self.session(&mut outbox, shutdown).await? {
-                SessionEnd::Stopped => return Ok(()),
+                SessionEnd::Stopped => {
+                    self.outbox = outbox;
+                    return Ok(());
+                }
+                SessionEnd::Restarted => {}
                 SessionEnd::Unknown => {
                     tracing::warn!(node = %self.config.node, "the control nodes no longer recognize this node's incarnation, registering again")
                 }
@@ -379,6 +406,8 @@ impl Agent {
         outbox: &mut Outbox,
         shutdown: &CancellationToken,
     ) -> Result<SessionEnd, AgentError> {
+        // This receives every signal from now on, so a restart during the registration repeats it.
+        let restarted = self.restart.notified();
         self.lease.reset();
         self.host.pause().await;
         let entering = async {
@@ -418,6 +447,7 @@ impl Agent {
             never = session.log_outages() => match never {},
             never = session.maintain_collections() => match never {},
             ended = session.remember_responses() => ended,
+            () = restarted => Ok(SessionEnd::Restarted),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Internals for `vector-node`, and for the model checker and the simulation in `verify/`. This module is outside the
+//! Internals for this workspace's programs, and for the model checker and the simulation in `verify/`. This module is outside the
 //! compatibility promise: anything in it may change in any release.
 
 use std::collections::BTreeSet;
@@ -16,6 +16,8 @@ pub use crate::gateway::piece::Piece;
 pub use crate::gateway::traffic::RequestKind;
 pub use crate::key_map::KeyMap;
 pub use crate::node::collection_metrics::{RequestMeter, add_memory_shares};
+pub use crate::node::handler_node::HandlerNode;
+pub use crate::node::persisting_host::PersistingHost;
 pub use crate::node::raw_rows::{MissingRow, search_options_of, write_missing};
 use crate::node::{DataNode, ShardStore};
 use crate::replica::Replica;
@@ -60,6 +62,22 @@ pub async fn remove_copies<N: NodeStore>(copies: &Copies<N>, shards: &BTreeSet<S
 /// Makes `node` log the searches that take `threshold_ms` or longer.
 pub fn set_slow_search_ms<S: ShardStore>(node: &DataNode<S>, threshold_ms: u64) {
     node.inner.gateway.slow_search_ms.store(threshold_ms, Ordering::Relaxed);
+}
+
+/// Reads a file that [`write_json`] wrote. Blocks.
+///
+/// # Errors
+/// If the file is missing, unreadable or damaged.
+pub fn read_json<T: serde::de::DeserializeOwned>(file: &std::path::Path) -> std::io::Result<T> {
+    crate::files::read_json(file)
+}
+
+/// Replaces `file` with an object and its checksum, atomically and durably. Calls for one file must not overlap. Blocks.
+///
+/// # Errors
+/// If the file can't be made durable.
+pub fn write_json(file: &std::path::Path, value: &impl serde::Serialize) -> std::io::Result<()> {
+    crate::files::write_json(file, value)
 }
 
 /// The file interface, for the databases of this workspace.

@@ -176,6 +176,42 @@ mutants! {
     UnheardNodeIsHealthy = "unheard-node-is-healthy",
     /// A new leader counts a control node as healthy before it has heard from it.
     UnheardVoterIsHealthy = "unheard-voter-is-healthy",
+    /// A restarted sidecar registers before the grants of its previous process have expired.
+    AttachForgetsEarlierGrants = "attach-forgets-earlier-grants",
+    /// A sidecar registers again, or reports a stop, while its server may hold grants.
+    AttachLeavesWithGrants = "attach-leaves-with-grants",
+    /// An attached server's grant may last longer than the node's lease.
+    AttachOutlastsLease = "attach-outlasts-lease",
+    /// A sidecar accepts a second process of its server while the first may hold grants.
+    AttachAcceptsSecondRun = "attach-accepts-second-run",
+    /// A restarted attached server gets the tokens of its previous process.
+    AttachRunKeepsTokens = "attach-run-keeps-tokens",
+    /// A sidecar hands over before its server has confirmed the revocation.
+    AttachHandsOverUnflushed = "attach-hands-over-unflushed",
+    /// A sidecar reports a copy as lost while its server may hold a grant for it.
+    AttachLostWhileGranted = "attach-lost-while-granted",
+    /// A sidecar grants a copy again in the epoch in which it has reported it as lost.
+    AttachServesAfterLost = "attach-serves-after-lost",
+    /// A sidecar opens and grants a copy that its server no longer lists.
+    AttachIgnoresMissing = "attach-ignores-missing",
+    /// An attached server may write to a local shard that is being transferred.
+    AttachWritesDuringTransfer = "attach-writes-during-transfer",
+    /// The transfer of a local shard starts before its source has flushed.
+    AttachCopiesUnflushed = "attach-copies-unflushed",
+    /// A transfer reuses what an attached server has loaded in an earlier attempt.
+    AttachReusesLoad = "attach-reuses-load",
+    /// An attached server may write to a local shard while another copy is in sync.
+    AttachWritesBesideCopy = "attach-writes-beside-copy",
+    /// A sidecar lets a move finish before its server has opened the shard.
+    AttachBeginsUnopened = "attach-begins-unopened",
+    /// A read-only copy joins the in-sync set before its server has opened it.
+    AttachAdmitsUnopened = "attach-admits-unopened",
+    /// A sidecar grants a local shard before it has persisted the epoch.
+    AttachEpochUnsaved = "attach-epoch-unsaved",
+    /// A sidecar has a copy deleted that the cluster never assigned.
+    AttachDeletesUnknown = "attach-deletes-unknown",
+    /// A sidecar has a local copy overwritten that the cluster never assigned.
+    AttachOverwritesUnknown = "attach-overwrites-unknown",
 }
 
 impl Mutant {

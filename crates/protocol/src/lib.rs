@@ -11,6 +11,7 @@
 //!
 //! The crate does not depend on openraft, sled or axum.
 
+mod attached;
 mod body;
 pub mod causes;
 pub mod chance;
@@ -35,3 +36,9 @@ pub mod wire;
 #[doc(hidden)]
 pub use body::is_plain as is_plain_body;
 pub use body::{BodyError, decode_json_body};
+
+/// For this project's other crates. Any release may change it.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::attached::AttachedStorage;
+}

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use ruvector_cluster_data_node::agent::AgentError;
 use ruvector_cluster_data_node::node::{
-    self, DataDirError, DataNode, NodeConfig, NodeTask, OpenError, SecurityConfig, ShardStore,
+    self, DataDirError, DataNode, NodeConfig, OpenError, SecurityConfig, ShardStore,
 };
 use ruvector_cluster_data_node::security::NodeSecurity;
 use ruvector_cluster_data_node::unstable::set_slow_search_ms;
@@ -68,7 +68,8 @@ pub struct Settings {
     pub config: NodeConfig,
     /// The value of `--slow-search`.
     pub slow_search_ms: Option<u64>,
-    security: SecurityConfig,
+    /// Its security files.
+    pub security: SecurityConfig,
 }
 
 impl Settings {
@@ -124,7 +125,10 @@ pub async fn serve<S: ShardStore>(
     let addr = listener.local_addr().ok().map(tracing::field::display);
     tracing::info!(node = %config.node_id, addr, advertised = %config.addr, "listening");
     let mut listener = StartingListener::new(listener);
-    let opening = listener.answer_probes_during(async { open(config, security, store.await).await });
+    let opening = listener.answer_probes_during(async {
+        let opening = DataNode::<S>::open_secure(config.clone(), security.clone(), store.await);
+        open(&config, &security, opening).await
+    });
     let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
     let (node, task) = opened?;
     if let Some(threshold_ms) = slow_search_ms {
@@ -136,7 +140,8 @@ pub async fn serve<S: ShardStore>(
 }
 
 /// Rewrites a rejected registration to name this program's options instead of the API's fields.
-fn with_option_names(mut error: node::NodeError) -> node::NodeError {
+#[must_use]
+pub fn with_option_names(mut error: node::NodeError) -> node::NodeError {
     const OPTIONS: [(&str, &str); 6] = [
         ("set accept_data_loss", "start the node once with --accept-data-loss"),
         ("field `addr`", "--advertise"),
@@ -153,13 +158,16 @@ fn with_option_names(mut error: node::NodeError) -> node::NodeError {
     error
 }
 
-/// Opens the node. At its first start in a secure cluster, that waits for a certificate.
-async fn open<S: ShardStore>(
-    config: NodeConfig,
-    security: SecurityConfig,
-    store: S::Options,
-) -> Result<(DataNode<S>, NodeTask<S>), ServerError> {
-    has_to_join(&config, &security)?;
+/// Notifies systemd, and opens the node with `opening`. At its first start in a secure cluster, that waits for a certificate.
+///
+/// # Errors
+/// [`ServerError`].
+pub async fn open<T>(
+    config: &NodeConfig,
+    security: &SecurityConfig,
+    opening: impl Future<Output = Result<T, OpenError>>,
+) -> Result<T, ServerError> {
+    has_to_join(config, security)?;
     supervisor::notify_ready();
 
     let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
@@ -170,8 +178,7 @@ async fn open<S: ShardStore>(
         let access = access.display();
         tracing::info!(%access, "systemd copied the access file at this start: restart the unit after changing it");
     }
-    let opening = DataNode::open_secure(config.clone(), security.clone(), store);
-    let is_stuck = || credential.is_some() && has_to_join(&config, &security).unwrap_or(false);
+    let is_stuck = || credential.is_some() && has_to_join(config, security).unwrap_or(false);
     match unless_stuck(opening, is_stuck).await {
         Some(Ok(opened)) => Ok(opened),
         Some(Err(OpenError::Node(error))) => Err(error.into()),

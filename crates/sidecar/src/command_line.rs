@@ -1,13 +1,18 @@
 //! Defines the command line.
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use ruvector_cluster_process::arguments::duration_ms;
-use ruvector_cluster_server::flags::{MEMORY_LIMIT_VARIABLE, label, memory_limit};
+use ruvector_cluster_process::arguments::{duration_ms, listen_address};
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_server::flags::{
+    MEMORY_LIMIT_VARIABLE, advertised_address, coordinator, label, memory_limit,
+};
 
 const MAX_LAYOUT_BYTES: usize = 128;
 const MAX_TIMEOUT_MS: u64 = 24 * 3_600_000;
@@ -20,6 +25,16 @@ The RUST_LOG environment variable sets the filter for the log on stderr. The pro
 
 Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
 running, 2 a bad flag or environment value, or the program can't be started.";
+
+const ATTACH_HELP: &str = "\
+Example:
+  ruvector-sidecar attach --storage shared --node-id d1 --coordinators 127.0.0.1:7000 --data-dir d1 --advertise 10.0.0.5:8080
+
+The server polls `POST /v1/sync` at --listen for the shards that it may serve, and for its tasks. The RUST_LOG environment
+variable sets the filter for the log on stderr.
+
+Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
+running, 2 a bad flag or environment value, or the cluster can't have a server with this --storage.";
 
 const CHECK_HELP: &str = r#"Example:
   echo '{"values": [{"text": "red fox"}, {"text": "red hen"}], "queries": [{"match": "red"}]}' >samples.json
@@ -34,6 +49,9 @@ pub(crate) enum Command {
     /// Run a data node that stores rows, and has a program index them and answer queries
     #[command(after_help = STORE_HELP)]
     Store(Box<StoreFlags>),
+    /// Run a data node for a server that keeps its own storage and clients
+    #[command(after_help = ATTACH_HELP)]
+    Attach(Box<AttachFlags>),
     /// Test a program against the protocol's rules, without a cluster
     #[command(after_help = CHECK_HELP)]
     Check(CheckFlags),
@@ -63,6 +81,52 @@ ruvector_cluster_server::node_options! {
         #[command(flatten)]
         pub program: ProgramFlags,
     }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AttachFlags {
+    /// Where the shards are: in storage that all servers share, on one server's disk, or on several disks and never changed. Must
+    /// be the same on all data nodes.
+    #[arg(long, value_name = "shared|local|read-only", value_parser = storage)]
+    pub(crate) storage: AttachedStorage,
+    /// The node's unique name: 1 to 64 characters from A-Z a-z 0-9 . _ -
+    #[arg(long)]
+    pub(crate) node_id: NodeId,
+    /// The loopback address that the server polls. It has no authentication, so all users of this machine must be trusted.
+    #[arg(long, default_value = "127.0.0.1:7300", value_parser = loopback_address)]
+    pub(crate) listen: SocketAddr,
+    /// A second address, which serves only /livez, /readyz and /metrics, without authentication.
+    #[arg(long, value_parser = listen_address)]
+    pub(crate) probe_listen: Option<SocketAddr>,
+    /// The host:port of the server, for the shard map. Clients and other servers connect to it.
+    #[arg(long, value_parser = advertised_address)]
+    pub(crate) advertise: String,
+    /// Comma-separated host:port addresses of control nodes.
+    #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
+    pub(crate) coordinators: Vec<String>,
+    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
+    /// needs no token, and stays secure without this flag.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) access: Option<PathBuf>,
+    /// The directory for the node's identity and its list of assigned shards. No other node may use it.
+    #[arg(long)]
+    pub(crate) data_dir: PathBuf,
+    /// The node's zone: a failure domain that contains racks.
+    #[arg(long)]
+    pub(crate) zone: Option<String>,
+    /// The node's rack: a failure domain that contains nodes.
+    #[arg(long)]
+    pub(crate) rack: Option<String>,
+    /// The node's weight: its share of shard copies relative to other nodes.
+    #[arg(long, value_parser = Thousandths::parse)]
+    pub(crate) capacity: Option<Thousandths>,
+    /// A label of this node, such as disk=ssd. Placement rules select nodes by their labels. May be repeated.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Lets this data directory replace the node's previous one, even if the server had the last copy of some shards. Stop the
+    /// previous sidecar first, and pass this flag for one start only. Implied by --storage shared.
+    #[arg(long)]
+    pub(crate) accept_data_loss: bool,
 }
 
 #[derive(Debug, Args)]
@@ -96,6 +160,22 @@ pub(crate) struct ProgramFlags {
     /// The program and its arguments, after `--`. No shell interprets them.
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub(crate) command: Vec<OsString>,
+}
+
+fn storage(text: &str) -> Result<AttachedStorage, String> {
+    let storage = AttachedStorage::ALL.into_iter().find(|storage| storage.as_str() == text);
+    storage.ok_or_else(|| "expected shared, local or read-only".to_owned())
+}
+
+fn loopback_address(text: &str) -> Result<SocketAddr, String> {
+    let addr = listen_address(text)?;
+    if !addr.ip().to_canonical().is_loopback() {
+        return Err(
+            "expected a loopback address, since polls are not authenticated; --probe-listen takes any"
+                .to_owned(),
+        );
+    }
+    Ok(addr)
 }
 
 fn layout(text: &str) -> Result<String, String> {

@@ -6,8 +6,11 @@
 //!
 //! Invariant: replication, reads, deletes and repairs never wait for the program. A client's write does: the receiving node's program
 //! validates it, and a primary whose index lags delays it.
+//!
+//! `attach` shares none of that. It coordinates a server that keeps its own storage and clients.
 
 mod api;
+mod attach;
 mod backup;
 mod check;
 mod command_line;
@@ -39,6 +42,9 @@ fn main() -> ExitCode {
     match process::parse(std::env::args_os().collect()) {
         Command::Store(flags) => {
             process::run(|shutdown| node::run(*flags, shutdown), ServerError::is_misconfiguration)
+        }
+        Command::Attach(flags) => {
+            process::run(|shutdown| attach::run(*flags, shutdown), ServerError::is_misconfiguration)
         }
         Command::Check(flags) => check::run(&flags),
         Command::Backup(command) => command.run(&backup::JsonRows),

@@ -25,3 +25,26 @@ fn usage_errors_name_their_cause() {
         assert!(output.status.code() == Some(2) && log.contains(cause), "{flags}: {}: {log}", output.status);
     }
 }
+
+#[test]
+fn attach_usage_errors_name_their_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = silent.local_addr().unwrap();
+    let attach = format!("attach --node-id d1 --coordinators {addr} --data-dir d1");
+    let valid = format!("--storage local --listen 127.0.0.1:0 --advertise {addr}");
+    for (flags, cause) in [
+        ("--storage shared --listen 127.0.0.1:0".to_owned(), "--advertise"),
+        (valid.replace("local", "remote"), "expected shared, local or read-only"),
+        (valid.replace("127.0.0.1:0", "0.0.0.0:0"), "expected a loopback address"),
+        (format!("{valid} --label a=1 --label a=2"), "is given twice"),
+        (format!("{valid} --access missing.json"), "missing.json"),
+        (valid.replace("local", "shared"), "an attached server with --storage local"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ruvector-sidecar"));
+        let output =
+            command.current_dir(&dir).args(attach.split(' ')).args(flags.split(' ')).output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && log.contains(cause), "{flags}: {}: {log}", output.status);
+    }
+}

@@ -7,6 +7,7 @@ use axum::response::Response;
 use http::StatusCode;
 use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::wire::ClusterView;
+use serde::Serialize;
 
 use crate::api::app::App;
 use crate::api::error::{HttpError, bootstrapped};
@@ -14,6 +15,16 @@ use crate::api::handlers::members;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::response::{self, HandlerResult};
 use crate::metadata::Metadata;
+
+/// The response of `GET /v1/cluster`.
+#[derive(Serialize, schemars::JsonSchema)]
+#[schemars(rename = "ClusterView")]
+pub(crate) struct FullClusterView {
+    #[serde(flatten)]
+    view: ClusterView,
+    /// The cluster's command version, which every control node supports. Absent before 0.1.16.
+    command_version: u32,
+}
 
 /// `GET /v1/cluster`.
 pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
@@ -47,7 +58,7 @@ pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Hand
         suspended: state.is_suspended(),
         state_hash,
     };
-    response::ok(state.revision(), &view)
+    response::ok(state.revision(), &FullClusterView { view, command_version: state.command_version() })
 }
 
 /// Returns the XXH64 of the replicated state in hexadecimal. All control nodes have the same hash at the same revision. Excludes

@@ -11,7 +11,9 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use ruvector_cluster_protocol::wire::{DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest};
+use ruvector_cluster_protocol::wire::{
+    DiscardRequest, DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest,
+};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -30,6 +32,7 @@ use crate::coordinator::maintenance::stop_safety;
 use crate::coordinator::{self, release};
 use crate::health::collections::RELEASE_WARNING;
 use crate::health::drain_plan::{self, Undrainable};
+use crate::metadata::brought::BroughtCommand;
 use crate::metadata::{Answer, Command, Metadata, NodeRow, Op, Rejection, RejectionCode, RequestKey, Wish};
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
@@ -223,6 +226,25 @@ pub(crate) async fn end_drain(
     write: Write<NoBody>,
 ) -> HandlerResult {
     set_intent(&app, &write.caller, node_id(&id)?, write.if_match, write.key, Wish::EndDrain).await
+}
+
+/// `POST /v1/nodes/{id}/discard`.
+pub(crate) async fn discard(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    write: Write<DiscardRequest>,
+) -> HandlerResult {
+    let node = node_id(&id)?;
+    if !write.body.accept_data_loss {
+        return Err(HttpError::invalid(
+            "a copy that is discarded may be the only one of its rows: confirm with \"accept_data_loss\": true",
+        ));
+    }
+    let command = Op::Brought(BroughtCommand::Discard { node: node.clone(), shard: write.body.shard });
+    let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
+    let row = app.published().node(&node).cloned();
+    let row = row.ok_or_else(|| HttpError::not_found(format!("data node {node}")))?;
+    node_response(&app, (revision, Answer::Node { node: row }))
 }
 
 /// `POST /v1/nodes/{id}/maintenance`.

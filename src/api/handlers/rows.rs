@@ -40,7 +40,7 @@ pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &Le
         shard.waiting_for.retain(|report| report.report != "done");
         shard.waiting_for.extend(awaited);
     }
-    if newest_copy::may_be_forced(state, row) {
+    if newest_copy::may_be_forced(state, row) || !state.brought_copies(row.id).is_empty() {
         shard.candidates = newest_copy::candidates(state, leader_view, row);
         shard.partial_copies = newest_copy::partial_copies(state, leader_view, row);
         shard.unreported = newest_copy::unreported(state, leader_view, row);
@@ -64,6 +64,7 @@ pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
 pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView, now_ms: u64) -> NodeDetails {
     let mut node = NodeDetails::from(view::node(state, row, soft_fields.soft));
     (node.usage, node.slow) = (soft_fields.usage, soft_fields.slow);
+    node.attached = state.attached_storage().map(|storage| storage.as_str().to_owned());
     node.starting = state.starting(row, now_ms).map(|start| start.progress);
     node.maintenance_until = row.maintenance_until_ms.map(|until_ms| view::time(state.day_ms(until_ms)));
     node

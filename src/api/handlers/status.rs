@@ -36,7 +36,8 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
     status.data_backups = backups::summary(&state);
     status.moving = moving;
     status.moving.migrations = state.active_migrations().count() as u64;
-    if let Some(leader) = members.iter().find(|member| health.leader.as_ref() == Some(&member.id)) {
+    let leader = members.iter().find(|member| health.leader.as_ref() == Some(&member.id));
+    if let Some(leader) = leader.filter(|_| state.attached_storage().is_none()) {
         status.vectors = vector_count::from_leader(&app, leader).await;
     }
     let furthest = members.iter().filter_map(|member| member.matched).max().filter(|_| status.from_leader);

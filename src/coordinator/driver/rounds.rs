@@ -349,9 +349,11 @@ fn log_rejections(op: &Op, outcome: &Outcome) -> usize {
     };
     match &outcome.result {
         Ok(Answer::Coordinated { changes: results }) => {
-            let changes = op.changes().unwrap_or_default().iter().zip(results);
-            let rejected = changes.filter_map(|(change, result)| Some((change, result.as_ref().err()?)));
-            rejected.inspect(|(change, rejection)| log(change, rejection)).count()
+            let rejected =
+                results.iter().enumerate().filter_map(|(at, result)| Some((at, result.as_ref().err()?)));
+            rejected
+                .inspect(|(at, rejection)| log(&op.changes().and_then(|all| all.get(*at)), rejection))
+                .count()
         }
         Ok(_) => 0,
         Err(rejection) => {

@@ -314,6 +314,11 @@ impl World {
         self.leader_view.observe_decision(decision.balancing, decision.load_watch);
         let mut decided = 0;
         for op in decision.ops {
+            if matches!(op, Op::Brought(_)) {
+                self.apply(op);
+                decided += 1;
+                continue;
+            }
             // The tests of splits queue and step them by hand.
             let Some(changes) = op.changes().map(<[Change]>::to_vec) else { continue };
             decided += changes.len();

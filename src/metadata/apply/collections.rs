@@ -2,8 +2,6 @@
 
 mod aliases;
 mod backups;
-mod kinds;
-mod partitions;
 mod purge;
 mod release;
 mod restore;
@@ -19,13 +17,16 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::check_match;
 use super::tx::{About, Tx, cut};
+use crate::metadata::attached::Unsupported;
 use crate::metadata::collections::{
     CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection,
     RELEASES_DEFAULT, Rules, SettingsChange,
 };
 use crate::metadata::events::Edit;
 use crate::metadata::messages::{CollectionMessage, CollectionReason};
+use crate::metadata::profile::{Feature, NodeProfile};
 use crate::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
+pub(super) use validate::check_range;
 pub(crate) use validate::check_row;
 use validate::{MAX_SHARDS, check_name, check_rules, shortened};
 
@@ -48,7 +49,10 @@ impl Tx<'_> {
             CollectionCommand::RecordBackup { id, started_ms } => {
                 self.record_backup(*id, *started_ms).map(done)
             }
-            CollectionCommand::SetAliases(edits) => self.set_aliases(edits).map(done),
+            CollectionCommand::SetAliases(edits) => {
+                self.refuse_if_attached(Unsupported::Collections)?;
+                self.set_aliases(edits).map(done)
+            }
             CollectionCommand::Drop { collection, grace_ms, if_match } => {
                 self.drop_collection(collection, *grace_ms, *if_match).map(named)
             }
@@ -64,16 +68,14 @@ impl Tx<'_> {
             CollectionCommand::PurgeOrphan { id } => self.purge_orphan(*id).map(done),
             CollectionCommand::Restore(records) => self.restore_collections(records).map(done),
             CollectionCommand::RestorePurges(ids) => self.restore_purges(ids).map(done),
-            CollectionCommand::RegisterKind { register, named_only, kind } => {
-                self.check_holds_no_partitions(&register.node)?;
-                self.register_kind(register, *named_only, kind)
-            }
+            CollectionCommand::RegisterKind { register, named_only, kind } => self
+                .register_node(register, &NodeProfile::new(&[Feature::Collections], Some(kind), *named_only)),
             CollectionCommand::Register { register, named_only } => {
-                self.check_holds_no_partitions(&register.node)?;
-                self.register_with_support(register, *named_only)
+                self.register_node(register, &NodeProfile::new(&[Feature::Collections], None, *named_only))
             }
             CollectionCommand::RegisterPartitions { register, named_only, kind } => {
-                self.register_with_partitions(register, *named_only, kind.as_deref())
+                let features = [Feature::Collections, Feature::Partitions];
+                self.register_node(register, &NodeProfile::new(&features, kind.as_deref(), *named_only))
             }
             CollectionCommand::EnablePartitions { node, incarnation } => {
                 self.enable_partitions(node, *incarnation).map(done)
@@ -86,11 +88,12 @@ impl Tx<'_> {
 
     fn create_collection(&mut self, new: &NewCollection) -> Result<CollectionId, Rejection> {
         self.require_serving()?;
+        self.refuse_if_attached(Unsupported::Collections)?;
         self.check_name_is_free(&new.name)?;
         if self.state.named_collections().count() >= MAX_COLLECTIONS {
             return Err(CollectionReason::TooMany { limit: MAX_COLLECTIONS }.into());
         }
-        let unused = self.state.unused_shard_ids();
+        let unused = self.state.free_shard_ids();
         let id = CollectionId(unused.start);
         check_rules(&new.placement)?;
         let mut row = CollectionRow {
@@ -206,6 +209,7 @@ impl Tx<'_> {
         new: CollectionRow,
         change: SettingsChange,
     ) -> Result<(), Rejection> {
+        self.check_attached_settings(change.replication_factor, change.min_in_sync, change.splits)?;
         // First, since the new rules decide how many nodes there are for the factor.
         if new.placement != old.placement {
             let new = CollectionRow { settings: old.settings, ..new };

@@ -89,6 +89,7 @@ fn equal_except_labels(a: &NodeRow, b: &NodeRow) -> bool {
 impl Tx<'_> {
     /// Finishes the command, and returns the rows to store and the changes. Checkpoints are stored but don't count as changes.
     pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
+        self.settle_brought();
         self.drop_unchanged();
         self.record_returns();
         self.record_maintenance_ends();

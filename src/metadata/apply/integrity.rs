@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 
 use super::tx::{About, Tx, cut};
 use super::{MAX_BATCH, bounded};
+use crate::metadata::attached::Unsupported;
 use crate::metadata::integrity::{
     DamageCounts, DamageRecord, DamageRow, IntegrityChange, IntegrityRow, VerificationResult, VerificationRow,
 };
@@ -22,7 +23,10 @@ const MAX_DAMAGED_COPIES: usize = 128;
 impl Tx<'_> {
     pub(super) fn change_integrity(&mut self, change: &IntegrityChange) -> Result<(), Rejection> {
         match change {
-            IntegrityChange::Verify { shard } => self.start_verification(*shard)?,
+            IntegrityChange::Verify { shard } => {
+                self.refuse_if_attached(Unsupported::Verification)?;
+                self.start_verification(*shard)?;
+            }
             IntegrityChange::Finish { id, result } => self.finish_verification(*id, result),
             IntegrityChange::Record { node, incarnation, copies } => {
                 bounded(copies.len(), MAX_BATCH, "copies")?;

@@ -61,14 +61,11 @@ impl Tx<'_> {
         let now_ms = self.now_ms();
         for (id, before) in &self.before.nodes {
             let was_in_maintenance = before.as_ref().is_some_and(|row| row.intent == Intent::Maintenance);
-            let end = match self.state.node(id).map(|row| row.intent) {
-                None => self.state.tables.maintenance_ends.delete(id),
-                Some(intent) if was_in_maintenance && intent != Intent::Maintenance => {
-                    Some(self.state.tables.maintenance_ends.put(id.clone(), now_ms))
-                }
-                Some(_) => continue,
-            };
-            self.rows.extend(end.into_iter().chain(self.state.tables.maintenance_queue.delete(id)));
+            if was_in_maintenance && self.state.node(id).is_some_and(|row| row.intent != Intent::Maintenance)
+            {
+                self.rows.insert(self.state.tables.maintenance_ends.put(id.clone(), now_ms));
+                self.rows.extend(self.state.tables.maintenance_queue.delete(id));
+            }
         }
     }
 }

@@ -86,7 +86,7 @@ impl Tx<'_> {
                 if shard.role_of(to).is_some() {
                     return invalid(format!("{to} has a copy of shard {} already", shard.id));
                 }
-                self.check_takes_copy(shard, to)
+                self.state.check_takes_copy(shard, to)
             }
             // The node lost its copy and became a learner. Refilling it adds no copy to the node.
             (MigrationKind::Add, None, Some(to)) if shard.learners.contains(to) => self.check_readmits(to),
@@ -94,7 +94,7 @@ impl Tx<'_> {
                 if shard.role_of(to).is_some() {
                     return invalid(format!("{to} has a copy of shard {} already", shard.id));
                 }
-                self.check_takes_copy(shard, to)
+                self.state.check_takes_copy(shard, to)
             }
             (MigrationKind::Promote, Some(from), Some(to)) => {
                 if from != primary || to == primary {

@@ -13,7 +13,7 @@ use super::{check_match, reject};
 use crate::metadata::command::Wish;
 use crate::metadata::events::Edit;
 use crate::metadata::location::{PLACE_CHANGED, RECORDS_LOCATIONS, describe_change};
-use crate::metadata::messages::Message;
+use crate::metadata::messages::{BroughtReason, Message};
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
@@ -270,6 +270,9 @@ impl Tx<'_> {
     pub(super) fn delete_node(&mut self, id: &NodeId, if_match: Option<Revision>) -> Result<(), Rejection> {
         let row = self.node(id)?;
         check_match(if_match, row.revision)?;
+        if let Some(shard) = self.claimed_shard(id).filter(|_| !row.is_down()) {
+            return Err(BroughtReason::Awaited { node: id.clone(), shard }.into());
+        }
         let held: Vec<(ShardId, Role)> = self.state.roles_of(id).collect();
         for (shard, _) in &held {
             let shard = self.shard(*shard)?;
@@ -309,15 +312,17 @@ impl Tx<'_> {
         // A node that registers under this name later continues above this incarnation.
         let floor = &mut self.state.head.incarnation_floor;
         *floor = (*floor).max(row.incarnation);
+        let has_brought = self.forget_store(id);
+        let removed = RemovedStore { node: id.clone(), at_ms: self.now_ms(), has_brought };
         self.remove_node(id);
         self.event("node_deleted", About { node: Some(id), ..About::default() }, format!("{id} was deleted"));
         self.clear_key(id);
-        self.remember_removal(&row);
+        self.remember_removal(&row, removed);
         Ok(())
     }
 
     /// Records the store of a deleted node. Forgets the expired records, or else the oldest if the table is full.
-    fn remember_removal(&mut self, row: &NodeRow) {
+    fn remember_removal(&mut self, row: &NodeRow, removed: RemovedStore) {
         if self.state.command_version() < REMEMBERS_REMOVALS {
             return;
         }
@@ -329,11 +334,9 @@ impl Tx<'_> {
             let oldest = stores.iter().min_by_key(|(_, removed)| removed.at_ms);
             forgotten.extend(oldest.map(|(store, _)| store.clone()));
         }
-        let removed = RemovedStore { node: row.id.clone(), at_ms: self.now_ms() };
         let tables = &mut self.state.tables;
         self.rows.extend(forgotten.iter().filter_map(|store| tables.removed_stores.delete(store)));
         self.rows.insert(tables.removed_stores.put(row.store_id.clone(), removed));
-        self.rows.extend(tables.drain_notices.delete(&row.id));
     }
 
     /// Sets the rebalance policy.

@@ -16,7 +16,7 @@ use super::{check_match, reject};
 use crate::metadata::command::Register;
 use crate::metadata::events::Edit;
 use crate::metadata::labels::Labels;
-use crate::metadata::messages::{Message, Reason};
+use crate::metadata::messages::{BroughtReason, Message, Reason};
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
@@ -141,9 +141,14 @@ impl Tx<'_> {
         if request.accept_data_loss || is_on(Mutant::LastCopyDropped) {
             return Ok(());
         }
+        if let Some(shard) = self.claimed_shard(&known.id) {
+            return Err(BroughtReason::LastCopy { node: known.id.clone(), shard }.into());
+        }
         let held = self.state.shards_of(&known.id).filter_map(|id| self.state.shard(id));
+        let has_rows =
+            |shard: &ShardRow| !shard.founding || self.state.brought_copy(shard.id, &known.id).is_some();
         let mut last =
-            held.filter(|shard| !shard.founding && !shard.lost && shard.in_sync == [known.id.clone()]);
+            held.filter(|shard| has_rows(shard) && !shard.lost && shard.in_sync == [known.id.clone()]);
         let Some(first) = last.next() else { return Ok(()) };
         let detail = format!(
             "the store of {} had the last in-sync copy of shard {} and {} more: bring it back, or set accept_data_loss",

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded, reject};
@@ -19,6 +20,7 @@ use crate::metadata::command::{Choice, Command, HeardNode, Resume};
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
+use crate::metadata::state::Metadata;
 
 /// Maximum number of nodes named in a rejection.
 const NAMED: usize = 10;
@@ -157,7 +159,7 @@ impl Tx<'_> {
                 if row.primary.is_none() {
                     return Err(reject(RejectionCode::Invalid, format!("shard {shard} was never assigned")));
                 }
-                if !row.founding && !accept_data_loss {
+                if !row.founding && !accept_data_loss && !self.state.has_shared_storage() {
                     let detail =
                         format!("nobody holds shard {shard}: bring its nodes back, or set accept_data_loss");
                     return Err(reject(RejectionCode::LastCopy, detail));
@@ -214,12 +216,21 @@ impl Tx<'_> {
                 row.founding = true;
                 let all = row.full_copies().cloned().collect();
                 row.set_in_sync(all);
-                let about = About { shard: Some(row.id), ..About::default() };
-                self.event("shard_founded_again", about, "nobody holds a copy: it begins anew, empty");
+                if !self.state.has_shared_storage() {
+                    let about = About { shard: Some(row.id), ..About::default() };
+                    self.event("shard_founded_again", about, "nobody holds a copy: it begins anew, empty");
+                }
             }
         }
         self.put_shard(row);
         Ok(())
+    }
+}
+
+impl Metadata {
+    /// Whether the shards are in storage that all data nodes share, so that a shard without a holder has lost nothing.
+    pub(crate) fn has_shared_storage(&self) -> bool {
+        self.attached_storage() == Some(AttachedStorage::Shared)
     }
 }
 

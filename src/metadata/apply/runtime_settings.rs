@@ -36,6 +36,7 @@ impl Tx<'_> {
             } => {
                 check_match(if_match, self.state.settings_revision())?;
                 check_restart_settings(restarts)?;
+                self.check_attached_settings(replication_factor, min_in_sync, splits)?;
                 failure_timeout_ms.map_or(Ok(()), |timeout_ms| self.check_timeout(timeout_ms))?;
                 let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
                 let limits = LimitsRow {

@@ -11,9 +11,10 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::reject;
 use super::tx::{About, Tx};
+use crate::metadata::brought::BroughtCopy;
 use crate::metadata::collections::Rules;
 use crate::metadata::events::Edit;
-use crate::metadata::messages::CollectionReason;
+use crate::metadata::messages::{BroughtReason, CollectionReason};
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 use crate::metadata::state::Metadata;
@@ -30,11 +31,41 @@ impl Metadata {
             && self.command_version() >= REASSIGNS_FROM_LIVE
             && self.named_collection_of(shard.id).is_some_and(|row| !row.is_initialized)
     }
+
+    /// Checks, against committed state only, that the node may receive a new copy of the shard.
+    pub(crate) fn check_takes_copy(&self, shard: &ShardRow, id: &NodeId) -> Result<(), Rejection> {
+        let node = self.node(id);
+        let invalid = |why: &str| Err(reject(RejectionCode::Invalid, format!("{id} {why}")));
+        let Some(node) = node else { return invalid("is not registered") };
+        if node.is_down() {
+            return invalid("is down");
+        }
+        match node.intent {
+            Intent::Schedulable => {}
+            Intent::Maintenance if self.is_standby(id) => {}
+            Intent::Draining | Intent::Drained => return invalid("is being emptied"),
+            Intent::Maintenance => return invalid("is in maintenance"),
+        }
+        if node.capacity.0 == 0 {
+            return invalid("has capacity 0");
+        }
+        if let Some(exclusion) = self.exclusion(self.collection_of(shard.id), node) {
+            return Err(CollectionReason::Excluded { node: id.clone(), exclusion }.into());
+        }
+        if self.keeps_brought(shard.id, id) && !self.has_claim(shard, id) {
+            return Err(BroughtReason::Kept { node: id.clone(), shard: shard.id }.into());
+        }
+        // The pending deletion could remove the new copy.
+        if self.retiring_row(shard.id, id).is_some() {
+            return invalid("is still deleting an earlier copy of the shard");
+        }
+        Ok(())
+    }
 }
 
 impl Tx<'_> {
-    /// Assigns a shard's first copies, all empty and in sync. Also reassigns an initializing shard if none of its nodes is alive,
-    /// or if it [may start elsewhere](Metadata::may_start_elsewhere).
+    /// Assigns a shard's first copies, all in sync: empty ones, or one that was brought along. Also reassigns an initializing shard
+    /// if none of its nodes is alive, or if it [may start elsewhere](Metadata::may_start_elsewhere).
     pub(super) fn assign(
         &mut self,
         id: ShardId,
@@ -63,11 +94,13 @@ impl Tx<'_> {
             in_sync.push(node.clone());
         }
         for node in &in_sync {
-            self.check_takes_copy(&shard, node)?;
+            self.state.check_takes_copy(&shard, node)?;
         }
+        self.check_start(&shard, &in_sync)?;
         in_sync.sort();
         // After a restore, the floor lies above every epoch that a data node may remember.
         let epoch = Epoch(shard.epoch.max(self.state.epoch_floor()).0 + 1);
+        let epoch = epoch.max(self.state.brought_copy(id, primary).map_or(epoch, BroughtCopy::next_epoch));
         if let Some(old) = &shard.primary {
             self.revoke_primary_role(old);
         }
@@ -134,8 +167,13 @@ impl Tx<'_> {
         if leads && !shard.lost && shard.in_sync == [node.clone()] {
             return Ok(());
         }
+        // A copy that was brought along replaces all of the shard's rows, so those that a live primary still accepts are given up
+        // too. Attached servers rely on never being granted a shard that another one serves.
+        let replaces_rows =
+            self.state.brought_copy(id, node).is_some() && (shard.founding || !self.state.adopts_shards());
         // A failover would lose nothing, so the operator's consent to a loss is not used.
-        if let Some(alive) = shard.in_sync.iter().find(|member| !shard.lost && self.state.is_alive(member)) {
+        let is_intact = !shard.lost && !replaces_rows;
+        if let Some(alive) = shard.in_sync.iter().find(|member| is_intact && self.state.is_alive(member)) {
             let detail = format!("{alive} is in sync and alive: nothing needs to be given up");
             return Err(reject(RejectionCode::Conflict, detail));
         }
@@ -146,17 +184,31 @@ impl Tx<'_> {
         {
             return Err(CollectionReason::Excluded { node: node.clone(), exclusion }.into());
         }
-        if let Some(migration) = self.migration_of(&shard) {
-            self.abort(&mut shard, migration, "an operator forced a primary");
-        }
         let has_copy = shard.full_copies().any(|copy| copy == node) && !(leads && shard.lost);
+        let changed = Edit::of("primary", shard.primary.as_ref(), Some(node));
+        self.make_only_primary(&mut shard, node, "an operator forced a primary");
+        // A node without a full copy may have nothing on disk, so the shard initializes again.
+        shard.founding |= !has_copy;
+        self.start_from_chosen(&mut shard, node);
+        self.reset_checkpoint(&shard);
+        self.put_shard(shard);
+        let about = About { node: Some(node), shard: Some(id), migration: None };
+        self.event("primary_forced", about, format!("{node} leads, alone in sync; data loss accepted"));
+        self.with_changes(changed);
+        Ok(())
+    }
+
+    /// Makes `node` the primary and the only in-sync copy, whatever role it had. Aborts the shard's migration with `why`.
+    pub(super) fn make_only_primary(&mut self, shard: &mut ShardRow, node: &NodeId, why: &str) {
+        if let Some(migration) = self.migration_of(shard) {
+            self.abort(shard, migration, why);
+        }
         let gone = shard.primary.clone().filter(|old| shard.lost && old != node);
-        // The operator may choose a copy that was about to be deleted.
-        self.forget_retiring(id, node);
+        // The node's copy may have been about to be deleted.
+        self.forget_retiring(shard.id, node);
         if let Some(old) = &shard.primary {
             self.revoke_primary_role(old);
         }
-        let changed = Edit::of("primary", shard.primary.as_ref(), Some(node));
         shard.name_primary(node);
         shard.raise_epoch();
         shard.set_in_sync(vec![node.clone()]);
@@ -165,14 +217,6 @@ impl Tx<'_> {
             shard.demote_to_learner(&old);
         }
         shard.lost = false;
-        // A node without a full copy may have nothing on disk, so the shard initializes again.
-        shard.founding |= !has_copy;
-        self.reset_checkpoint(&shard);
-        self.put_shard(shard);
-        let about = About { node: Some(node), shard: Some(id), migration: None };
-        self.event("primary_forced", about, format!("{node} leads, alone in sync; data loss accepted"));
-        self.with_changes(changed);
-        Ok(())
     }
 
     /// Marks a node's unassigned copy for deletion. All wanted copies of the shard must be in sync.
@@ -186,6 +230,9 @@ impl Tx<'_> {
             let detail = format!("{node} is assigned a copy of shard {id}");
             return Err(reject(RejectionCode::Conflict, detail));
         }
+        if self.state.brought_copy(id, node).is_some() {
+            return Err(BroughtReason::Kept { node: node.clone(), shard: id }.into());
+        }
         // While the shard lacks a copy, a stray one may be worth keeping. A small cluster can't have more
         // copies than nodes.
         let wanted = self.state.replication_factor_of(id).min(self.state.num_nodes());
@@ -195,33 +242,6 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::Conflict, detail));
         }
         self.retire_copy(id, node, shard.epoch);
-        Ok(())
-    }
-
-    /// Checks, against committed state only, that the node may receive a new copy of the shard.
-    pub(super) fn check_takes_copy(&self, shard: &ShardRow, id: &NodeId) -> Result<(), Rejection> {
-        let node = self.state.node(id);
-        let invalid = |why: &str| Err(reject(RejectionCode::Invalid, format!("{id} {why}")));
-        let Some(node) = node else { return invalid("is not registered") };
-        if node.is_down() {
-            return invalid("is down");
-        }
-        match node.intent {
-            Intent::Schedulable => {}
-            Intent::Maintenance if self.state.is_standby(id) => {}
-            Intent::Draining | Intent::Drained => return invalid("is being emptied"),
-            Intent::Maintenance => return invalid("is in maintenance"),
-        }
-        if node.capacity.0 == 0 {
-            return invalid("has capacity 0");
-        }
-        if let Some(exclusion) = self.state.exclusion(self.state.collection_of(shard.id), node) {
-            return Err(CollectionReason::Excluded { node: id.clone(), exclusion }.into());
-        }
-        // The pending deletion could remove the new copy.
-        if self.state.retiring_row(shard.id, id).is_some() {
-            return invalid("is still deleting an earlier copy of the shard");
-        }
         Ok(())
     }
 }

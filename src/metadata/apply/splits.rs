@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::SplitPhase;
 use super::tx::{About, Tx, cut as truncated};
 use super::{MAX_BATCH, bounded, reject};
 use crate::metadata::RejectionCode::{AlreadyMigrating, Conflict, Invalid, StalePhase, TooLate};
+use crate::metadata::attached::Unsupported;
 use crate::metadata::events::Edit;
 use crate::metadata::messages::Reason;
 use crate::metadata::splits::{
@@ -28,6 +29,7 @@ impl Tx<'_> {
     pub(super) fn run_split(&mut self, command: &SplitCommand) -> Result<Answer, Rejection> {
         match command {
             SplitCommand::Queue { shard, if_epoch, reason, is_automatic } => {
+                self.refuse_if_attached(Unsupported::Splits)?;
                 let into = self.queue_split(*shard, *if_epoch, reason, *is_automatic, None)?;
                 return Ok(Answer::Shard { shard: ShardRow::unassigned(into) });
             }

@@ -136,12 +136,7 @@ impl<'a> Tx<'a> {
 
     pub(super) fn remove_node(&mut self, id: &NodeId) {
         let before = self.state.nodes.remove(id);
-        self.unversioned.extend(self.state.tables.stores.delete(id));
-        self.unversioned.extend(self.state.tables.fenced.delete(id));
-        self.unversioned.extend(self.state.tables.restarts.delete(id));
-        self.rows.extend(self.state.tables.owned_labels.delete(id));
-        self.rows.extend(self.state.tables.registered_leases.delete(id));
-        self.forget_support(id);
+        self.rows.extend(self.state.tables.delete_node(id));
         self.before.nodes.entry(id.clone()).or_insert(before);
     }
 

@@ -1,6 +1,7 @@
 //! Checks invariants 11 to 15 of `metadata/check.rs`, which limit how one command may change the replicated state.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::collections::CollectionCommand;
@@ -82,7 +83,12 @@ pub(super) fn check_shard_step(
     let versioned = now.in_sync_version >= was.in_sync_version
         && (now.in_sync == was.in_sync || now.in_sync_version > was.in_sync_version);
     findings.require(versioned, 12, || format!("shard {id}: {was:?} became {now:?}"));
-    let forced = now.founding || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));
+    let is_taken_over = matches!(operation, Op::TakeOver(_))
+        && before.attached_storage() == Some(AttachedStorage::Shared)
+        && was.in_sync.iter().all(|member| !before.is_alive(member) || now.primary.as_ref() == Some(member));
+    let forced = now.founding
+        || is_taken_over
+        || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));
     let unchecked = mutants::is_on(mutants::Mutant::PromoteUnchecked);
     let was_member = |node: &NodeId| {
         was.in_sync.contains(node) || command.is_some_and(|command| admits_first(command, was, node))

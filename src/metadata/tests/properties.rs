@@ -4,6 +4,8 @@
 //! There are two generators. `commands.rs` keeps to nodes, shards and migrations, and so reaches their rare states.
 //! `sequence.rs` generates every kind of operation, at every command version, and restores the cluster in between.
 
+mod attached;
+mod brought;
 mod checked;
 mod collections;
 mod commands;

@@ -148,7 +148,9 @@ fn removal_of_a_down_node_is_remembered_from_version_11() {
 #[test]
 fn removed_stores_are_bounded_and_expire() {
     let mut state = Cluster::new().state;
-    let removed = |n: usize| (format!("s{n}"), RemovedStore { node: id("x"), at_ms: n.min(1) as u64 });
+    let removed = |n: usize| {
+        (format!("s{n}"), RemovedStore { node: id("x"), at_ms: n.min(1) as u64, has_brought: false })
+    };
     state.tables.removed_stores.fill((0..MAX_REMOVED_STORES).map(removed));
     for (name, now_ms, left) in [("a", 2_000, MAX_REMOVED_STORES), ("b", DAY_MS + 1, 2)] {
         let entry = LogEntry::new("client", None, Command::DeleteNode { node: id(name), if_match: None });

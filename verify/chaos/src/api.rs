@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures::StreamExt;
-use ruvector_cluster_security::{Https, NodeKind, send};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use ruvector_cluster_witness::{ApiClient, Body, NoResponse, Transport};
 
 /// The connect timeout. On loopback a connection succeeds immediately unless the process is paused.
@@ -19,8 +19,14 @@ impl HttpTransport {
     /// # Errors
     /// When the HTTP client can't be set up.
     pub(crate) fn new() -> Result<Self> {
+        Self::with_credentials(crate::secure::credentials())
+    }
+
+    /// # Errors
+    /// As [`Self::new`].
+    pub(crate) fn with_credentials(credentials: Option<&Credentials>) -> Result<Self> {
         let plain = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT).build()?;
-        Ok(Self(plain, crate::secure::credentials().map(|admin| Https::new(admin, NodeKind::Control))))
+        Ok(Self(plain, credentials.map(|admin| Https::new(admin, NodeKind::Control))))
     }
 }
 

@@ -20,11 +20,14 @@
 //!
 //! `--partitions` checks what each tenant of a partitioned collection sees across splits, failovers and restores (`tenants.rs`).
 //!
+//! `--attached STORAGE` checks the grants and the data of attached servers (`attached.rs`).
+//!
 //! On a violation, scripts/chaos.sh exits with 1 and keeps the data, logs and history.
 //!
 //! Without the script's `--release`, a long run may fail because hashing a control node's state exceeds a 3 s timeout.
 
 mod api;
+mod attached;
 mod checkers;
 mod cluster;
 mod cold;
@@ -66,6 +69,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::dialect::Dialect;
@@ -132,6 +136,11 @@ struct Options {
     #[arg(long, requires = "data_nodes")]
     #[arg(conflicts_with_all = ["beside", "sweep", "only", "collections", "broken_collection", "secure", "without_quorum"])]
     partitions: bool,
+    /// Instead of injecting other faults, run attached servers with this storage: shared, local or read-only. Kill and pause them and
+    /// their sidecars, move their shards, restore the control nodes, and audit all grants.
+    #[arg(long, value_name = "STORAGE", value_parser = attached::parse_storage)]
+    #[arg(conflicts_with_all = ["data_nodes", "reopen", "sweep", "only", "beside", "clients"])]
+    attached: Option<AttachedStorage>,
     /// Enable TLS, tokens and roles.
     #[arg(long)]
     secure: bool,
@@ -250,7 +259,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     if options.vector_nodes || options.sweep.is_some() {
         let folders = programs.iter().filter_map(|program| program.parent());
         vector_programs = folders.map(|dir| process::program(dir, "vector-node")).collect::<Result<_>>()?;
-    } else if options.sidecars {
+    } else if options.sidecars || options.attached.is_some() {
         vector_programs.push(process::program(&bin_dir, "ruvector-sidecar")?);
     } else if let Some(kind) = options.only.iter().find(|kind| kind.needs_vector_nodes()) {
         anyhow::bail!("--only {} requires --vector-nodes or --sidecars", kind.name());
@@ -289,7 +298,10 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         (None, Some(cases)) => sweep::run(&config, first..first + cases as usize, &options.files).await?,
         (None, None) if options.broken_collection => isolation::run(&config).await?,
         (None, None) if options.partitions => tenants::run(&config).await?,
-        (None, None) => run::run(&config).await?,
+        (None, None) => match options.attached {
+            Some(storage) => attached::run(&config, storage).await?,
+            None => run::run(&config).await?,
+        },
     };
     println!("{:<36}{}\n{summary}", "seed", config.seed);
     let passed = summary.violations.is_empty();

@@ -6,10 +6,13 @@ use std::process::Command;
 
 use anyhow::{Error, Result, ensure};
 use reqwest::Method;
-use ruvector_cluster_witness::{ApiRequest, ApiResponse};
+use ruvector_cluster_security::{Access, Credentials};
+use ruvector_cluster_witness::poll::until_ok;
+use ruvector_cluster_witness::{ApiClient, ApiRequest, ApiResponse, HistoryRecorder};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::api::HttpTransport;
+use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 
 /// Repeats a request until it succeeds.
 async fn send(cluster: &Cluster, request: &ApiRequest) -> Result<ApiResponse> {
@@ -44,16 +47,39 @@ pub(crate) async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> 
     cluster.log(&restore.join(" "));
     command(cluster, restore.iter().chain(&cluster.args(0)[1..])).await?;
     cluster.heal()?;
+    replace_admin_token(cluster).await?;
     ensure!(cluster.wait_until_serving().await, "the restored cluster does not serve");
     send(cluster, &ApiRequest::write(Method::POST, "/v1/cluster/resume", Some(json!({})))).await.map(drop)
 }
 
+/// A restore invalidates the admin's token in a secure run. Only the client of `cluster` gets the new one.
+async fn replace_admin_token(cluster: &mut Cluster) -> Result<()> {
+    let Some(security_dir) = crate::secure::flag("--security-dir", "control") else { return Ok(()) };
+    let create = async || {
+        // A failed attempt may have taken its name.
+        let (name, url) = (format!("admin-{}", cluster.recorder.event()), cluster.addr(0));
+        let args =
+            ["tokens", "create", name.as_str(), "--role=admin", "--url", url.as_str(), security_dir.as_str()];
+        output_of(cluster, args.into_iter()).await
+    };
+    let file = cluster.config.work.join("restored-admin.json");
+    std::fs::write(&file, until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, create).await?)?;
+    let credentials = Credentials::of_client(&Access::read_file(&file)?)?;
+    cluster.api = ApiClient::new(HttpTransport::with_credentials(Some(&credentials))?);
+    Ok(())
+}
+
 /// Runs `ruvector-cluster`, and requires it to succeed.
 pub(crate) async fn command(cluster: &Cluster, args: impl Iterator<Item = impl AsRef<OsStr>>) -> Result<()> {
+    output_of(cluster, args).await.map(drop)
+}
+
+/// Like [`command`], but returns the standard output.
+async fn output_of(cluster: &Cluster, args: impl Iterator<Item = impl AsRef<OsStr>>) -> Result<String> {
     let mut command = Command::new(&cluster.config.programs[0]);
     let line = format!("{:?}", command.args(args));
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     ensure!(output.status.success(), "{line}: {}: {out}{err}", output.status);
-    Ok(())
+    Ok(out.into_owned())
 }

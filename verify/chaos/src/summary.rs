@@ -10,8 +10,10 @@ use crate::faults::{Faults, Harm, Kind, OutageCounts};
 use crate::isolation::Breakage;
 use crate::monitor::MonitorStats;
 use crate::sweep::CaseCounts;
-use crate::tenants::Events;
 use ruvector_cluster_witness::recorder::History;
+
+/// How often each step or fault of a scripted run took effect.
+pub(crate) type Steps = BTreeMap<&'static str, u64>;
 
 /// The results of a run.
 pub(crate) struct Summary {
@@ -24,8 +26,10 @@ pub(crate) struct Summary {
     pub(crate) damaged: BTreeMap<&'static str, CaseCounts>,
     /// The cases of a run with `--broken-collection`.
     pub(crate) broken: BTreeMap<Breakage, u64>,
-    /// The steps of a run with `--partitions`.
-    pub(crate) tenant_events: Option<Events>,
+    /// The steps of a run with `--partitions` or `--attached`.
+    pub(crate) steps: Option<Steps>,
+    /// What the audit of a run with `--attached` has covered.
+    pub(crate) audited: BTreeMap<String, u64>,
     served_with_broken_links: usize,
     served_with_stalled_disk: usize,
     harmed_transfers: BTreeMap<Harm, u64>,
@@ -56,7 +60,8 @@ impl Summary {
             cycles: None,
             damaged: BTreeMap::new(),
             broken: BTreeMap::new(),
-            tenant_events: None,
+            steps: None,
+            audited: BTreeMap::new(),
             served_with_broken_links: faults.served_with_broken_links,
             served_with_stalled_disk: faults.served_with_stalled_disk,
             harmed_transfers: faults.harmed_transfers.clone(),
@@ -77,6 +82,16 @@ impl Summary {
     }
 }
 
+impl Summary {
+    fn write_control_rows(&self, row: &mut impl FnMut(&str, String) -> fmt::Result) -> fmt::Result {
+        row("elections", self.elections.to_string())?;
+        row("state hashes compared", self.compared.to_string())?;
+        row("watch events", self.watched.to_string())?;
+        row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.with_faults))?;
+        row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.without_faults))
+    }
+}
+
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut row = |name: &str, text: String| writeln!(f, "{name:<36}{text}");
@@ -87,9 +102,9 @@ impl fmt::Display for Summary {
             row(&format!("  {kind}, {outcome}"), count.to_string())?;
         }
         let cases = self.damaged.values().map(|counts| &counts.cases).chain(self.broken.values());
-        let steps = self.tenant_events.iter().flat_map(Events::values);
+        let steps = self.steps.iter().flat_map(Steps::values);
         row("faults", self.faults.values().chain(cases).chain(steps).sum::<u64>().to_string())?;
-        for (step, count) in self.tenant_events.iter().flatten() {
+        for (step, count) in self.steps.iter().flatten() {
             row(&format!("  {step}"), count.to_string())?;
         }
         for (kind, CaseCounts { cases, refused }) in &self.damaged {
@@ -109,7 +124,7 @@ impl fmt::Display for Summary {
         if let Some(cycles) = self.cycles {
             row("restarts per second", format!("{:.2}", cycles as f64 / self.took.as_secs_f64()))?;
         }
-        if self.damaged.is_empty() && self.broken.is_empty() && self.tenant_events.is_none() {
+        if self.damaged.is_empty() && self.broken.is_empty() && self.steps.is_none() {
             let opening = self.killed_opening;
             row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
             let OutageCounts { total, serving, served } = self.outages;
@@ -137,12 +152,11 @@ impl fmt::Display for Summary {
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;
         }
-        if self.tenant_events.is_none() {
-            row("elections", self.elections.to_string())?;
-            row("state hashes compared", self.compared.to_string())?;
-            row("watch events", self.watched.to_string())?;
-            row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.with_faults))?;
-            row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.without_faults))?;
+        if self.steps.is_none() {
+            self.write_control_rows(&mut row)?;
+        }
+        for (what, count) in &self.audited {
+            row(&format!("audited {what}"), count.to_string())?;
         }
         row("violations", self.violations.len().to_string())?;
         for violation in &self.violations {

@@ -11,7 +11,6 @@ mod ledger;
 mod round;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use futures::future::join_all;
@@ -31,14 +30,11 @@ use crate::operator::{back_up, change};
 use crate::points::DIMENSIONS;
 use crate::rounds::DATA_NODES;
 use crate::run::RunConfig;
-use crate::summary::Summary;
+use crate::summary::{Steps, Summary};
 use crate::vectors::VectorNodes;
 
 /// Low enough that every shard with a part of the dominant tenant has an index.
 const INDEX_THRESHOLD: usize = 400;
-
-/// How often each step took effect.
-pub(crate) type Events = BTreeMap<&'static str, u64>;
 
 /// Runs one round after another, until the configured time is up. Always completes the last round.
 ///
@@ -55,7 +51,7 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     recover(&mut cluster).await?;
 
     let (started, rng) = (Instant::now(), SharedRng::new(config.seed));
-    let (counts, mut events) = (RefCell::default(), Events::new());
+    let (counts, mut events) = (RefCell::default(), Steps::new());
     for number in 0_u64.. {
         let ended = run_round(&mut cluster, &format!("tenants-{number}"), &rng, &counts, &mut events).await;
         cluster.check_processes();
@@ -74,7 +70,7 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     let (faults, found) = (Faults::new(rng), history.violations.clone());
     let mut summary =
         Summary::of(history, &faults, &MonitorStats::default(), found, Vec::new(), started.elapsed());
-    summary.tenant_events = Some(events);
+    summary.steps = Some(events);
     Ok(summary)
 }
 
@@ -83,7 +79,7 @@ async fn run_round(
     name: &str,
     rng: &SharedRng,
     counts: &RefCell<Counts>,
-    events: &mut Events,
+    events: &mut Steps,
 ) -> Result<()> {
     let mut backup = back_up(cluster, "before-the-collection").await?;
     let config = json!({"dimensions": DIMENSIONS, "index_threshold": INDEX_THRESHOLD});

@@ -1,6 +1,7 @@
-//! The benchmarks of data nodes: `migration`, `availability`, `split` and `collections` of scripts/bench.sh. They run clusters of processes on
-//! loopback, and always stop all processes before they exit. They exit with 1 if a requirement is not met.
+//! The benchmarks of data nodes: `migration`, `availability`, `split`, `collections` and `attach` of scripts/bench.sh. They run clusters
+//! of processes on loopback, and always stop all processes before they exit. They exit with 1 if a requirement is not met.
 
+mod attach;
 mod availability;
 mod client;
 mod cluster;
@@ -39,6 +40,8 @@ enum Benchmark {
     Split(split::Options),
     /// Creates many small collections, and compares their first writes, their balance and their memory with the requirements.
     Collections(Dirs),
+    /// Moves a shard between attached servers and kills them, and compares its pauses and a sidecar's CPU time with the requirements.
+    Attach(Dirs),
 }
 
 /// The options that `migration` and `availability` share.
@@ -69,6 +72,7 @@ async fn bench(benchmark: Benchmark) -> Result<ExitCode> {
         }
         Benchmark::Split(options) => (&options.dirs, split::MAX_VECTOR_NODES),
         Benchmark::Collections(dirs) => (dirs, collections::VECTOR_NODES),
+        Benchmark::Attach(dirs) => (dirs, attach::PORTS),
     };
     let setup = Setup { vector_nodes, dimensions: keys::DIMENSIONS, control_args: Vec::new() };
     let processes = dirs.processes(setup)?;
@@ -76,6 +80,7 @@ async fn bench(benchmark: Benchmark) -> Result<ExitCode> {
         Benchmark::Migration(common) => Ok(migration::run(common, processes).await?.print()),
         Benchmark::Split(options) => split::run(options, processes).await,
         Benchmark::Collections(_) => collections::run(processes).await,
+        Benchmark::Attach(dirs) => attach::run(&dirs.bin_dir, processes).await,
         Benchmark::Availability { common, options } => availability::run(common, options, processes).await,
     };
     run_and_stop(processes, work, |holds| if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }).await

@@ -156,6 +156,16 @@ class Writes:
         """Returns the moves that `drain` would need, without changing anything. Raises as `drain` does."""
         return self._write("POST", f"{node_path(node)}/drain", {"dry_run": True}, None).read(Plan)
 
+    def discard_copies(
+        self, node: str, *, accept_data_loss: bool, shard: Optional[int] = None, idempotency_key: Optional[str] = None
+    ) -> Node:
+        """Gives up the copies that a node brought along when it joined, or only that of `shard`.
+
+        The cluster may then delete or overwrite them, so `accept_data_loss` must be True.
+        """
+        body = {"shard": shard, "accept_data_loss": accept_data_loss}
+        return self._node("POST", f"{node_path(node)}/discard", body, idempotency_key, None)
+
     def undrain(
         self, node: str, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> Node:

@@ -4,7 +4,7 @@
 //! takes effect only after the node has applied its assignments up to that revision.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use mutants::{Mutant, is_on};
@@ -96,6 +96,8 @@ pub struct LeaseWatch {
     held: Arc<Mutex<(Incarnation, Lease)>>,
     renewal: Arc<Notify>,
     is_always_required: Arc<AtomicBool>,
+    /// The length of the last grant.
+    length_ms: Arc<AtomicU64>,
     /// Outlasts a session, as the assignments of the copies do.
     min_in_sync: Arc<AtomicU32>,
     /// The same for the shards of named collections.
@@ -115,6 +117,7 @@ impl LeaseWatch {
             held: Arc::default(),
             renewal: Arc::default(),
             is_always_required: Arc::default(),
+            length_ms: Arc::default(),
             min_in_sync: Arc::new(AtomicU32::new(1)),
             min_in_sync_by_shard: Arc::default(),
             urgent_moves: Arc::default(),
@@ -241,7 +244,15 @@ impl LeaseWatch {
     }
 
     pub(crate) fn granted(&self, sent_ms: u64, lease_ms: u64, assigned: Revision) {
+        if lease_ms > 0 {
+            self.length_ms.store(lease_ms, Ordering::Relaxed);
+        }
         self.held().1.granted(sent_ms, lease_ms, assigned);
+    }
+
+    /// Returns the length of the last lease that was granted, or 0 before the first.
+    pub(crate) fn length_ms(&self) -> u64 {
+        self.length_ms.load(Ordering::Relaxed)
     }
 
     pub(crate) fn installed(&self, revision: Revision) {

@@ -103,6 +103,11 @@ impl HandlerHost {
 }
 
 impl HandlerHost {
+    /// Takes even the handler's first empty list to mean that it holds no copy.
+    pub(crate) fn never_infer_copies(&self) {
+        self.lists_copies.store(true, Ordering::Relaxed);
+    }
+
     /// Infers the copies of a handler that lists none: those that are committed as in sync and whose assignment is installed,
     /// unless the handler reports them as lost. The coordinator keeps the copy that a new primary replaces until the new one is
     /// listed.

@@ -204,7 +204,7 @@ fn bind_clients(
 }
 
 /// Creates the client of a node without security.
-fn control_client(config: &NodeConfig) -> Result<ControlClient, NodeError> {
+pub(super) fn control_client(config: &NodeConfig) -> Result<ControlClient, NodeError> {
     let options = ControlOptions::new(config.coordinators.clone());
     let transport = ControlThread::new(Http::new(options.attempt_timeout_ms)?);
     Ok(ControlClient::over(options, Arc::new(transport))?)

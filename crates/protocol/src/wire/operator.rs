@@ -127,14 +127,15 @@ pub struct ClusterStatus {
     pub health: HealthReport,
     /// When a control node last sent a backup of the metadata. Each control node remembers this only until it restarts.
     pub last_backup_at: Option<Time>,
-    /// The last backups of the collections' data. Null while the cluster's command version is below 10.
+    /// The last backups of the collections' data. Null for attached servers, and while the command version is below 10.
     #[serde(default)]
     pub data_backups: Option<super::DataBackups>,
     /// All members, including those that did not respond.
     pub control_nodes: Vec<ControlNode>,
     /// A summary of the running and queued migrations.
     pub moving: Moving,
-    /// The number of vectors in the cluster. Null without a leader, or if the leader runs an older version. Not replicated.
+    /// The number of vectors in the cluster. Null for attached servers, without a leader, or if the leader runs an older
+    /// version. Not replicated.
     pub vectors: Option<VectorCount>,
 }
 
@@ -220,6 +221,9 @@ pub struct NodeDetails {
     /// Present while other data nodes keep waiting for this node, or while it is set aside for that. Not replicated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow: Option<super::SlowState>,
+    /// Present if the node is an attached server. It is its storage: `shared`, `local` or `read-only`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attached: Option<String>,
 }
 
 impl From<Node> for NodeDetails {
@@ -232,6 +236,7 @@ impl From<Node> for NodeDetails {
             starting: None,
             stop: None,
             slow: None,
+            attached: None,
         }
     }
 }

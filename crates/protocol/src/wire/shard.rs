@@ -303,6 +303,19 @@ pub struct ForcePrimaryRequest {
     pub accept_data_loss: bool,
 }
 
+/// The request body of `POST /v1/nodes/{id}/discard`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DiscardRequest {
+    /// The shard whose copy to discard. If absent, all copies that the node brought along are discarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<ShardId>,
+    /// Must be true. The cluster may then delete or overwrite the copies.
+    pub accept_data_loss: bool,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

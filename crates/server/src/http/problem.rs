@@ -47,6 +47,21 @@ impl ApiError {
         Self { status, code, detail, epoch: None, progress: None, repeat: None }
     }
 
+    /// The request conflicts with the current state.
+    pub fn conflict(detail: String) -> Self {
+        Self::new(StatusCode::CONFLICT, "conflict", detail)
+    }
+
+    /// A web page may have sent the request.
+    pub fn foreign_page(detail: String) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "foreign_page", detail)
+    }
+
+    /// The request's body did not arrive in time.
+    pub fn too_slow(detail: String) -> Self {
+        Self::new(StatusCode::REQUEST_TIMEOUT, "too_slow", detail)
+    }
+
     /// The request can't be parsed.
     pub fn malformed(detail: String) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "malformed", detail)
@@ -93,7 +108,8 @@ impl ApiError {
     }
 
     /// The path exists, but does not support this method.
-    pub(super) fn method_not_allowed() -> Self {
+    /// The path exists, but not with this method.
+    pub fn method_not_allowed() -> Self {
         let detail = "this path does not support the method; see the `Allow` header".to_owned();
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
     }

@@ -20,7 +20,7 @@ use crate::api::handlers::rows;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::health::newest_copy;
-use crate::metadata::collections::KNOWS_KINDS;
+use crate::metadata::profile::KNOWS_PROFILES;
 use crate::metadata::{Answer, RejectionCode, RequestKey, view};
 
 /// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
@@ -84,7 +84,7 @@ pub(crate) async fn register(
 ) -> HandlerResult {
     let id = node_id(&id)?;
     check_not_ahead(&app, &id, write.body.seen.as_ref()).await?;
-    if write.body.collections && app.state.borrow().command_version() < KNOWS_KINDS {
+    if app.state.borrow().command_version() < KNOWS_PROFILES {
         // The version selects the command, and a new leader may not have applied the upgrade yet.
         Box::pin(app.linearizable_state()).await?;
     }

@@ -25,7 +25,12 @@ pub(super) fn check_name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub(super) fn check_range(field: &str, value: u64, least: u64, most: u64) -> Result<(), Rejection> {
+pub(in crate::metadata::apply) fn check_range(
+    field: &str,
+    value: u64,
+    least: u64,
+    most: u64,
+) -> Result<(), Rejection> {
     if (least..=most).contains(&value) {
         return Ok(());
     }

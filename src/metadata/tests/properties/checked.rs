@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, FullAssignments};
 
+use crate::metadata::brought::BroughtCommand;
 use crate::metadata::check::{check, check_operation};
 use crate::metadata::collections::CollectionCommand;
 use crate::metadata::integrity::IntegrityChange;
@@ -53,8 +54,12 @@ impl Checked {
         assert_eq!(effects.outcome.revision, self.state.revision(), "{at}");
         assert_eq!(has_new_revision, !effects.changes.is_empty(), "{at}");
         let is_upgrade = self.state.command_version() > before.command_version();
-        // Checkpoints and start reports have no revision, so that they wake no watcher.
-        let is_versioned = is_upgrade || !matches!(entry.op, Op::RaiseCheckpoints(_) | Op::RecordStart(_));
+        // Checkpoints, start reports and first lists have no revision, so that they wake no watcher.
+        let is_versioned = is_upgrade
+            || !matches!(
+                entry.op,
+                Op::RaiseCheckpoints(_) | Op::RecordStart(_) | Op::Brought(BroughtCommand::Listed(_))
+            );
         assert_eq!(has_new_revision, has_changed && is_versioned, "{at}");
         if has_changed && !has_new_revision {
             assert!(hashed_rows(&self.state) == hashed_rows(&before), "one revision has two hashes {at}");
@@ -142,6 +147,7 @@ fn is_idempotent(op: &Op) -> bool {
     match op {
         // Each starts another incarnation or verification.
         Op::Command(Command::Register(_))
+        | Op::RegisterNode(_)
         | Op::Collection(
             CollectionCommand::Register { .. }
             | CollectionCommand::RegisterKind { .. }

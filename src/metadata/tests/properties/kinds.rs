@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::metadata::brought::BroughtCommand;
 use crate::metadata::collections::CollectionCommand;
 use crate::metadata::integrity::IntegrityChange;
 use crate::metadata::slow_nodes::SlowNodeCommand;
@@ -45,6 +46,12 @@ kinds! { Kind of Op:
     SetAside, 11 = Op::SlowNode(SlowNodeCommand::SetAside { .. }),
     Readmit, 11 = Op::SlowNode(SlowNodeCommand::Readmit { .. }),
     GrantMaintenance, 11 = Op::GrantMaintenance(_),
+    RegisterNode, 11 = Op::RegisterNode(_),
+    TakeOver, 11 = Op::TakeOver(_),
+    RecordBrought, 11 = Op::Brought(BroughtCommand::Record { .. }),
+    StoresListed, 11 = Op::Brought(BroughtCommand::Listed(_)),
+    ForgetBrought, 11 = Op::Brought(BroughtCommand::Forget { .. }),
+    DiscardBrought, 11 = Op::Brought(BroughtCommand::Discard { .. }),
 }
 
 kinds! { CommandKind of Command:
@@ -175,6 +182,9 @@ fn names_of(op: &Op) -> Vec<String> {
         | Op::SettleTimeout(_)
         | Op::SlowNode(_)
         | Op::GrantMaintenance(_)
+        | Op::RegisterNode(_)
+        | Op::TakeOver(_)
+        | Op::Brought(_)
         | Op::RaiseCheckpoints(_)
         | Op::CoordinateStops(_)
         | Op::Settings(_) => {}

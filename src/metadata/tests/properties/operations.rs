@@ -87,6 +87,11 @@ impl Generator<'_> {
                     node: self.node_where(|row| state.awaits_grant(&row.id)),
                 })
             }
+            Kind::RegisterNode => self.register_node(),
+            Kind::TakeOver => self.take_over(),
+            Kind::RecordBrought | Kind::StoresListed | Kind::ForgetBrought | Kind::DiscardBrought => {
+                Op::Brought(self.brought(kind))
+            }
             Kind::SetAside | Kind::Readmit => Op::SlowNode(self.slow_node(kind)),
             Kind::Split => Op::Split(self.any(SplitKind::up_to, Self::split)),
             Kind::CoordinateStops => {
@@ -175,7 +180,7 @@ impl Generator<'_> {
     }
 
     /// Returns a shard that passes the test, or any shard if none does.
-    fn shard_where(&mut self, test: impl Fn(&ShardRow) -> bool) -> ShardRow {
+    pub(super) fn shard_where(&mut self, test: impl Fn(&ShardRow) -> bool) -> ShardRow {
         let row = self.dice.of(self.state.shards().filter(|row| test(row)));
         row.or_else(|| self.dice.of(self.state.shards())).unwrap().clone()
     }

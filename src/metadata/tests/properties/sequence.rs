@@ -9,6 +9,7 @@ use super::dice::Dice;
 use super::kinds::{ChangeKind, CollectionKind, CommandKind, Kind, SplitKind};
 use super::operations::Generator;
 use crate::metadata::collections::{KNOWS_COLLECTIONS, KNOWS_PARTITIONS};
+use crate::metadata::profile::KNOWS_PROFILES;
 use crate::metadata::*;
 
 /// The number of choices in the longest sequence. An entry takes about ten.
@@ -78,6 +79,7 @@ impl Generator<'_> {
             (true, 3) => Op::Collection(self.collection(CollectionKind::Restore)),
             (true, 4..=7) if self.version >= KNOWS_RECOVERY => self.operation(Kind::Recovery),
             (false, 0..=2) => self.progress(),
+            (false, 6 | 7) if state.attached_storage().is_some() => self.take_over(),
             (false, 3) => commands::command(state, self.dice).into(),
             (false, 4 | 5) => self.command(CommandKind::Coordinate).into(),
             _ => {
@@ -90,6 +92,10 @@ impl Generator<'_> {
     }
 
     fn registration(&mut self) -> Op {
+        if self.version >= KNOWS_PROFILES && (self.state.attached_storage().is_some() || self.dice.one_in(2))
+        {
+            return self.register_node();
+        }
         if self.version >= KNOWS_COLLECTIONS && !self.dice.one_in(5) {
             let has_partitions = self.version >= KNOWS_PARTITIONS && !self.dice.one_in(4);
             let kind =
@@ -107,6 +113,9 @@ impl Generator<'_> {
         }
         let row = self.dice.of(state.shards()).unwrap();
         let change = match state.split_of(row.id).map(|split| split.phase) {
+            _ if row.primary.is_none() && state.adopts_shards() && self.dice.one_in(2) => {
+                return self.operation(Kind::RecordBrought);
+            }
             _ if row.primary.is_none() => self.change(ChangeKind::Assign),
             _ if row.copies().any(|node| !state.is_alive(node)) => self.change(ChangeKind::Alive),
             _ if row.founding => return self.propose_in_sync_set(row).into(),
@@ -164,7 +173,9 @@ fn weight(kind: Kind) -> usize {
         Kind::Split => 6,
         Kind::Integrity | Kind::RaiseCheckpoints | Kind::SetSettings | Kind::RecordStart => 2,
         Kind::GrantMaintenance => 2,
-        Kind::SetAside => 2,
+        Kind::SetAside | Kind::RecordBrought => 2,
+        Kind::StoresListed | Kind::ForgetBrought | Kind::DiscardBrought => 1,
+        Kind::RegisterNode | Kind::TakeOver => 1,
         Kind::SettleTimeout | Kind::Readmit => 1,
         Kind::RecordMembers | Kind::Recovery | Kind::SetWithoutQuorum | Kind::CoordinateStops => 1,
     }

@@ -13,11 +13,11 @@ use ruvector_cluster_witness::vectors::VectorClient;
 use ruvector_cluster_witness::{ApiRequest, SharedRng};
 use serde_json::{Value, json};
 
-use super::Events;
 use super::clients::{Clients, DOMINANT, DOMINANT_POINTS, SMALL};
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::operator::{self, read};
 use crate::rounds::DATA_NODES;
+use crate::summary::Steps;
 
 /// About the time from the request of a split to its cut.
 const SPLIT_MS: u64 = 800;
@@ -39,7 +39,7 @@ pub(super) struct Round<'a> {
     /// The name of the collection.
     pub(super) name: &'a str,
     pub(super) rng: SharedRng,
-    pub(super) events: &'a mut Events,
+    pub(super) events: &'a mut Steps,
 }
 
 impl Round<'_> {

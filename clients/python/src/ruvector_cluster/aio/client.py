@@ -184,6 +184,7 @@ class AsyncClient(Mirror):
     resume = awaited(Client.resume)
     drain = awaited(Client.drain)
     plan_drain = awaited(Client.plan_drain)
+    discard_copies = awaited(Client.discard_copies)
     undrain = awaited(Client.undrain)
     maintenance = awaited(Client.maintenance)
     end_maintenance = awaited(Client.end_maintenance)

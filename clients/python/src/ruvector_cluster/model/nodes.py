@@ -108,3 +108,5 @@ class Node:
     stop: Optional[StopSafety] = None
     #: Set while other data nodes keep waiting for this one, or while it is set aside. Not replicated.
     slow: Optional[SlowState] = None
+    #: Set if the node is an attached server. It is its storage: shared, local or read-only.
+    attached: Optional[str] = None

@@ -1,0 +1,419 @@
+//! The state machine of an attached server's sidecar. It takes polls, assignments and the time, and returns grants, tasks, and what
+//! to tell the control nodes. It does no I/O and reads no clock. Times are whole milliseconds of the boot clock, rounded down.
+//!
+//! To ensure correctness, the caller must:
+//! - pass a lease that rests on no newer assignments than those that it has passed to [`Machine::assign`];
+//! - call [`Machine::end_session`] and wait until [`Machine::grants_end_ms`], before it registers or reports a stop. Both let
+//!   another node serve at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_protocol::wire::{Assignment, CopyFault, FailingCopy, HeldShard, Role};
+
+use super::rules::Facts;
+use super::shard::{Done, Job, Plan, Shard};
+use super::wire::{Op, Poll, Response, Usage};
+
+/// The longest validity of a grant. A restarted sidecar waits this long, so no later version may raise it.
+pub(super) const MAX_VALID_MS: u64 = 2_000;
+/// A grant has expired this long after its poll arrived. The extra millisecond covers the rounding.
+pub(super) const EXPIRY_MS: u64 = MAX_VALID_MS + 1;
+/// The longest time for which a poll is held.
+const MAX_HOLD_MS: u64 = 250;
+/// The shortest, which keeps a server from spinning.
+const MIN_HOLD_MS: u64 = 2;
+/// The initial time after which a task without progress counts as stalled.
+const STALL_MS: u64 = 60_000;
+
+/// The copies that the cluster has assigned to this node, each with the last epoch in which it was primary.
+pub(super) type Known = BTreeMap<ShardId, Epoch>;
+
+/// Another process of the server may still hold grants.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct OtherRun;
+
+/// An accepted poll that waits for its response.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waiting {
+    /// The number of the server's process.
+    pub(super) run: u64,
+    arrived_ms: u64,
+    /// The time of the response, unless something changes first.
+    pub(super) due_ms: u64,
+    /// The version of the last response before this poll.
+    sent_version: u64,
+}
+
+/// What the caller should do soon.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Effects {
+    /// The shards that have a new report.
+    pub(super) to_report: BTreeSet<ShardId>,
+    pub(super) needs_heartbeat: bool,
+    pub(super) needs_registration: bool,
+    /// The latest problem, for the log.
+    pub(super) fault: Option<(ShardId, String)>,
+}
+
+/// The numbers behind the probes and the metrics.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Status {
+    pub(super) is_polled: bool,
+    /// The node is registered for the server's current process, and has a lease.
+    pub(super) is_active: bool,
+    /// The shards for which the server holds a valid grant.
+    pub(super) serving: u64,
+    /// The shards that it should serve, but doesn't.
+    pub(super) unready: u64,
+    pub(super) failing: u64,
+    pub(super) tasks: u64,
+    pub(super) failed_tasks: u64,
+}
+
+pub(super) struct Machine {
+    node: NodeId,
+    storage: AttachedStorage,
+    started_ms: u64,
+    /// Makes the ids of tasks differ from those of the sidecar's other processes.
+    nonce: u64,
+    started_tasks: u64,
+    failed_tasks: u64,
+    /// Rises to twice the slowest successful `open`, so that a slow shard is not passed from node to node forever.
+    stall_ms: u64,
+    /// The `run` of the server's process, and the time of its last poll.
+    server: Option<(String, u64)>,
+    runs: u64,
+    stored: BTreeSet<ShardId>,
+    usage: BTreeMap<ShardId, Usage>,
+    shards: BTreeMap<ShardId, Shard>,
+    /// The registration's epochs must not be used any more, so nothing is planned until the next one.
+    is_outdated: bool,
+    is_stopping: bool,
+    /// Whether the node had a lease at the last response.
+    has_lease: bool,
+    is_unsaved: bool,
+    /// Rises with each change of the grants or the tasks.
+    version: u64,
+    sent_version: u64,
+    /// When the grants of the last response expire.
+    sent_until_ms: u64,
+    effects: Effects,
+}
+
+impl Machine {
+    /// `now_ms` must be after the end of the node's previous sidecar.
+    pub(super) fn new(
+        node: NodeId,
+        storage: AttachedStorage,
+        known: &Known,
+        nonce: u64,
+        now_ms: u64,
+    ) -> Self {
+        let shard = |epoch: Epoch| Shard { known: Some(epoch), saved: Some(epoch), ..Shard::default() };
+        Self {
+            node,
+            storage,
+            started_ms: now_ms,
+            nonce,
+            started_tasks: 0,
+            failed_tasks: 0,
+            stall_ms: STALL_MS,
+            server: None,
+            runs: 0,
+            stored: BTreeSet::new(),
+            usage: BTreeMap::new(),
+            shards: known.iter().map(|(id, epoch)| (*id, shard(*epoch))).collect(),
+            is_outdated: true,
+            is_stopping: false,
+            has_lease: false,
+            is_unsaved: false,
+            version: 0,
+            sent_version: 0,
+            sent_until_ms: 0,
+            effects: Effects::default(),
+        }
+    }
+
+    /// Takes a poll. A refused one changes nothing.
+    pub(super) fn poll(&mut self, poll: Poll, now_ms: u64) -> Result<Waiting, OtherRun> {
+        if self.server.as_ref().is_none_or(|(run, _)| *run != poll.run) {
+            if now_ms < self.silent_at_ms(0) && !is_on(Mutant::AttachAcceptsSecondRun) {
+                return Err(OtherRun);
+            }
+            self.begin_run(now_ms);
+        }
+        self.server = Some((poll.run, now_ms));
+        if let Some(usage) = poll.usage {
+            self.usage = usage;
+        }
+        let mut stored = poll.stored.filter(|_| self.storage != AttachedStorage::Shared).unwrap_or_default();
+        for (id, shard) in &mut self.shards {
+            let Some(running) = &mut shard.running else { continue };
+            if let Some(bytes) =
+                poll.progress.get(&running.task.id).filter(|bytes| **bytes != running.bytes_done)
+            {
+                (running.bytes_done, running.advanced_ms) = (*bytes, now_ms);
+            }
+            let Some(error) = poll.finished.get(&running.task.id) else { continue };
+            let (known, silent_ms) = (shard.known, now_ms.saturating_sub(running.advanced_ms));
+            // The server may have listed its shards just before the task ended.
+            match shard.finish(error.as_deref(), now_ms) {
+                Some(Job::Load(_)) if self.storage != AttachedStorage::Shared => _ = stored.insert(*id),
+                Some(Job::Release) => _ = stored.remove(id),
+                Some(Job::Open(_)) => self.stall_ms = self.stall_ms.max(2 * silent_ms),
+                Some(_) => {}
+                None => {
+                    self.failed_tasks += 1;
+                    self.effects.fault = shard.failure.as_ref().map(|failure| (*id, failure.error.clone()));
+                }
+            }
+            self.is_unsaved |= shard.known != known;
+        }
+        self.effects.needs_heartbeat |= stored != self.stored;
+        self.stored = stored;
+        self.plan_all(now_ms);
+        let due_ms = now_ms + self.hold_ms(now_ms);
+        Ok(Waiting { run: self.runs, arrived_ms: now_ms, due_ms, sent_version: self.sent_version })
+    }
+
+    fn begin_run(&mut self, now_ms: u64) {
+        self.runs += 1;
+        self.usage.clear();
+        for shard in self.shards.values_mut() {
+            // The task may be what has crashed the server.
+            shard.finish(Some("the server restarted"), now_ms);
+            shard.done = Done::default();
+        }
+        // The previous process may only be paused, so this one needs higher tokens.
+        if !is_on(Mutant::AttachRunKeepsTokens) {
+            self.outdate();
+        }
+    }
+
+    fn outdate(&mut self) {
+        self.effects.needs_registration |= !self.is_outdated && !self.is_stopping;
+        self.is_outdated = true;
+    }
+
+    /// Only the next poll can report the end of a task, or renew the grants. So a poll is held for a quarter of the youngest
+    /// task's age, and of the grants' remaining time. Repeats of failed tasks don't count, since they may go on forever.
+    fn hold_ms(&self, now_ms: u64) -> u64 {
+        let first_attempts = self.shards.values().filter_map(|shard| {
+            shard.running.as_ref().filter(|running| shard.error_of(running.job).is_none())
+        });
+        let ages = first_attempts.map(|running| now_ms.saturating_sub(running.started_ms));
+        let shortest_ms = ages.chain(self.sent_until_ms.checked_sub(now_ms)).min().unwrap_or(u64::MAX);
+        (shortest_ms / 4).clamp(MIN_HOLD_MS, MAX_HOLD_MS)
+    }
+
+    /// Whether the poll should get its response now.
+    pub(super) fn is_due(&self, waiting: Waiting, lease_until_ms: u64, now_ms: u64) -> bool {
+        now_ms >= waiting.due_ms
+            || self.version != waiting.sent_version
+            || self.has_lease != (now_ms < lease_until_ms)
+    }
+
+    /// Returns the response to a poll, unless another process of the server has taken over since it arrived.
+    pub(super) fn respond(
+        &mut self,
+        waiting: Waiting,
+        lease_until_ms: u64,
+        now_ms: u64,
+    ) -> Result<Response, OtherRun> {
+        if waiting.run != self.runs {
+            return Err(OtherRun);
+        }
+        if self.has_lease != (now_ms < lease_until_ms) {
+            self.has_lease = !self.has_lease;
+            self.plan_all(now_ms);
+        }
+        // The server sent the poll before this time.
+        let from_ms = waiting.arrived_ms + 1;
+        let limit_ms = if is_on(Mutant::AttachOutlastsLease) { u64::MAX } else { lease_until_ms };
+        let until_ms = limit_ms.min(from_ms + MAX_VALID_MS);
+        let mut response = Response::default();
+        for shard in self.shards.values_mut() {
+            response.tasks.extend(shard.running.as_ref().map(|running| running.task.clone()));
+            if let Some(grant) = shard.plan.grant.filter(|_| self.has_lease) {
+                response.grants.push(grant);
+                shard.granted_until_ms = shard.granted_until_ms.max(until_ms);
+            }
+        }
+        self.sent_until_ms = if response.grants.is_empty() { 0 } else { until_ms };
+        response.valid_ms = self.sent_until_ms.saturating_sub(from_ms);
+        self.sent_version = self.version;
+        Ok(response)
+    }
+
+    /// Installs or removes a shard's assignment.
+    pub(super) fn assign(&mut self, id: ShardId, assignment: Option<Arc<Assignment>>, now_ms: u64) {
+        let mut shard = self.shards.remove(&id).unwrap_or_default();
+        shard.assignment = assignment;
+        self.plan(id, &mut shard, now_ms);
+        self.shards.insert(id, shard);
+    }
+
+    /// Drops all assignments. Later ones must come from a new registration.
+    pub(super) fn end_session(&mut self, now_ms: u64) {
+        (self.is_outdated, self.effects.needs_registration, self.has_lease) = (false, false, false);
+        for shard in self.shards.values_mut() {
+            (shard.assignment, shard.lost_at) = (None, None);
+        }
+        self.plan_all(now_ms);
+    }
+
+    /// Revokes all grants, and flushes the primaries.
+    pub(super) fn stop(&mut self, now_ms: u64) {
+        self.is_stopping = true;
+        self.plan_all(now_ms);
+    }
+
+    /// Undoes [`Machine::stop`], once its session has ended.
+    pub(super) fn resume(&mut self) {
+        self.is_stopping = false;
+    }
+
+    fn plan_all(&mut self, now_ms: u64) {
+        let mut shards = std::mem::take(&mut self.shards);
+        shards.retain(|id, shard| {
+            self.plan(*id, shard, now_ms);
+            !shard.is_idle(now_ms)
+        });
+        self.shards = shards;
+    }
+
+    fn plan(&mut self, id: ShardId, shard: &mut Shard, now_ms: u64) {
+        let (storage, has_lease, is_stopping) = (self.storage, self.has_lease, self.is_stopping);
+        let has_copy = storage == AttachedStorage::Shared || self.stored.contains(&id);
+        let facts = Facts {
+            node: &self.node,
+            storage,
+            now_ms,
+            stall_ms: self.stall_ms,
+            has_lease,
+            is_stopping,
+            has_copy,
+        };
+        let known = shard.known;
+        let mut plan = if self.is_outdated { Plan::default() } else { shard.decide(facts) };
+        self.is_unsaved |= shard.known != known;
+        if plan.needs_registration {
+            self.outdate();
+        }
+        let task_fault = shard.task_fault(plan.job, self.stall_ms, now_ms);
+        plan.fault = plan.fault.take().or(task_fault);
+        if let Some(fault) = plan.fault.as_ref().filter(|_| plan.fault != shard.plan.fault) {
+            self.effects.fault = Some((id, fault.clone()));
+        }
+        let last = &shard.plan;
+        self.version += u64::from(plan.grant != last.grant);
+        self.effects.needs_heartbeat |= plan.has_begun != last.has_begun || plan.fault != last.fault;
+        if plan.is_lost != last.is_lost || plan.in_sync != last.in_sync {
+            self.effects.to_report.insert(id);
+        }
+        shard.plan = plan;
+        if let Some(job) = shard.due_job(now_ms) {
+            self.started_tasks += 1;
+            self.version += 1;
+            shard.start(job, format!("{:016x}-{}", self.nonce, self.started_tasks), id, storage, now_ms);
+        }
+    }
+
+    /// Returns what to persist, if it has changed. Call [`Machine::saved`] with it before the next call.
+    pub(super) fn take_unsaved(&mut self) -> Option<Known> {
+        let is_unsaved = std::mem::take(&mut self.is_unsaved);
+        is_unsaved.then(|| self.shards.iter().filter_map(|(id, shard)| Some((*id, shard.known?))).collect())
+    }
+
+    /// Records that `known` is durable.
+    pub(super) fn saved(&mut self, known: &Known, now_ms: u64) {
+        for (id, shard) in &mut self.shards {
+            shard.saved = known.get(id).copied();
+        }
+        self.plan_all(now_ms);
+    }
+
+    pub(super) fn take_effects(&mut self) -> Option<Effects> {
+        Some(std::mem::take(&mut self.effects)).filter(|effects| *effects != Effects::default())
+    }
+
+    /// Returns when the server counts as gone if it doesn't poll again: after a lease, but not before its grants have expired.
+    pub(super) fn silent_at_ms(&self, lease_ms: u64) -> u64 {
+        self.server.as_ref().map_or(0, |(_, polled_ms)| polled_ms + lease_ms.max(EXPIRY_MS))
+    }
+
+    /// Returns when the last exclusive grant expires, including those of the previous sidecar.
+    pub(super) fn grants_end_ms(&self) -> u64 {
+        let inherited_ms =
+            if is_on(Mutant::AttachForgetsEarlierGrants) { 0 } else { self.started_ms + EXPIRY_MS };
+        if self.storage == AttachedStorage::ReadOnly || is_on(Mutant::AttachLeavesWithGrants) {
+            return inherited_ms;
+        }
+        self.shards.values().map(|shard| shard.granted_until_ms).fold(inherited_ms, u64::max)
+    }
+
+    /// Whether the flushes of [`Machine::stop`] have ended.
+    pub(super) fn is_flushed(&self) -> bool {
+        !self.shards.values().any(|shard| matches!(shard.plan.job, Some(Job::Close(_))))
+    }
+
+    pub(super) fn plan_of(&self, id: ShardId) -> Option<&Plan> {
+        self.shards.get(&id).map(|shard| &shard.plan)
+    }
+
+    /// Returns the bytes that the shard's task has fetched.
+    pub(super) fn bytes_done(&self, id: ShardId) -> u64 {
+        self.shards.get(&id).and_then(|shard| shard.running.as_ref()).map_or(0, |running| running.bytes_done)
+    }
+
+    /// Returns the copies for a heartbeat. In shared storage, those are the shards that the server may have in memory.
+    pub(super) fn held(&self) -> Vec<HeldShard> {
+        let held = |id: &ShardId| {
+            let (shard, usage) = (self.shards.get(id), self.usage.get(id).copied().unwrap_or_default());
+            let leads = |shard: &Shard| shard.assignment.as_ref().is_some_and(|it| it.role == Role::Primary);
+            let is_deleting =
+                |shard: &Shard| shard.running.as_ref().is_some_and(|it| it.task.op == Op::Delete);
+            HeldShard {
+                id: *id,
+                epoch: shard.and_then(|shard| shard.known).unwrap_or_default(),
+                begins: shard.is_some_and(|shard| leads(shard) && !shard.plan.has_begun),
+                filling: shard.is_some_and(is_deleting),
+                size_bytes: usage.size_bytes,
+                reads_per_s: usage.reads_per_s,
+                writes_per_s: usage.writes_per_s,
+                ..HeldShard::default()
+            }
+        };
+        if self.storage == AttachedStorage::Shared {
+            self.shards.iter().filter(|(_, shard)| shard.known.is_some()).map(|(id, _)| held(id)).collect()
+        } else {
+            self.stored.iter().map(held).collect()
+        }
+    }
+
+    pub(super) fn failing(&self) -> Vec<FailingCopy> {
+        let failing = |(id, shard): (&ShardId, &Shard)| {
+            Some(FailingCopy { shard: *id, cause: CopyFault::Store, detail: shard.plan.fault.clone()? })
+        };
+        self.shards.iter().filter_map(failing).collect()
+    }
+
+    pub(super) fn status(&self, lease_until_ms: u64, now_ms: u64) -> Status {
+        let is_active = now_ms < lease_until_ms && !self.is_outdated && !self.is_stopping;
+        let is_polled = now_ms < self.silent_at_ms(0);
+        let mut status =
+            Status { is_polled, is_active, failed_tasks: self.failed_tasks, ..Status::default() };
+        for shard in self.shards.values() {
+            let serves = shard.plan.grant.is_some() && now_ms < shard.granted_until_ms;
+            status.serving += u64::from(serves);
+            status.unready += u64::from(shard.plan.is_unready || (shard.plan.grant.is_some() && !serves));
+            status.failing += u64::from(shard.plan.fault.is_some());
+            status.tasks += u64::from(shard.running.is_some());
+        }
+        status
+    }
+}

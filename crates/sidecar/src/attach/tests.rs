@@ -1,0 +1,17 @@
+//! Tests the state machine and the routes in one process. tests/sidecar/test_attach.py has the tests of whole clusters.
+
+mod control;
+mod routes;
+mod schedules;
+mod server;
+mod sidecar;
+mod simulation;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+
+/// Shards don't affect each other, so the tests have one.
+const SHARD: ShardId = ShardId(7);
+
+fn name(node: usize) -> NodeId {
+    NodeId::new(&format!("n{node}")).unwrap()
+}

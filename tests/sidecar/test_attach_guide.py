@@ -1,0 +1,78 @@
+"""Runs the commands of docs/start/attach.md on other ports, and compares the code that it shows with the examples."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import unittest
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from attach_examples import EXAMPLES, reserve_port, start_postgres
+from support.cluster import REPOSITORY, program
+from support.waiting import DEADLINE_S
+
+PAGE = (REPOSITORY / "docs/start/attach.md").read_text()
+
+
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"```{language}\n(.*?)```", PAGE, re.S)
+
+
+def structure(value: Any) -> Any:
+    """Replaces each scalar by its type. The items of a list are alike, so the first stands for all."""
+    if isinstance(value, dict):
+        return {name: structure(field) for name, field in value.items()}
+    return [structure(item) for item in value[:1]] if isinstance(value, list) else type(value)
+
+
+def comparable(value: Any, varying: list[str]) -> Any:
+    return {name: structure(field) if name in varying else field for name, field in value.items()}
+
+
+class Guide(unittest.TestCase):
+    def test_commands_print_what_the_page_shows(self) -> None:
+        script = "".join(blocks("sh")) + '[ -z "$(jobs -rp)" ]\n'
+        ports = {port: str(reserve_port(self).port) for port in set(re.findall(r"\b7\d{3}\b", script))}
+        output = self.run_script(re.sub(r"\b7\d{3}\b", lambda port: ports[port[0]], script))
+        for shown, actual in ports.items():
+            output = output.replace(f"127.0.0.1:{actual}", f"127.0.0.1:{shown}")
+
+        printed = (json.loads(line) for line in output.splitlines() if line.startswith("{"))
+        expected = re.findall(r"(?:<!-- varying:([^>]*)-->\n)?```json\n(.*?)```", PAGE, re.S)
+        self.assertTrue(expected)
+        for varying, shown in expected:
+            # This consumes `printed`, so the order counts.
+            found = comparable(json.loads(shown), varying.split()) in (comparable(value, varying.split()) for value in printed)
+            self.assertTrue(found, f"the page shows {shown}but the commands printed:\n{output}")
+        [files] = [block for block in blocks("text") if ".faiss" in block]
+        self.assertIn(f"\n{files}", output)
+
+    def run_script(self, script: str) -> str:
+        env = start_postgres(self)
+        path = [str(program("ruvector-sidecar").parent), str(Path(sys.executable).parent), env["PATH"]]
+        with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile("w+") as file:
+            env.update(PATH=":".join(path), TMPDIR=folder)
+            with subprocess.Popen(["bash", "-ec", script], cwd=REPOSITORY, env=env, stdout=file, stderr=file, start_new_session=True) as bash:
+                with suppress(subprocess.TimeoutExpired, ProcessLookupError):
+                    try:
+                        bash.wait(8 * DEADLINE_S)
+                    finally:
+                        os.killpg(bash.pid, signal.SIGKILL)
+            file.seek(0)
+            output = file.read()
+            logs = "".join(f"\n---- {log.name} ends with ----\n{log.read_text()[-2_000:]}" for log in Path(folder).glob("*/*.log"))
+        self.assertEqual(bash.returncode, 0, output + logs)
+        return output
+
+    def test_code_is_that_of_the_example(self) -> None:
+        self.assertEqual(blocks("js"), [(EXAMPLES / "postgres/attach.js").read_text()])
+        [sql] = blocks("sql")
+        statements = re.findall(r"^INSERT.*?(?=;)", sql, re.S | re.M)
+        self.assertEqual(statements, re.findall(r"^INSERT.*?(?=`)", (EXAMPLES / "postgres/server.js").read_text(), re.S | re.M))
