@@ -15,7 +15,8 @@
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::Assignment;
+use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_protocol::wire::{Assignment, Role};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -100,7 +101,10 @@ impl Session<'_> {
     /// Whether another node can take over a shard from this one, or waits for a copy here.
     async fn is_followed(&self) -> bool {
         let assignments = self.installer.assignments().await;
-        assignments.values().any(|assignment| has_followers(assignment, &self.agent.config.node))
+        // Attached servers forward no writes, so no primary waits for their other copies.
+        let is_attached = self.agent.kind.as_deref().and_then(AttachedStorage::from_kind).is_some();
+        let mut awaited = assignments.values().filter(|it| !is_attached || it.role == Role::Primary);
+        awaited.any(|assignment| has_followers(assignment, &self.agent.config.node))
     }
 }
 
