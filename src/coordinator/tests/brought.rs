@@ -11,7 +11,7 @@ use crate::metadata::brought::BroughtCommand;
 use crate::metadata::profile::{NodeProfile, RegisterNode};
 use crate::metadata::{
     Answer, Change, Choice, Command, LogEntry, MAX_BATCH, Metadata, NewMigration, Op, Register,
-    RejectionCode, ShardRow, Wish, apply_log_entry, check,
+    RejectionCode, ShardRow, SplitCommand, Wish, apply_log_entry, check,
 };
 
 impl World {
@@ -381,6 +381,52 @@ fn store_under_an_old_name_is_not_refilled_over_its_own_copy() {
     world.settle();
     assert!(world.keeps("b", 0));
     assert_eq!(world.row(1).in_sync.len(), 2);
+}
+
+#[test]
+fn store_that_replaces_the_target_of_a_transfer_keeps_its_own_copy() {
+    let mut world = serving(1, 1, &["a"]);
+    world.bring("b", []);
+    world.settle();
+    world.nodes.get_mut(&id("b")).unwrap().idles = true;
+    assert_eq!(world.request_move(0, "b"), None);
+    world.tick_until(|world| !world.row(0).learners.is_empty());
+    world.fence("b");
+    world.bring_in("b", "another", [0]);
+    world.settle();
+    assert!(world.keeps("b", 0));
+    assert_eq!(world.owners(), "a");
+}
+
+#[test]
+fn store_that_replaces_an_initializing_replica_keeps_its_own_copy() {
+    let mut world = World::founded(1, 2);
+    for name in ["a", "b"] {
+        world.bring(name, []);
+    }
+    world.holds_proposals = true;
+    world.tick_until(|world| world.row(0).primary.is_some());
+    let replica = world.row(0).replicas[0].to_string();
+    world.fence(&replica);
+    world.bring_in(&replica, "another", [0]);
+    world.holds_proposals = false;
+    world.settle();
+    assert!(world.keeps(&replica, 0));
+    assert!(world.row(0).was_opened());
+}
+
+#[test]
+fn split_is_cancelled_if_a_node_brings_the_id_of_its_new_shard() {
+    let mut world = serving(1, 1, &["a"]);
+    let (shard, reason) = (ShardId(0), String::new());
+    world.apply(Op::Split(SplitCommand::Queue { shard, if_epoch: None, reason, is_automatic: false }));
+    assert_eq!(world.metadata.split_of(shard).unwrap().into, ShardId(1));
+    world.bring("b", []);
+    let (node, copies) = (id("b"), vec![(ShardId(1), Position { epoch: Epoch(1), n: 1 })]);
+    let incarnation = world.metadata.node(&node).unwrap().incarnation;
+    world.apply(Op::Brought(BroughtCommand::Record { node, incarnation, copies }));
+    assert!(world.metadata.split_of(shard).is_none());
+    assert_eq!(world.metadata.next_shard_id(), Some(ShardId(2)));
 }
 
 #[test]

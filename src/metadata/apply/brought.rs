@@ -7,6 +7,7 @@ use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded};
 use crate::metadata::brought::{BroughtCommand, BroughtCopy, KNOWS_BROUGHT, Start};
 use crate::metadata::messages::{BroughtMessage, BroughtReason};
+use crate::metadata::migration::MigrationRow;
 use crate::metadata::outcome::{Answer, Rejection};
 use crate::metadata::profile::RegisterNode;
 use crate::metadata::shard::ShardRow;
@@ -36,7 +37,30 @@ impl Tx<'_> {
         let is_new = !(is_former || was_removed || state.is_suspended())
             && state.attached_storage() != Some(AttachedStorage::Shared);
         self.rows.extend(self.state.tables.new_stores.set(node, is_new.then_some(())));
+        if is_new {
+            self.release_from_writes(node);
+        }
         Ok(answer)
+    }
+
+    /// Takes from a new store the inherited roles that would write to it before it has listed its copies. The planner then
+    /// replaces those copies.
+    fn release_from_writes(&mut self, node: &NodeId) {
+        let held = self.state.shards_of(node).filter_map(|id| self.state.shard(id));
+        for mut shard in held.filter(|row| row.primary.as_ref() != Some(node)).cloned().collect::<Vec<_>>() {
+            let is_filling = |row: &MigrationRow| row.has_begun() && row.to.as_ref() == Some(node);
+            if let Some(migration) = self.migration_of(&shard).filter(is_filling) {
+                // Removed first, since the abort would retire it.
+                shard.remove_copy(node);
+                self.abort(&mut shard, migration, "the target came with another store");
+            } else if shard.founding {
+                shard.remove_copy(node);
+                shard.raise_epoch();
+            } else {
+                continue;
+            }
+            self.put_shard(shard);
+        }
     }
 
     /// Marks all stores as new if an upgrade from `old_version` comes before the first assignment. A cluster is bootstrapped at
@@ -117,6 +141,10 @@ impl Tx<'_> {
             }
             shard.remove_copy(node);
             self.put_shard(shard);
+        }
+        let parent = self.state.active_splits().find(|(_, split)| split.into == id).map(|(parent, _)| parent);
+        if let Some(parent) = parent.and_then(|parent| self.state.shard(parent)).cloned() {
+            self.cancel_split(parent, &format!("{node} has brought a copy with the new shard's id"));
         }
         true
     }

@@ -48,7 +48,7 @@ impl Tx<'_> {
         Ok(Answer::Done)
     }
 
-    fn cancel_split(&mut self, shard: ShardRow, reason: &str) {
+    pub(super) fn cancel_split(&mut self, shard: ShardRow, reason: &str) {
         self.split_event("split_cancelled", shard.id, reason);
         let ended =
             SplitRow { cuts: self.state.cuts_of(shard.id), ended_ms: Some(self.now_ms()), active: None };
