@@ -144,14 +144,7 @@ impl Verb {
                 let json = cluster.write(Method::POST, &format!("/v1/nodes/{id}/discard"), &request).await?;
                 done(json, &id, &format!("has given up {what} that it brought along"))
             }
-            Self::Rekey { id } => {
-                let json = Removal::Key(&id).send(&cluster).await?;
-                let text = format!(
-                    "The key of {id} is revoked. The node gets a new one as soon as its access file has a valid join token.\n\
-                     If the key has leaked, run `ruvector-cluster security rotate` too."
-                );
-                target.output.print(&json, &View::text(&text))
-            }
+            Self::Rekey { id } => rekey(target, &cluster, &id).await,
         };
         if may_release && result.is_ok() {
             caveats::note_release(&cluster).await;
@@ -169,6 +162,15 @@ fn remarks(node: &NodeDetails) -> Vec<String> {
     let slow = node.slow.as_ref().map(|slow| format!("{}.", slow.detail));
     let drain = progress.into_iter().chain(drain::obstacles(node));
     [shards].into_iter().chain(slow).chain(drain).chain(stop).collect()
+}
+
+async fn rekey(target: &Target, cluster: &Connected, id: &NodeId) -> Result<(), Failure> {
+    let json = Removal::Key(id).send(cluster).await?;
+    let text = format!(
+        "The key of {id} is revoked. The node gets a new one as soon as its access file has a valid join token.\n\
+         If the key has leaked, run `ruvector-cluster security rotate` too."
+    );
+    target.output.print(&json, &View::text(&text))
 }
 
 async fn remove_dead(target: &Target, cluster: &Connected) -> Result<(), Failure> {

@@ -56,6 +56,7 @@ fn upgrade_moves_tables_into_their_own_rows() {
         Line::Outcome(_) | Line::Digest(_) => {}
     });
     // An upgrading entry that deletes a node creates a row of `removed_store`, and one about maintenance creates its rows.
+    // One that precedes the first assignment marks the stores as new.
     assert_eq!(
         Vec::from_iter(moved),
         [
@@ -65,6 +66,7 @@ fn upgrade_moves_tables_into_their_own_rows() {
             "maintenance_end",
             "maintenance_queue",
             "members",
+            "new_store",
             "removed_store",
             "settings",
             "split",

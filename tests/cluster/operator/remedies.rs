@@ -37,8 +37,8 @@ const FOLDERS: [(&str, Printer); 12] = [
     ("crates/sidecar/src", Printer::Sidecar),
 ];
 
-/// Flags and names of other software.
-const FOREIGN: [&str; 3] = ["--ulimit", "close_notify", "search_kwargs"];
+/// Flags and names of other software, and the route that a sidecar offers to its attached server.
+const FOREIGN: [&str; 4] = ["--ulimit", "close_notify", "search_kwargs", "POST /v1/sync"];
 
 /// The commands, flags, routes and identifiers that exist.
 struct Known {
@@ -132,7 +132,8 @@ impl Known {
         let file_commands_help = ["import", "export", "backup", "restore"]
             .map(|command| help("vector-node", Some(command)))
             .concat();
-        let sidecar_help = ["store", "check"].map(|command| help("ruvector-sidecar", Some(command))).concat();
+        let sidecar_help =
+            ["store", "check", "attach"].map(|command| help("ruvector-sidecar", Some(command))).concat();
         Self { grammar, data_node_help: help("vector-node", None), file_commands_help, sidecar_help, names }
     }
 
@@ -156,12 +157,17 @@ impl Known {
         }
         let is_flag = |flag: &&str| {
             let of_data_node = || flags(&self.data_node_help).any(|known| known == *flag);
+            let of_sidecar = || flags(&self.sidecar_help).any(|known| known == *flag);
             match printer {
                 Printer::Server => takes(self.grammar.find_subcommand("server").unwrap(), flag),
                 Printer::DataNode => of_data_node(),
                 Printer::FileCommands => flags(&self.file_commands_help).any(|known| known == *flag),
-                Printer::Sidecar => flags(&self.sidecar_help).any(|known| known == *flag),
-                Printer::Any => of_data_node() || is_anywhere(&self.grammar, &|command| takes(command, flag)),
+                Printer::Sidecar => of_sidecar(),
+                Printer::Any => {
+                    of_data_node()
+                        || of_sidecar()
+                        || is_anywhere(&self.grammar, &|command| takes(command, flag))
+                }
             }
         };
         missing.extend(flags(&prose).filter(|flag| !is_flag(flag)).map(str::to_owned));

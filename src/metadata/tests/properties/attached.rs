@@ -19,8 +19,7 @@ impl Generator<'_> {
         let profile = match storage {
             Some(storage) => NodeProfile::new(&[], Some(storage.kind()), false),
             None => {
-                let features =
-                    &[Feature::Collections, Feature::Partitions][..(self.dice.below(5) as usize).min(2)];
+                let features = &[Feature::Collections, Feature::Partitions][..self.dice.below(5).min(2)];
                 NodeProfile::new(features, None, !features.is_empty() && self.dice.one_in(6))
             }
         };
