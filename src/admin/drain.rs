@@ -118,10 +118,12 @@ pub(super) fn progress(NodeDetails { node, drain, .. }: &NodeDetails) -> Option<
         drain.bytes_total.saturating_sub(drain.bytes_left),
     );
     let end = if drain.stalled { ", stalled".to_owned() } else { time_left(drain.eta_ms) };
-    Some((
-        format!("Drain of {}: {moved} of {} copies moved", node.id, drain.copies_total),
-        format!(", {} of {}{end}", bytes(copied), bytes(drain.bytes_total)),
-    ))
+    // Some data nodes report no sizes.
+    let size = match drain.bytes_total {
+        0 => String::new(),
+        total => format!(", {} of {}", bytes(copied), bytes(total)),
+    };
+    Some((format!("Drain of {}: {moved} of {} copies moved", node.id, drain.copies_total), size + &end))
 }
 
 /// Returns one line for each shard that blocks the drain.

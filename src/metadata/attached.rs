@@ -53,7 +53,8 @@ impl Unsupported {
             }
             Self::MinInSync => "attached servers don't replicate writes, so min_in_sync must be 1",
             Self::LocalCopies => {
-                "attached servers with `--storage local` don't replicate writes, so replication_factor must be 1"
+                "attached servers with `--storage local` don't replicate writes, so replication_factor must be 1: \
+                 before the first one joins, run `ruvector-cluster settings set replication_factor=1`"
             }
         }
     }

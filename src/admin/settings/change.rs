@@ -2,6 +2,7 @@
 //! reach, or changes them too, one by one.
 
 use http::Method;
+use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, RuntimeSettings};
 use serde_json::{Value, json};
 
@@ -94,7 +95,11 @@ impl Change {
                 format!("Each shard{of} keeps only {new} of its {old} copies. The others are deleted.")
             })
             .collect();
-        if lines.is_empty() { Ok(()) } else { self.consent.confirm(&lines.join("\n")) }
+        // Without data nodes, there is no copy to delete.
+        if lines.is_empty() || cluster.list::<Value>("nodes", &Call::get("/v1/nodes")).await?.1.is_empty() {
+            return Ok(());
+        }
+        self.consent.confirm(&lines.join("\n"))
     }
 }
 

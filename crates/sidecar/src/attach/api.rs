@@ -40,13 +40,19 @@ struct Polls {
     /// The number of the server's last process that was logged.
     logged_run: AtomicU64,
     refusals: Recurring,
+    unknown_fields: Recurring,
 }
 
 /// Returns the routes of `--listen`.
 pub(super) fn routes(shell: Arc<Shell>, storage: AttachedStorage) -> Router {
-    let (permits, logged_run, refusals) =
-        (Semaphore::new(MAX_POLLS), AtomicU64::new(0), Recurring::default());
-    let polls = Arc::new(Polls { shell: shell.clone(), storage, permits, logged_run, refusals });
+    let polls = Arc::new(Polls {
+        shell: shell.clone(),
+        storage,
+        permits: Semaphore::new(MAX_POLLS),
+        logged_run: AtomicU64::new(0),
+        refusals: Recurring::default(),
+        unknown_fields: Recurring::default(),
+    });
     probes(shell)
         .route("/v1/sync", post(sync).with_state(polls))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
@@ -104,9 +110,15 @@ impl Polls {
         let (body, storage) = (read(body).await?, self.storage);
         let poll =
             off_runtime(body.len(), move || Poll::parse(&body, storage).map_err(ApiError::malformed)).await?;
+        // It may be a misspelt `finished`, which would stall every task.
+        if let Some(field) = poll.unknown.keys().next()
+            && let Some(times) = self.unknown_fields.came(now_ms())
+        {
+            tracing::warn!(field = wire::one_line(field), times, "ignoring an unknown field of a poll");
+        }
         let conflict = |OtherRun| {
             ApiError::conflict(
-                "a process with another `run` has polled within the last 2 s: retry until it has ended"
+                "a process with another `run` has polled within the last 2 s, so it may still serve"
                     .to_owned(),
             )
         };

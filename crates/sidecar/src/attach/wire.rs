@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
-use serde::de::Error as _;
+use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 const MAX_RUN_BYTES: usize = 128;
@@ -24,6 +24,8 @@ pub(super) struct Poll {
     #[serde(default, deserialize_with = "empty_if_null")]
     pub(super) progress: BTreeMap<String, u64>,
     pub(super) usage: Option<BTreeMap<ShardId, Usage>>,
+    #[serde(flatten)]
+    pub(super) unknown: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
