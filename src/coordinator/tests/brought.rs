@@ -21,8 +21,9 @@ impl World {
     }
 
     fn bring_in(&mut self, name: &str, store: &str, shards: impl IntoIterator<Item = u32>) {
+        let lease_over_of = self.metadata.node(&id(name)).map(|row| row.incarnation);
         self.register(name, "", |register| {
-            let register = Register { store_id: store.to_owned(), ..register };
+            let register = Register { store_id: store.to_owned(), lease_over_of, ..register };
             Op::RegisterNode(RegisterNode { register, profile: NodeProfile::default() })
         });
         self.store(name, shards);
@@ -391,7 +392,6 @@ fn store_that_replaces_the_target_of_a_transfer_keeps_its_own_copy() {
     world.nodes.get_mut(&id("b")).unwrap().idles = true;
     assert_eq!(world.request_move(0, "b"), None);
     world.tick_until(|world| !world.row(0).learners.is_empty());
-    world.fence("b");
     world.bring_in("b", "another", [0]);
     world.settle();
     assert!(world.keeps("b", 0));
@@ -407,7 +407,6 @@ fn store_that_replaces_an_initializing_replica_keeps_its_own_copy() {
     world.holds_proposals = true;
     world.tick_until(|world| world.row(0).primary.is_some());
     let replica = world.row(0).replicas[0].to_string();
-    world.fence(&replica);
     world.bring_in(&replica, "another", [0]);
     world.holds_proposals = false;
     world.settle();
