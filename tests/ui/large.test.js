@@ -34,6 +34,8 @@ before(async () => {
     addr: `127.1.${index >> 8}.${index % 256}:${port}`, store_id: id,
     zone: `eu-${"abcde"[Math.floor((5 * index) / NODES)]}`, rack: `r${Math.floor(index / 20) + 1}`,
   }));
+  // The first placement waits for the nodes' lists of copies.
+  await forEachNode((id) => cluster.ask("POST", `nodes/${id}/heartbeat`, { incarnation: 1, installed_revision: 0, shards: [] }));
   await until(async () => (await cluster.ask("GET", `shards/${SHARDS - 1}`)).primary !== null);
   await until(async () => {
     await forEachNode(openShards);
