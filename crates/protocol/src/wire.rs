@@ -20,6 +20,7 @@
 //! | registration | [`FullRegistration`] | [`RegisterRequest`] |
 //! | data node | [`operator::NodeDetails`] | [`Node`] |
 //! | migration | [`MigrationDetails`] | [`Migration`] |
+//! | hotspots | [`HotspotDetails`] | [`HotShard`], [`HotNode`] |
 //! | event | [`operator::EventDetails`] | [`Event`] |
 //!
 //! Some response fields (*soft fields*) come from the leader's memory, and are not replicated. Their type is an `Option`, and
@@ -33,6 +34,7 @@ mod collection;
 mod compat;
 mod disk;
 mod explain;
+mod hotspots;
 mod integrity;
 mod lenient;
 mod node;
@@ -61,6 +63,7 @@ pub use collection::*;
 pub use compat::*;
 pub use disk::*;
 pub use explain::*;
+pub use hotspots::{HotNodeDetails, HotShardDetails, HotspotDetails};
 pub use integrity::*;
 pub use node::*;
 pub use partition::*;

@@ -204,7 +204,7 @@ pub struct NodeDetails {
     /// The fields that watch events also include.
     #[serde(flatten)]
     pub node: Node,
-    /// The node's disk usage and load. Not replicated.
+    /// The node's memory, disk usage and load. Not replicated.
     #[serde(flatten)]
     pub usage: Usage,
     /// When the node's maintenance expires.
@@ -262,7 +262,7 @@ impl StopSafety {
     }
 }
 
-/// The disk usage and load of a data node, as it last reported them.
+/// The memory, disk usage and load of a data node, as it last reported them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -271,6 +271,12 @@ pub struct Usage {
     pub disk_total_bytes: Option<u64>,
     /// Free bytes of the node's file system.
     pub disk_free_bytes: Option<u64>,
+    /// The memory of the node's machine, or the limit of its cgroup. Null if the node reports no memory.
+    #[serde(default)]
+    pub memory_total_bytes: Option<u64>,
+    /// The part of that memory which is not available, including what other processes use.
+    #[serde(default)]
+    pub memory_used_bytes: Option<u64>,
     /// Reads per second, summed over the node's copies.
     pub reads_per_s: Option<u64>,
     /// Writes per second, summed over the node's copies.
