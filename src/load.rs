@@ -6,6 +6,9 @@
 //! the minimum is the long average, so the planner sees the rise slowly. After the rate falls, the minimum is the short average,
 //! so the planner sees the fall quickly.
 //!
+//! Requests differ in cost, so the time that they take is averaged in the same way. A search counts with the time that its node
+//! has measured. Other reads, and writes, have a fixed cost.
+//!
 //! A large burst can still raise both averages, and the averages need time to decay after the burst. So load balancing starts
 //! only after the load has been continuously uneven for [`SUSTAINED_MS`] ([`LoadWatch`]).
 //!
@@ -25,6 +28,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::SearchTime;
 use serde::{Deserialize, Serialize};
 
 #[allow(deprecated, reason = "a released path")]
@@ -46,6 +50,17 @@ const BREAK_MS: u64 = LONG_MS;
 /// The longest time that one heartbeat accounts for, since a node's load during its silence is unknown.
 const MAX_SAMPLE_MS: u64 = SHORT_MS;
 
+/// The cost of a read. In docs/reference/performance.md, two cores serve 22,252 linearizable reads per second.
+const READ_US: u64 = 90;
+
+/// The cost of a write to each copy. There, two cores apply 9,097 writes per second to three copies.
+const WRITE_US: u64 = 75;
+
+/// Returns the microseconds per second that requests take, if there are `rate` thousandths per second.
+fn cost_us(rate: u64, each_us: u64) -> u64 {
+    rate.saturating_mul(each_us) / Thousandths::ONE.0
+}
+
 /// Requests per second, in thousandths, averaged over both windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rate {
@@ -66,11 +81,11 @@ impl Rate {
     }
 
     /// Adds a sample of `rate` that lasted `for_ms`, after `heard_ms` of earlier samples.
-    fn take_in(&mut self, rate: Thousandths, for_ms: u64, heard_ms: u64) {
+    fn take_in(&mut self, rate: u64, for_ms: u64, heard_ms: u64) {
         // Until a full window has passed, this is a plain mean of the samples.
         let averaged = |average: u32, window_ms: u64| {
             let before_ms = u128::from(window_ms.min(heard_ms));
-            let sum = u128::from(average) * before_ms + u128::from(rate.0) * u128::from(for_ms);
+            let sum = u128::from(average) * before_ms + u128::from(rate) * u128::from(for_ms);
             let mean = sum.checked_div(before_ms + u128::from(for_ms));
             mean.map_or(average, |mean| u32::try_from(mean).unwrap_or(u32::MAX))
         };
@@ -89,8 +104,18 @@ pub struct ShardLoad {
     pub reads: Rate,
     /// Writes that the primary served. Every copy applies all of them.
     pub writes: Rate,
+    /// The time that the reads took, including searches. Its unit is microseconds per second.
+    #[serde(default)]
+    reads_us: Rate,
     /// The time that the averages cover, at most [`LONG_MS`].
     heard_ms: u32,
+}
+
+impl ShardLoad {
+    /// Returns the microseconds of work per second that only the primary does, and those that every copy does.
+    pub(crate) fn time_us(&self) -> (u64, u64) {
+        (self.reads_us.sure(), cost_us(self.writes.sure(), WRITE_US))
+    }
 }
 
 /// The averages of a node's primary shards. Those of a former shard stay here until its new primary sends a heartbeat.
@@ -131,6 +156,14 @@ impl ShardRates {
     pub fn is_zero(&self) -> bool {
         self.reads.0 == 0 && self.writes.0 == 0
     }
+
+    /// Returns the microseconds per second that the reads took. The `searches` among them count with their measured time. That
+    /// omits the handling of the request, so they never count less than other reads.
+    fn reads_us(&self, searches: Option<&SearchTime>) -> u64 {
+        let (rate, measured_us) = searches.map_or((0, 0), |time| (time.searches_per_s.0, time.us_per_s));
+        let others_us = cost_us(self.reads.0.saturating_sub(rate), READ_US);
+        others_us.saturating_add(measured_us.max(cost_us(rate, READ_US)))
+    }
 }
 
 impl NodeLoad {
@@ -144,16 +177,27 @@ impl NodeLoad {
     }
 
     /// Records the rates of one of the node's primary shards, using the times that [`NodeLoad::begin`] returned.
-    pub fn take_in(&mut self, rates: &ShardRates, (for_ms, heard_ms): (u64, u64)) {
+    pub fn take_in(&mut self, rates: &ShardRates, span: (u64, u64)) {
+        self.take_in_timed(rates, None, span);
+    }
+
+    /// As [`NodeLoad::take_in`], with the time of the shard's searches.
+    pub(crate) fn take_in_timed(
+        &mut self,
+        rates: &ShardRates,
+        searches: Option<&SearchTime>,
+        (for_ms, heard_ms): (u64, u64),
+    ) {
         // A shard without an entry was idle for as long as the node has been observed.
         let idle =
             ShardLoad { heard_ms: u32::try_from(heard_ms).unwrap_or(u32::MAX), ..ShardLoad::default() };
         let load = self.shards.entry(rates.shard).or_insert(idle);
         let heard = u64::from(load.heard_ms);
-        load.reads.take_in(rates.reads, for_ms, heard);
-        load.writes.take_in(rates.writes, for_ms, heard);
+        load.reads.take_in(rates.reads.0, for_ms, heard);
+        load.writes.take_in(rates.writes.0, for_ms, heard);
+        load.reads_us.take_in(rates.reads_us(searches), for_ms, heard);
         load.heard_ms = u32::try_from(heard.saturating_add(for_ms).min(LONG_MS)).unwrap_or(u32::MAX);
-        if load.reads.is_zero() && load.writes.is_zero() {
+        if load.reads.is_zero() && load.writes.is_zero() && load.reads_us.is_zero() {
             self.shards.remove(&rates.shard);
         }
     }
@@ -163,6 +207,7 @@ impl NodeLoad {
         let own = self.shards.entry(shard).or_insert(load);
         own.reads = own.reads.or_higher(load.reads);
         own.writes = own.writes.or_higher(load.writes);
+        own.reads_us = own.reads_us.or_higher(load.reads_us);
         own.heard_ms = own.heard_ms.max(load.heard_ms);
     }
 }

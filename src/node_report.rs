@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
-use ruvector_cluster_protocol::wire::{DiskReport, FullHeartbeat, MemoryReport, SlowPeer};
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{CollectionDisk, DiskReport, FullHeartbeat, MemoryReport, SlowPeer};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::metadata::Metadata;
@@ -45,6 +45,12 @@ const MAX_INDEX_VERSION_BYTES: usize = 64;
 pub(crate) struct NodeReport {
     /// The size of the node's disk.
     pub(crate) disk_total_bytes: Option<u64>,
+    /// The disk space of each collection's copies, per byte of their size.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) disk_ratios: Vec<CollectionDisk>,
+    /// Whether the node reports the time of its searches.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) times_searches: bool,
     /// Present if the node measures how long its disk takes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskReport>,
@@ -110,6 +116,8 @@ impl NodeReport {
         let collections = beat.collections.as_ref().filter(|_| beat.splits.is_some());
         Self {
             disk_total_bytes: beat.disk_total_bytes.filter(|bytes| *bytes > 0),
+            disk_ratios: bounded_ratios(&beat.disk_ratios),
+            times_searches: beat.search_times.is_some(),
             disk: beat.disk.take().map(bounded_disk),
             slow_peers: beat
                 .slow_peers
@@ -159,6 +167,8 @@ impl NodeReport {
         // The pattern is exhaustive, so that each new field needs a choice. `_` means that every heartbeat replaces it.
         let Self {
             disk_total_bytes,
+            disk_ratios: _,
+            times_searches: _,
             disk: _,
             slow_peers: _,
             limits: _,
@@ -203,10 +213,20 @@ impl NodeReport {
         self.lists_copies == Some(false)
     }
 
+    /// Returns the disk space that the node's copies of each collection take per byte of `size_bytes`, if the node reports it.
+    pub(crate) fn disk_ratios(&self) -> impl Iterator<Item = (CollectionId, Thousandths)> {
+        self.disk_ratios.iter().map(|entry| (entry.id, entry.ratio))
+    }
+
     /// Returns the number of rows that the node's index of `shard` lacks, unless it is ready.
     pub(crate) fn index_backlog(&self, shard: ShardId) -> Option<u64> {
         Some(self.indexes.as_ref()?.get(shard)?.rows)
     }
+}
+
+/// Drops the ratios of 0, which stand for a missing or negative number, and would make every copy fit on every disk.
+fn bounded_ratios(listed: &[CollectionDisk]) -> Vec<CollectionDisk> {
+    listed.iter().filter(|entry| entry.ratio.0 > 0).take(MAX_LISTED).copied().collect()
 }
 
 /// Limits the detail to one short line, since health and events quote it.

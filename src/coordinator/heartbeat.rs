@@ -84,7 +84,8 @@ impl<'a> Heartbeat<'a> {
         let lists_unknown = !request.partial && (may_be_split || may_bring);
         let id_bound = if lists_unknown { u32::MAX } else { state.shard_id_bound() };
         let is_incomplete = view.record_heartbeat(node, request, id_bound, received.wall_ms);
-        view.observe_load(state, node, received.boot_ms);
+        let times = request.search_times.as_deref().unwrap_or_default();
+        view.observe_timed_load(state, node, times, received.boot_ms);
         is_incomplete || view.is_at_odds(state, node)
     }
 

@@ -1,8 +1,10 @@
 //! Keeps each shard's load averages with its current primary, so that they survive a handover or a failover.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::SearchTime;
 
 use super::LeaderView;
 use crate::load::{ShardLoad, ShardRates};
@@ -12,14 +14,28 @@ impl LeaderView {
     /// Adds the rates in the node's last heartbeat to the averages of its primary shards. The averages of its former shards move
     /// to their new primaries, once those have sent a heartbeat.
     pub fn observe_load(&mut self, metadata: &Metadata, node: &NodeId, boot_ms: u64) {
+        self.observe_timed_load(metadata, node, &[], boot_ms);
+    }
+
+    /// As [`LeaderView::observe_load`], with the heartbeat's `search_times`.
+    pub(crate) fn observe_timed_load(
+        &mut self,
+        metadata: &Metadata,
+        node: &NodeId,
+        times: &[SearchTime],
+        boot_ms: u64,
+    ) {
         let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
         let span = reported.load.begin(boot_ms);
         let primary = |shard: ShardId| metadata.shard(shard).and_then(|row| row.primary.as_ref());
+        let times: BTreeMap<ShardId, &SearchTime> = times.iter().map(|time| (time.shard, time)).collect();
         let mut led = Vec::new();
         for held in reported.held.values() {
             let rates = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
             let is_known = reported.load.shards.contains_key(&held.id);
-            if (is_known || !rates.is_zero()) && primary(held.id) == Some(node) {
+            // A search that timed out took time, but was not served.
+            let is_busy = !rates.is_zero() || times.contains_key(&held.id);
+            if (is_known || is_busy) && primary(held.id) == Some(node) {
                 led.push((rates, is_known));
             }
         }
@@ -39,8 +55,17 @@ impl LeaderView {
             if let Some(load) = inherited {
                 reported.load.inherit(rates.shard, load);
             }
-            reported.load.take_in(&rates, span);
+            reported.load.take_in_timed(&rates, times.get(&rates.shard).copied(), span);
         }
+    }
+
+    /// Returns whether load can be compared as time: the live nodes with copies all time their searches. A node that has sent no
+    /// heartbeat since its start is ignored, so that its restart doesn't change the unit.
+    pub(crate) fn load_is_time(&self, metadata: &Metadata) -> bool {
+        let holders = metadata.nodes().filter(|row| !row.is_down() && metadata.copies_of(&row.id) > 0);
+        let reports = holders.map(|row| self.report(&row.id));
+        let mut received = reports.filter(|report| report.lists_copies.is_some()).peekable();
+        received.peek().is_some() && received.all(|report| report.times_searches)
     }
 
     fn load_of(&self, node: &NodeId, shard: ShardId) -> Option<&ShardLoad> {

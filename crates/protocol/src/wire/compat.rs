@@ -91,6 +91,8 @@ impl From<Heartbeat> for FullHeartbeat {
             shards: Some(shards),
             disk_free_bytes,
             disk_total_bytes: None,
+            disk_ratios: Vec::new(),
+            search_times: None,
             stored_incarnation: None,
             fenced_by_copies: false,
             follows_lease: false,

@@ -209,6 +209,51 @@ impl CollectionMemory {
     }
 }
 
+/// The disk space that a data node's copies of one collection take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CollectionDisk {
+    /// The collection's id.
+    pub id: CollectionId,
+    /// The copies' files, with garbage and indexes, divided by their `size_bytes`, and rounded to three decimal places.
+    #[serde(default, deserialize_with = "lenient::rate")]
+    #[cfg_attr(feature = "schema", schemars(with = "f64"))]
+    pub ratio: Thousandths,
+}
+
+impl CollectionDisk {
+    /// Creates an entry.
+    #[must_use]
+    pub fn new(id: CollectionId, ratio: Thousandths) -> Self {
+        Self { id, ratio }
+    }
+}
+
+/// The searches of one copy since the last heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct SearchTime {
+    /// The shard's id.
+    pub shard: ShardId,
+    /// Searches per second, rounded to three decimal places. The copy's `reads_per_s` includes them.
+    #[serde(default, deserialize_with = "lenient::rate")]
+    #[cfg_attr(feature = "schema", schemars(with = "f64"))]
+    pub searches_per_s: Thousandths,
+    /// The microseconds of work per second that they took, without any time in a queue. One busy core is 1,000,000.
+    #[serde(default, deserialize_with = "lenient::count")]
+    pub us_per_s: u64,
+}
+
+impl SearchTime {
+    /// Creates an entry.
+    #[must_use]
+    pub fn new(shard: ShardId, searches_per_s: Thousandths, us_per_s: u64) -> Self {
+        Self { shard, searches_per_s, us_per_s }
+    }
+}
+
 /// The response to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -30,6 +30,12 @@ pub struct FullHeartbeat {
     /// Used plus free bytes of the data directory's file system.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
     pub disk_total_bytes: Option<u64>,
+    /// How much disk space the copies of each collection take. A collection is left out while its copies are too small to tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub disk_ratios: Vec<super::CollectionDisk>,
+    /// Present if the node times its searches. Lists the copies that were searched since the last heartbeat.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub search_times: Option<Vec<super::SearchTime>>,
     /// The memory that the node may use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<super::MemoryReport>,
@@ -87,6 +93,8 @@ impl FullHeartbeat {
             shards: Some(shards),
             disk_free_bytes: None,
             disk_total_bytes: None,
+            disk_ratios: Vec::new(),
+            search_times: None,
             memory: None,
             enforces_min_in_sync: false,
             stored_incarnation: None,
