@@ -11,3 +11,4 @@ pub(crate) mod journaled;
 pub(crate) mod node_store;
 pub(crate) mod open_files;
 pub(crate) mod search_fault;
+mod search_meter;

@@ -49,7 +49,8 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 /// | named collections | `COLLECTIONS`, `PARTITIONS`, `options_for`, `node_kind`, `layout`, `config_notice`, `set_dropped`, `set_partitioned` |
 /// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
-/// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
+/// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `disk_bytes`, `memory_bytes` |
+/// | the cost of searches | `SEARCHES_ON_CALLING_THREAD` |
 /// | an index that is built in the background | `backlog`, `search_backlog`, `search_fault`, `index_version`, `admit_forwarded`, `throttles_writes` |
 /// | an index that only speeds searches up | `cold_rows`, `index_bytes`, `defer_index`, `export_index`, `import_index`, `inherit_index` |
 /// | splits and shutdown | `set_half`, `before_cut`, `before_shutdown` |
@@ -80,6 +81,9 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Whether the node holds and serves partitioned collections. It needs [`COLLECTIONS`](ShardStore::COLLECTIONS). If so,
     /// [`search`](ShardStore::search) must return only rows of [`View::partition`].
     const PARTITIONS: bool = false;
+    /// Whether [`search`](ShardStore::search) does its work on the thread that calls it. If so, a search adds that thread's CPU time
+    /// to the shard's load. Otherwise it adds its elapsed time, which a busy machine inflates.
+    const SEARCHES_ON_CALLING_THREAD: bool = true;
 
     /// Returns the options for the databases of a named collection, given the node's `options` and the collection's immutable
     /// `config`. All nodes must interpret a config alike. This is called for each request, so it must be fast.
@@ -234,6 +238,12 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Returns the version of the code that builds this node's indexes, in at most 64 bytes. Health shows a notice while nodes
     /// differ in it. This method must not block.
     fn index_version(_options: &Self::Options) -> Option<String> {
+        None
+    }
+
+    /// Returns the size of the database's files, including garbage and any index that is yet to be built or saved. A node receives a
+    /// copy only if that much fits below its disk watermark. This method must not block, so it must not call the file system.
+    fn disk_bytes(&self) -> Option<u64> {
         None
     }
 

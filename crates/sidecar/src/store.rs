@@ -81,6 +81,8 @@ impl ShardStore for Rows {
     const COLLECTIONS: bool = true;
     // The program may start late, or change at any restart. So each write and query checks what it has declared.
     const PARTITIONS: bool = true;
+    // The program does the work.
+    const SEARCHES_ON_CALLING_THREAD: bool = false;
 
     fn options_for(node: &Options, config: &CollectionConfig) -> Result<Options, StoreFault> {
         Ok(Options { collection: Collection::new(to_raw_value(config)?), ..node.clone() })

@@ -376,6 +376,12 @@ impl ShardStore for Points {
         options.indexer().is_none_or(|indexer| indexer.admit_forwarded(count as u64))
     }
 
+    fn disk_bytes(&self) -> Option<u64> {
+        let Space { live_bytes, garbage_bytes, .. } = self.rows.space();
+        // More garbage than rows is reclaimed at once, and would only make the estimate jump.
+        Some(live_bytes + garbage_bytes.min(live_bytes) + self.memory.expected_index_bytes(self.dimensions))
+    }
+
     fn memory_bytes(options: &StoreOptions, size: CopySize) -> u64 {
         let StoreOptions { dimensions, quantization, index, totals, .. } = options;
         size.vectors.saturating_mul(totals.point_bytes(

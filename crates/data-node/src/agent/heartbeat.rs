@@ -243,6 +243,8 @@ impl Session<'_> {
         request.trouble = self.agent.host.trouble();
         request.disk_free_bytes = self.agent.host.disk_free_bytes();
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
+        request.disk_ratios = self.agent.host.disk_ratios(request.copies());
+        request.search_times = self.agent.host.search_times();
         request.memory = self.agent.host.memory(request.copies());
         request.enforces_min_in_sync = self.agent.host.enforces_min_in_sync();
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);

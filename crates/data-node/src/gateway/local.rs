@@ -53,7 +53,8 @@ pub(super) async fn search<S: ShardStore>(
     max_wait: Option<Duration>,
 ) -> Outcome<S::Found> {
     let search = move |store: &Kept<S>| {
-        logged(shard, store, store.search_part(cut_count, scoped.partition.as_ref(), &scoped.query))
+        let run = || store.search_part(cut_count, scoped.partition.as_ref(), &scoped.query);
+        logged(shard, store, store.searches.measure::<S, _>(run))
     };
     // Odd while the search is queued or running.
     let steps = &AtomicUsize::new(0);

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use ruvector_cluster_protocol::wire::{
-    IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
+    CollectionDisk, IndexBacklog, IntegrityReport, MemoryReport, SearchTime, SplitReport, VerifyRequest,
 };
 
 use super::partition_names::{conceal_in_damage, conceal_in_error};
@@ -130,6 +131,16 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     fn disk_total_bytes(&self) -> Option<u64> {
         Some(self.dir.known_space()?.total_bytes)
+    }
+
+    fn disk_ratios(&self, held: &[HeldShard]) -> Vec<CollectionDisk> {
+        let disk_bytes = |shard| self.copies.store(shard)?.inner().disk_bytes();
+        self.copies.node_store().collections.disk_ratios(held, disk_bytes)
+    }
+
+    fn search_times(&self) -> Option<Vec<SearchTime>> {
+        let (stores, now_ms) = (self.copies.stores(), SystemClock.boot_ms());
+        Some(stores.iter().filter_map(|(shard, store)| store.inner().searches.take(*shard, now_ms)).collect())
     }
 
     fn memory(&self, held: &[HeldShard]) -> Option<MemoryReport> {

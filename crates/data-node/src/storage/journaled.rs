@@ -56,6 +56,7 @@ use crate::replica::partitioning::{Partitioning, is_routed_to};
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
+use crate::storage::search_meter::SearchMeter;
 use crate::store::ShardStore;
 use crate::store::content::Record;
 
@@ -90,6 +91,7 @@ pub struct Kept<S: ShardStore> {
     is_discarded: Mutex<bool>,
     /// Rate-limits the log lines for failed reads and searches.
     pub(crate) unreadable: Recurring,
+    pub(crate) searches: SearchMeter,
 }
 
 enum Slot<S> {
@@ -151,6 +153,7 @@ impl<S: ShardStore> Kept<S> {
             cuts_of_new_copy: Mutex::default(),
             is_discarded: Mutex::default(),
             unreadable: Recurring::default(),
+            searches: SearchMeter::default(),
         }
     }
 

@@ -1,15 +1,37 @@
-//! Reports how much memory the copies of each collection take, so that the leader can tell which copies fit on a node.
+//! Reports how much memory and disk space the copies of each collection take, so that the leader can tell which copies fit on a node.
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_protocol::ids::{CollectionId, Thousandths};
-use ruvector_cluster_protocol::wire::{CollectionMemory, HeldShard, MemoryReport};
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{CollectionDisk, CollectionMemory, HeldShard, MemoryReport};
 
 use super::Collections;
 use crate::copies::CopySize;
 use crate::store::ShardStore;
 
+/// A smaller copy says little about the disk space of larger ones, since fixed costs may dominate it.
+const MIN_MEASURED_BYTES: u64 = 64 << 10;
+
 impl<S: ShardStore> Collections<S> {
+    /// Compares the `disk_bytes` of the `held` copies with their sizes. A copy that is being filled lacks its index, and is left out.
+    pub(crate) fn disk_ratios(
+        &self,
+        held: &[HeldShard],
+        disk_bytes: impl Fn(ShardId) -> Option<u64>,
+    ) -> Vec<CollectionDisk> {
+        let mut sums = BTreeMap::<CollectionId, (u64, u64)>::new();
+        for copy in held.iter().filter(|copy| !copy.filling && copy.size_bytes >= MIN_MEASURED_BYTES) {
+            let Some(bytes) = disk_bytes(copy.id) else { continue };
+            let id = self.read().by_shard.get(&copy.id).copied().unwrap_or(CollectionId::DEFAULT);
+            let (disk, size) = sums.entry(id).or_default();
+            (*disk, *size) = (disk.saturating_add(bytes), *size + copy.size_bytes);
+        }
+        let entry = |(id, (disk, size)): (CollectionId, (u64, u64))| {
+            CollectionDisk::new(id, Thousandths(disk.saturating_mul(Thousandths::ONE.0).div_ceil(size)))
+        };
+        sums.into_iter().map(entry).collect()
+    }
+
     /// Adds the database's estimates for the `held` copies to `report`. A collection without rows is left out.
     pub(crate) fn report_memory(&self, held: &[HeldShard], report: &mut MemoryReport) {
         let (state, mut sizes) = (self.read(), BTreeMap::<CollectionId, CopySize>::new());

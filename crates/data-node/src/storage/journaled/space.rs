@@ -55,6 +55,14 @@ fn replacement_bytes<S: ShardStore>(copy: &Copy<S>) -> u64 {
 }
 
 impl<S: ShardStore> Kept<S> {
+    /// Returns the size of the files that grow with the copy, if its database reports its own. The journal is left out: it is
+    /// bounded, and comes and goes with the writes.
+    pub(crate) fn disk_bytes(&self) -> Option<u64> {
+        let copy = self.copy().ok()?;
+        let database_bytes = copy.database().ok()?.disk_bytes()?;
+        Some(database_bytes.saturating_add(copy.manifest_bytes()))
+    }
+
     /// Whether the disk has space for a second database of the copy.
     pub(super) fn has_space_for(&self, copy: &Copy<S>) -> bool {
         self.available_bytes().is_ok_and(|free| free >= replacement_bytes(copy))

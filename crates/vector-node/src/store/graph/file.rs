@@ -98,6 +98,11 @@ impl Graph {
         (live_bytes + tombstone_bytes + self.nodes() * NODE_BYTES) as u64
     }
 
+    /// Returns what a point adds to the file, without its id.
+    pub(in crate::store) fn point_file_bytes(dimensions: usize) -> u64 {
+        (Precision::I8.row_bytes(dimensions) + NODE_BYTES) as u64
+    }
+
     /// Starts to save the graph at `path`. The rest of the save doesn't need the graph. `id_of` returns the id of a slot's point.
     pub(in crate::store) fn save(
         &self,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use ruvector_cluster_data_node::node::StoreFault;
 
-use super::{Indexing, Memory};
+use super::{Graph, Indexing, Memory};
 use crate::store::adoption::{self, Inheritance};
 
 /// This many steps take about as long as the turn of a shard that indexes its vectors.
@@ -25,6 +25,14 @@ impl Memory {
 
     pub(in crate::store) fn index_bytes(&self) -> u64 {
         self.indexing.as_ref().map_or(0, |indexing| indexing.status.file_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns about the size of the index file once the index has all points.
+    pub(in crate::store) fn expected_index_bytes(&self, dimensions: usize) -> u64 {
+        let Some(indexing) = &self.indexing else { return 0 };
+        let points = indexing.status.points.load(Ordering::Relaxed);
+        let to_index = if points >= indexing.threshold as u64 { points } else { 0 };
+        self.index_bytes().max(to_index * Graph::point_file_bytes(dimensions))
     }
 
     /// The node's counts follow with the next change of the table.

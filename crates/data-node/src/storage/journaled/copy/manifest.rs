@@ -66,6 +66,12 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.content.read()).listing.file.clone()
     }
 
+    /// Returns the size of the manifest, including the changes that are not in its file yet.
+    pub(in crate::storage::journaled) fn manifest_bytes(&self) -> u64 {
+        let content = unpoison(self.content.read());
+        content.listing.file.as_ref().map_or(0, |file| file.bytes) + content.listing.latest.len() as u64
+    }
+
     /// Whether the manifest's file is missing or too short.
     pub(super) fn is_manifest_cut(&self) -> bool {
         self.manifest_file().is_some_and(|file| {
