@@ -20,7 +20,7 @@
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
 #   scripts/bench.sh attach       attached servers: a shard's pause in a move and after a kill, and an idle sidecar; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
-#   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
+#   scripts/bench.sh planner      the time and quality of plans, the strategies, and simulated skewed clusters; exits with 1 on a miss
 # Options:
 #   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch, search,
 #                                 tenants and backups have only rounds); the order of the systems alternates, so an even number of
@@ -29,7 +29,8 @@
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
-#                                 (writes, reads, watch, failover; assignment and mass-failover of scale, which also take --rounds)
+#                                 (writes, reads, watch, failover; assignment and mass-failover of scale, and planner, which
+#                                 also take --rounds)
 #   --compare DIR                 compares reads, writes, searches and one slow node with the ruvector-cluster and vector-node in DIR,
 #                                   which may be .xz files (availability)
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
@@ -39,6 +40,8 @@
 #                                   slow-disk, all-slow and far-zone; slow is the last five and 2 minutes of overload, without TLS
 #                                   (availability)
 #                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
+#                                 or of counts, collections, strategies, skew, join, noise, week, what-if, and plan-time, which needs
+#                                   --compare (planner)
 #                                 or of splits, traffic, growth and replication (split)
 #                                 or of one-node, three-nodes and their rows; data only prepares the vectors (search)
 #                                   one-node: indexing, cpu, exact (exact-flat, exact-hnsw), i8-disk, i8-memory, i8-recall
@@ -46,6 +49,7 @@
 #                                   builds, which needs --compare
 #                                 or of move, split, restart, restart-small and rolling; data only loads the directories that are
 #                                   kept between runs (operations)
+#   --seeds N                     the number of seeds of each simulation, by default 20; a day or a week gets a tenth (planner)
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #                                 or pgvector or none (tenants)
 #   --dimensions N                the dimensions of the vectors, by default 128 (tenants)
@@ -82,7 +86,7 @@ case "${1-}" in
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() python=()
+control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() planner=() python=()
 bin="" other_build="" only="" data="" cache="${CARGO_TARGET_DIR:-target}/bench-search"
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
@@ -108,6 +112,15 @@ while [ $# -gt 0 ]; do
             ;;
         # The benchmark program validates these.
         "scale --only") scale+=("$1" "$2") ;;
+        "planner --seeds") planner+=("$1" "$2") ;;
+        "planner --only")
+            only=$2
+            # Another program measures plan-time.
+            IFS=, read -ra names <<<"$2"
+            for name in "${names[@]}"; do
+                if [ "$name" != plan-time ]; then planner+=(--only "$name"); fi
+            done
+            ;;
         "availability "*) availability+=("$1" "$2") ;;
         "search "*)
             python+=("$1" "$2")
@@ -128,6 +141,8 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
+
+if [[ $part = planner && ,$only, = *,plan-time,* && ${#compare[@]} -eq 0 ]]; then fail "plan-time needs --compare FILE"; fi
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
@@ -202,7 +217,7 @@ if wants scale; then run bench-control scale ${compared[@]+"${compared[@]}"} ${s
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
 if wants collections; then
     run bench-migration collections
-    "$bin/bench-placement" --collections || status=$?
+    "$bin/bench-placement" --only collections || status=$?
 fi
 if wants attach; then run bench-migration attach; fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
@@ -213,7 +228,11 @@ if [ -n "$module" ]; then
 fi
 if wants routing; then "$bin/bench-route" || status=$?; fi
 if wants planner; then
-    "$bin/bench-placement" --large || status=$?
-    "$bin/bench-placement" --strategies || status=$?
+    if [ "$only" != plan-time ]; then "$bin/bench-placement" --large ${planner[@]+"${planner[@]}"} || status=$?; fi
+    if [[ -z $only && ${#compare[@]} -eq 0 ]]; then
+        printf '\n%s\n' "The time of a plan, with targets of 1.2 (equal) and 3 (skewed) times another build's: not checked without --compare FILE"
+    elif [[ -z $only || ,$only, = *,plan-time,* ]]; then
+        run bench-control scale --only plan-time ${compared[@]+"${compared[@]}"} ${scale[@]+"${scale[@]}"}
+    fi
 fi
 exit "$status"

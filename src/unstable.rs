@@ -1,11 +1,15 @@
 //! Internals for the project's own tests, benchmarks and verification tools. They are outside the
 //! compatibility promise, and any version may change or remove them.
 
+use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 use ruvector_cluster_raft::{Node, ProposeError};
 
 pub use crate::coordinator::for_tools::*;
+use crate::leader_view::LeaderView;
+use crate::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
 pub use crate::metadata::for_tools::*;
-use crate::metadata::{Metadata, Outcome};
+use crate::metadata::profile::{Feature, NodeProfile, RegisterNode};
+use crate::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
 
 /// Proposes an entry on the leader, and waits for its outcome.
 ///
@@ -23,4 +27,38 @@ pub fn describe_collections(state: &Metadata) -> Vec<String> {
         format!("{} id=@{} state={phase} shards={shards}{}", row.name, row.id, aliases.unwrap_or_default())
     });
     lines.collect()
+}
+
+/// Returns the registration of a data node that holds only named collections.
+pub fn register_named_only(register: Register) -> Op {
+    let profile = NodeProfile { features: [Feature::Collections].into(), kind: None, named_only: true };
+    Op::RegisterNode(RegisterNode { register, profile })
+}
+
+/// Returns the creation of a collection whose shards split at `split_bytes`. `required` is a label and its value, which the
+/// collection's nodes must have.
+pub fn create_collection(name: &str, shards: u32, split_bytes: u64, required: Option<(&str, &str)>) -> Op {
+    let splits = SplitPolicyChange { bytes: Some(split_bytes), hot: None, interval_ms: None };
+    let require = required.iter().map(|&(label, value)| (label.to_owned(), [value.to_owned()].into()));
+    Op::Collection(CollectionCommand::Create(NewCollection {
+        name: name.to_owned(),
+        num_shards: Some(shards),
+        partition_separator: None,
+        settings: SettingsChange { splits, ..SettingsChange::default() },
+        config: "{}".to_owned(),
+        placement: Rules { require: require.collect(), ..Rules::default() },
+    }))
+}
+
+/// Computes a what-if plan without a time limit. `now_ms` is in milliseconds since 1970.
+///
+/// # Errors
+/// What is wrong with the request.
+pub fn what_if(
+    state: &Metadata,
+    view: &LeaderView,
+    request: &WhatIfRequest,
+    now_ms: u64,
+) -> Result<Forecast, String> {
+    crate::placement::what_if(state, view, request, now_ms, &|| false)
 }

@@ -92,7 +92,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("security", &["metadata", "config"]),
     ("admin", &["config", "backup", "health", "text"]),
     ("compat", &["leader_view", "state_machine"]),
-    ("unstable", &["metadata", "coordinator", "proposer"]),
+    ("unstable", &["metadata", "leader_view", "placement", "coordinator", "proposer"]),
     ("cli", &["config", "admin"]),
     (
         "api",

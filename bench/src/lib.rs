@@ -10,3 +10,4 @@
 pub mod figures;
 pub mod machine;
 pub mod program;
+pub mod random;

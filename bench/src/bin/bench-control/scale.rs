@@ -4,6 +4,7 @@
 mod assignment;
 mod follower;
 mod mass_failover;
+mod plan_time;
 mod report;
 mod requests;
 mod snapshots;
@@ -48,6 +49,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) compared: Compared,
     /// The shard counts, separated by commas. By default 10000, 100000 and, except in `mass-failover`, 1000000.
+    /// `plan-time` has only 100000 by default.
     #[arg(long, value_delimiter = ',', value_parser = at_least::<300>)]
     shards: Vec<usize>,
     /// The parts to run, separated by commas.
@@ -63,6 +65,8 @@ enum Part {
     Assignment,
     /// The loss of 20 of 60 data nodes, in rounds and with the other builds.
     MassFailover,
+    /// Dry runs of a rebalance with equal and skewed shards, in rounds and with the other builds.
+    PlanTime,
 }
 
 /// Resident memory of the leader and of a follower, in bytes.
@@ -122,6 +126,11 @@ pub(crate) async fn run(options: &Options, processes: &mut Processes) -> Result<
                     })
                     .await?;
                 table(mass_failover::TITLE, mass_failover::HEAD, &rows);
+            }
+            Part::PlanTime => {
+                for shards in shards_or(&SHARDS[1..2]) {
+                    plan_time::run(compared, *shards, processes).await?;
+                }
             }
         }
     }

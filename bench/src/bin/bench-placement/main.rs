@@ -1,8 +1,8 @@
 //! Measures the planner's running time and the quality of its plans. Its figures are in docs/reference/performance.md.
 //!
-//! `scripts/bench.sh planner` runs it. It prints a table of the best time of several runs, the transfers and their minimum, and
-//! the copies per node. `--large` adds a million shards on ten thousand nodes. `--strategies` compares the strategies instead.
-//! A last table compares many collections with one, and `--collections` prints only that.
+//! `scripts/bench.sh planner` runs it. This file times single plans: it prints the best time of several runs, the transfers and
+//! their minimum, and the copies per node. The parts from `skew` on run the coordinator in a simulated cluster
+//! (`simulation.rs`). They print their figures beside the targets, and the program exits with 1 if one is missed.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -10,16 +10,30 @@
 #[allow(dead_code, reason = "only the tests use the rest of this module")]
 mod cluster;
 mod collections;
+mod goals;
+mod join;
+mod noise;
+mod simulation;
+mod skew;
+mod solver;
 mod strategies;
+mod usage;
+mod week;
+mod what_if;
+mod workload;
 
 use std::hint::black_box;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::{Parser, ValueEnum};
 use cluster::{Cluster, Condition, NOW_MS, Node};
+use goals::Goals;
 use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
 use ruvector_cluster_bench::machine::peak_resident_bytes;
+use ruvector_cluster_bench::program::at_least;
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
@@ -176,14 +190,78 @@ fn table(is_large: bool) {
     }
 }
 
-fn main() {
-    let has = |flag: &str| std::env::args().any(|arg| arg == flag);
-    if has("--strategies") {
+/// Measures the planner within one process.
+#[derive(Parser)]
+struct Options {
+    /// The parts to run, separated by commas. By default all.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Part>,
+    /// The number of seeds of each simulation. A day of noise and the week get a tenth of them, rounded up.
+    #[arg(long, default_value_t = 20, value_parser = at_least::<1>)]
+    seeds: usize,
+    /// Adds a million shards on ten thousand nodes to `counts`.
+    #[arg(long)]
+    large: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The time and the transfers of single plans for equal shards.
+    Counts,
+    /// Many collections, beside one.
+    Collections,
+    /// The placement strategies.
+    Strategies,
+    /// The balance of memory and load in six skewed scenarios.
+    Skew,
+    /// The bytes that a join copies.
+    Join,
+    /// Moves in an even cluster, and on a day with only noise.
+    Noise,
+    /// A week of growth, splits, daily load and changes of leader.
+    Week,
+    /// The disk use of what-if plans, beside what then happens.
+    WhatIf,
+}
+
+fn main() -> ExitCode {
+    let options = Options::parse();
+    let wants = |part: Part| options.only.is_empty() || options.only.contains(&part);
+    if wants(Part::Counts) {
+        table(options.large);
+    }
+    if wants(Part::Collections) {
+        collections::table();
+    }
+    if wants(Part::Strategies) {
         strategies::table();
-        return;
     }
-    if !has("--collections") {
-        table(has("--large"));
+    let (seeds, mut goals) = (options.seeds as u64, Goals::default());
+    let needs_settled = [Part::Skew, Part::Join, Part::Noise].into_iter().any(wants);
+    if needs_settled || wants(Part::Week) || wants(Part::WhatIf) {
+        println!(
+            "\nSimulated clusters, with --seeds {seeds}. Cells have the median, and the worst seed in parentheses."
+        );
     }
-    collections::table();
+    let settled = if needs_settled { skew::settle_all(seeds, &mut goals) } else { Vec::new() };
+    if wants(Part::Skew) {
+        skew::print(&settled, &mut goals);
+    }
+    if wants(Part::Join) {
+        join::print(&settled, &mut goals);
+    }
+    if wants(Part::Noise) {
+        noise::print(&settled, seeds, &mut goals);
+    }
+    if wants(Part::Week) {
+        week::print(seeds, &mut goals);
+    }
+    if wants(Part::WhatIf) {
+        what_if::print(seeds, &mut goals);
+    }
+    if goals.missed > 0 {
+        println!("\nFAILED: {} missed", goals.missed);
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }

@@ -210,7 +210,7 @@ impl DataNodes<'_> {
     }
 }
 
-fn in_sync_report(assignment: &Assignment) -> Value {
+pub(super) fn in_sync_report(assignment: &Assignment) -> Value {
     let members: Vec<Value> =
         assignment.in_sync.iter().map(|node| json!({"node": node, "incarnation": 1})).collect();
     let proposal = json!({"if_version": assignment.in_sync_version, "members": members});
