@@ -112,3 +112,35 @@ fn balancing_needs_sustained_imbalance_and_runs_until_done() {
     watch = watch.seen(true, 1_000_000 + SUSTAINED_MS);
     assert!(!watch.may_level(1_000_000 + SUSTAINED_MS));
 }
+
+/// Returns the averages after one second with 10 reads and 4 writes, where `searches` of the reads took `us_per_s`.
+fn timed(searches: u64, us_per_s: u64) -> ShardLoad {
+    let (mut node, shard) = (NodeLoad::default(), ShardId(7));
+    let rates = ShardRates { shard, reads: Thousandths(10_000), writes: Thousandths(4_000) };
+    let time = SearchTime::new(shard, Thousandths(searches * 1_000), us_per_s);
+    node.take_in_timed(&rates, Some(&time), (BEAT_MS, 0));
+    node.shards[&shard]
+}
+
+#[test]
+fn searches_count_by_their_time_and_other_requests_by_a_fixed_cost() {
+    for (name, searches, us_per_s, expected_us) in [
+        ("no search", 0, 0, 10 * READ_US),
+        ("costly searches", 3, 50_000, 50_000 + 7 * READ_US),
+        ("a search costs at least a read", 3, 1, 10 * READ_US),
+        ("searches that were not served", 12, 50_000, 50_000),
+        ("saturated", 3, u64::MAX, u64::from(u32::MAX)),
+    ] {
+        let load = timed(searches, us_per_s);
+        assert_eq!(load.time_us(), (expected_us, 4 * WRITE_US), "{name}");
+        assert_eq!(load.reads.sure(), 10_000, "{name}");
+    }
+}
+
+#[test]
+fn new_primary_inherits_the_time_of_searches() {
+    let mut successor = NodeLoad::default();
+    successor.inherit(ShardId(7), timed(0, 0));
+    successor.inherit(ShardId(7), timed(10, 50_000));
+    assert_eq!(successor.shards[&ShardId(7)].time_us().0, 50_000);
+}

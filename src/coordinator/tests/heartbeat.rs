@@ -1,6 +1,6 @@
 //! Tables for `handle_heartbeat`: the response to each kind of heartbeat, and what the leader retains of it.
 
-use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, Phase, WithoutQuorum};
 use serde_json::{Value, json};
 
@@ -115,6 +115,8 @@ fn backlog(rows: u64) -> Value {
 fn everything() -> Value {
     json!({
         "disk_total_bytes": 100,
+        "disk_ratios": [{"id": 0, "ratio": 1.4}],
+        "search_times": [],
         "memory": {"available_bytes": 1, "total_bytes": 2},
         "enforces_min_in_sync": true,
         "stored_incarnation": 1,
@@ -377,6 +379,8 @@ fn next_heartbeat_replaces_or_inherits_each_part_of_the_report() {
         (json!({}), "/disk_total_bytes", json!(100)),
         (json!({"disk_total_bytes": 0}), "/disk_total_bytes", json!(100)),
         (json!({"disk_total_bytes": 50}), "/disk_total_bytes", json!(50)),
+        (json!({"disk_ratios": [{"id": 2, "ratio": 3}]}), "/disk_ratios/0/id", json!(2)),
+        (json!({"search_times": []}), "/times_searches", json!(true)),
         (json!({}), "/limits", json!({"memory": null, "ignores_min_in_sync": true})),
         (json!({"shards": null}), "/lists_copies", json!(true)),
         (json!({"disk": {"detail": "é\n".repeat(200)}}), "/disk/detail", json!("é ".repeat(85))),
@@ -393,6 +397,70 @@ fn next_heartbeat_replaces_or_inherits_each_part_of_the_report() {
         let report = json!(leader.world.leader_view.report(&id("d1")));
         assert_eq!(report.pointer(path), Some(&expected), "{path} after {next}");
     }
+}
+
+#[test]
+fn disk_ratios_are_those_of_the_last_heartbeat_without_unknown_ones() {
+    let mut leader = Leader::new();
+    let listed = json!([{"id": 0, "ratio": 1.4}, {"id": 1, "ratio": -1}, {"id": 2, "ratio": null}]);
+    for (ratios, expected) in
+        [(listed, vec![(CollectionId::DEFAULT, Thousandths(1_400))]), (Value::Null, vec![])]
+    {
+        leader.send("d1", &json!({"disk_ratios": ratios})).unwrap();
+        assert_eq!(Vec::from_iter(leader.world.leader_view.report(&id("d1")).disk_ratios()), expected);
+    }
+}
+
+#[test]
+fn load_is_time_if_the_nodes_with_copies_time_their_searches() {
+    let mut leader = Leader::new();
+    let steps: [(&str, Setup, bool); 6] = [
+        ("new leader", |_| {}, false),
+        ("older node", |leader| drop(leader.send("d1", &json!({}))), false),
+        ("upgraded", |leader| drop(leader.send("d1", &json!({"search_times": []}))), true),
+        ("older node without copies", |leader| drop(leader.send("d2", &json!({}))), true),
+        (
+            "that node gets a copy",
+            |leader| {
+                leader.move_to_d2(Phase::HandingOver);
+                leader.send("d1", &json!({"search_times": []})).unwrap();
+                leader.send("d2", &json!({})).unwrap();
+            },
+            false,
+        ),
+        (
+            "both upgraded, and one restarts",
+            |leader| {
+                leader.send("d2", &json!({"search_times": []})).unwrap();
+                leader.restart();
+                let world = &mut leader.world;
+                world.leader_view.observe_state(&world.metadata, world.now_ms);
+            },
+            true,
+        ),
+    ];
+    for (name, step, expected) in steps {
+        step(&mut leader);
+        assert_eq!(leader.world.leader_view.load_is_time(&leader.world.metadata), expected, "{name}");
+    }
+}
+
+#[test]
+fn search_times_count_for_the_primary() {
+    let mut leader = Leader::new();
+    let busy = json!({
+        "shards": [{"id": 0, "epoch": 1, "position": 0, "reads_per_s": 2}],
+        "search_times": [{"shard": 0, "searches_per_s": 2, "us_per_s": 8_000}, {"shard": 77, "us_per_s": 1}],
+    });
+    for node in ["d1", "d2", "d1", "d2"] {
+        leader.send(node, &busy).unwrap();
+    }
+    let times = |name| {
+        Vec::from_iter(
+            leader.world.leader_view.nodes[&id(name)].load.shards.values().map(|load| load.time_us()),
+        )
+    };
+    assert_eq!((times("d1"), times("d2")), (vec![(8_000, 0)], vec![]));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::testing::{self, CoordinatorOptions};
 use ruvector_cluster_protocol::control::Exchange;
-use ruvector_cluster_protocol::wire::AssignmentsResponse;
+use ruvector_cluster_protocol::wire::{AssignmentsResponse, FullHeartbeat};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -20,6 +20,7 @@ const MAX_BODY_BYTES: usize = 16 << 20;
 pub(crate) struct Coordinator {
     inner: testing::Coordinator,
     sources_at: Arc<Mutex<Option<String>>>,
+    heartbeats: Arc<Mutex<Vec<FullHeartbeat>>>,
     pub(crate) addr: String,
     _server: AbortOnDropHandle<()>,
 }
@@ -36,11 +37,20 @@ impl Coordinator {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let inner = testing::Coordinator::new(options);
-        let sources_at = Arc::default();
-        let front = Front { inner: inner.clone(), sources_at: Arc::clone(&sources_at) };
+        let (sources_at, heartbeats) = (Arc::default(), Arc::default());
+        let front = Front {
+            inner: inner.clone(),
+            sources_at: Arc::clone(&sources_at),
+            heartbeats: Arc::clone(&heartbeats),
+        };
         let app = Router::new().fallback(pass_on).with_state(front);
         let server = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
-        Self { inner, sources_at, addr, _server: AbortOnDropHandle::new(server) }
+        Self { inner, sources_at, heartbeats, addr, _server: AbortOnDropHandle::new(server) }
+    }
+
+    /// Returns the heartbeats that have arrived since the previous call.
+    pub(crate) fn take_heartbeats(&self) -> Vec<FullHeartbeat> {
+        std::mem::take(&mut *self.heartbeats.lock().unwrap())
     }
 
     /// Rewrites the source address of all migrations in later assignments to `addr`.
@@ -53,6 +63,7 @@ impl Coordinator {
 struct Front {
     inner: testing::Coordinator,
     sources_at: Arc<Mutex<Option<String>>>,
+    heartbeats: Arc<Mutex<Vec<FullHeartbeat>>>,
 }
 
 async fn pass_on(State(front): State<Front>, request: Request) -> Response {
@@ -60,6 +71,10 @@ async fn pass_on(State(front): State<Front>, request: Request) -> Response {
     let Ok(body) = axum::body::to_bytes(body, MAX_BODY_BYTES).await else {
         return StatusCode::PAYLOAD_TOO_LARGE.into_response();
     };
+    if parts.uri.path().ends_with("/heartbeat") {
+        let heartbeat = serde_json::from_slice(&body).unwrap();
+        front.heartbeats.lock().unwrap().push(heartbeat);
+    }
     let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
     parts.uri = format!("http://{host}{}", parts.uri).parse::<Uri>().unwrap();
     let sources_at =

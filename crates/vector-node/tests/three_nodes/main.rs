@@ -4,6 +4,7 @@
 mod availability;
 mod coordinator;
 mod deletes;
+mod estimates;
 mod files;
 mod indexes;
 mod input;
