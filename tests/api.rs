@@ -22,6 +22,7 @@ mod process;
 mod proxies;
 mod refused_moves;
 mod repeats;
+mod resources;
 mod routes;
 mod semantics;
 mod settings;

@@ -206,13 +206,17 @@ async fn remove_if_unchanged(cluster: &Connected, details: NodeDetails) -> Resul
     }
 }
 
+/// Formats the use of a memory or disk, like `40% of 10.0 GiB`.
+pub(super) fn fullness(used_bytes: u64, total_bytes: u64) -> String {
+    format!("{}% of {}", percent(used_bytes, total_bytes), bytes(total_bytes))
+}
+
 pub(super) fn view(nodes: &[NodeDetails]) -> View {
     let row = |NodeDetails { node, usage, maintenance_until, starting, slow, .. }: &NodeDetails| {
         let slow = slow.as_ref().map_or("", |slow| if slow.set_aside { ", set aside" } else { ", slow" });
         let disk = usage.disk_total_bytes.zip(usage.disk_free_bytes);
-        let disk = disk.map(|(total, free)| {
-            format!("{}% of {}", percent(total.saturating_sub(free), total), bytes(total))
-        });
+        let disk = disk.map(|(total, free)| fullness(total.saturating_sub(free), total));
+        let memory = usage.memory_used_bytes.zip(usage.memory_total_bytes);
         vec![
             node.id.to_string(),
             starting.map_or(word(&node.status) + slow, |start| {
@@ -225,6 +229,7 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
             maybe(node.rack.as_ref()),
             node.shards.len().to_string(),
             node.primaries.to_string(),
+            maybe(memory.map(|(used, total)| fullness(used, total))),
             maybe(disk),
             maybe(usage.vectors),
             maybe(node.size_bytes.map(bytes))
@@ -238,7 +243,18 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
         ]
     };
     View {
-        columns: &["NODE", "STATUS", "INTENT", "ZONE", "RACK", "COPIES", "PRIMARIES", "DISK", "VECTORS"],
+        columns: &[
+            "NODE",
+            "STATUS",
+            "INTENT",
+            "ZONE",
+            "RACK",
+            "COPIES",
+            "PRIMARIES",
+            "MEMORY",
+            "DISK",
+            "VECTORS",
+        ],
         wide_columns: &["SIZE", "ADDRESS", "CAPACITY", "READS/S", "WRITES/S", "HEARD", "LABELS"],
         rows: nodes.iter().map(row).collect(),
         ..View::default()

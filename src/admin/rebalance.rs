@@ -6,7 +6,9 @@ mod what_if;
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::wire::{Hotspots, Move, Plan, RebalancePolicy, RebalanceRequest};
+use ruvector_cluster_protocol::wire::{
+    HotNodeDetails, HotShardDetails, HotspotDetails, Move, Plan, RebalancePolicy, RebalanceRequest,
+};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, typed};
@@ -172,13 +174,20 @@ pub(super) fn view(plan: &Plan, outcome: &str) -> View {
 }
 
 pub(super) async fn hotspots(target: &Target) -> Result<(), Failure> {
-    let (json, Hotspots { shards, nodes }) = target.connect_for_data().await?.get("/v1/hotspots").await?;
-    let shards =
-        shards.into_iter().map(|hot| (hot.id.to_string(), "shard", hot.load, hot.factor, hot.advice));
-    let all = shards
-        .chain(nodes.into_iter().map(|hot| (hot.id.to_string(), "node", hot.load, hot.factor, hot.advice)));
-    let rows: Vec<_> = all
-        .map(|(id, kind, load, factor, advice)| vec![id, kind.to_owned(), word(&load), word(&factor), advice])
+    let (json, HotspotDetails { shards, nodes, .. }) =
+        target.connect_for_data().await?.get("/v1/hotspots").await?;
+    let shards = shards.into_iter().map(|HotShardDetails { shard, time_us_per_s, .. }| {
+        (shard.id.to_string(), "shard", shard.load, time_us_per_s, shard.factor, shard.advice)
+    });
+    let nodes = nodes.into_iter().map(|HotNodeDetails { node, time_us_per_s, .. }| {
+        (node.id.to_string(), "node", node.load, time_us_per_s, node.factor, node.advice)
+    });
+    let rows: Vec<_> = shards
+        .chain(nodes)
+        .map(|(id, kind, load, time_us, factor, advice)| {
+            let time = time_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100));
+            vec![id, kind.to_owned(), word(&load), maybe(time), word(&factor), advice]
+        })
         .collect();
     if rows.is_empty() {
         return target
@@ -187,6 +196,10 @@ pub(super) async fn hotspots(target: &Target) -> Result<(), Failure> {
     }
     target.output.print(
         &json,
-        &View { columns: &["ID", "KIND", "REQUESTS/S", "OVER-MEAN", "ADVICE"], rows, ..View::default() },
+        &View {
+            columns: &["ID", "KIND", "REQUESTS/S", "WORK/S", "OVER-MEAN", "ADVICE"],
+            rows,
+            ..View::default()
+        },
     )
 }

@@ -11,7 +11,7 @@ use super::output::{Mode, View, counted, maybe, time, time_left};
 use super::target::Target;
 use super::{collections, drain, health, members, nodes, splits};
 use crate::health::splits::SHARDS_SPLITTING;
-use crate::text::{MAX_NAMED, bytes, some};
+use crate::text::{MAX_NAMED, bytes, percent, some};
 
 /// The maximum number of data nodes shown. Those that need attention come first.
 const MAX_NODES: usize = 12;
@@ -79,10 +79,18 @@ fn data_nodes(target: &Target, status: &ClusterStatus, mut all: Vec<NodeDetails>
         let is_named = status.health.reasons.iter().any(|reason| reason.nodes.contains(&node.id));
         (node.status == NodeStatus::Alive, !is_named, node.intent == Intent::Schedulable)
     });
-    View {
-        below: vec![format!("... and {hidden} more: `nodes list` shows all.")],
-        ..nodes::view(&all[..MAX_NODES])
-    }
+    let mut below = vec![format!("... and {hidden} more: `nodes list` shows all.")];
+    below.extend(fullest_memory(&all));
+    View { below, ..nodes::view(&all[..MAX_NODES]) }
+}
+
+/// Names the live node that uses the largest share of its memory, since the table may omit it.
+fn fullest_memory(all: &[NodeDetails]) -> Option<String> {
+    let live = all.iter().filter(|one| one.node.status != NodeStatus::Down);
+    let known = live
+        .filter_map(|one| Some((&one.node.id, one.usage.memory_used_bytes?, one.usage.memory_total_bytes?)));
+    let (id, used, total) = known.max_by_key(|&(_, used, total)| percent(used, total))?;
+    Some(format!("Fullest memory: {id}, {}", nodes::fullness(used, total)))
 }
 
 /// The view is empty if the cluster has only `default`.
@@ -185,6 +193,28 @@ mod tests {
         assert_eq!(line(0, 0), "Vectors: 0");
         assert_eq!(line(7, 1), "Vectors: at least 7 (1 shard not counted)");
         assert_eq!(line(0, 8), "Vectors: unknown (8 shards not counted)");
+    }
+
+    #[test]
+    fn fullest_memory_is_the_largest_share_of_a_live_node() {
+        let node = |id: &str, status: &str, memory: Option<(u64, u64)>| {
+            // An older control node sends no memory fields.
+            let json = serde_json::json!({
+                "id": id, "addr": "a:1", "store_id": "s", "labels": {}, "capacity": 1, "status": status,
+                "intent": "schedulable", "incarnation": 1, "shards": [], "primaries": 0, "revision": 3,
+            });
+            let mut node: NodeDetails = serde_json::from_value(json).unwrap();
+            (node.usage.memory_used_bytes, node.usage.memory_total_bytes) = memory.unzip();
+            node
+        };
+        let all = [
+            node("old", "alive", None),
+            node("small", "alive", Some((80, 100))),
+            node("large", "alive", Some((500, 1_000))),
+            node("gone", "down", Some((99, 100))),
+        ];
+        assert_eq!(fullest_memory(&all).unwrap(), "Fullest memory: small, 80% of 100 B");
+        assert_eq!(fullest_memory(&all[..1]), None);
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub(crate) mod nodes;
 pub(crate) mod probes;
 pub(crate) mod rebalance;
 pub(crate) mod reports;
+pub(crate) mod resources;
 pub(crate) mod resume;
 pub(crate) mod row_views;
 mod rows;

@@ -20,12 +20,12 @@ use ruvector_cluster_protocol::wire::security::{
 use ruvector_cluster_protocol::wire::{
     AddMemberRequest, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
     CreateCollectionRequest, CurrentGeneration, DiscardRequest, DrainRequest, Explanation,
-    ForcePrimaryRequest, Forecast, FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots,
-    MaintenanceRequest, Member, MigrateRequest, MigrationDetails, NodeHistory, PartitionRoute,
-    PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest,
-    RouteBatch, RouteDetails, RouteRequest, RuntimeSettings, ShardDetails, SplitRequest, StartReport,
-    StartResponse, TransferRequest, UndropRequest, Verification, VerificationRequest, WatchResponse,
-    WhatIfRequest,
+    ForcePrimaryRequest, Forecast, FullAssignments, FullHeartbeat, FullRegistration, FullShardMap,
+    HotspotDetails, MaintenanceRequest, Member, MigrateRequest, MigrationDetails, NodeHistory,
+    PartitionRoute, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
+    RebalanceRequest, Resources, RouteBatch, RouteDetails, RouteRequest, RuntimeSettings, ShardDetails,
+    SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
+    VerificationRequest, WatchResponse, WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -36,8 +36,9 @@ use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, collections, dashboard, data_backups, events, explain,
-    health, hotspots, map, members, migrations, nodes, probes, rebalance, reports, resume, row_views, scrape,
-    security, settings, shards, splits, status, tokens, vector_count, verifications, watch,
+    health, hotspots, map, members, migrations, nodes, probes, rebalance, reports, resources, resume,
+    row_views, scrape, security, settings, shards, splits, status, tokens, vector_count, verifications,
+    watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -172,7 +173,9 @@ pub const ROUTES: &[Route] = routes! {
     /// Resumes automatic migrations; returns `{paused, revision}`
     POST   "/v1/rebalance/resume",          Operator, Leader(Write),        NOTHING, () => Value, rebalance::resume;
     /// Lists shards and nodes with a disproportionate load
-    GET    "/v1/hotspots",                  Reader,   Leader(LeaderRead),   NOTHING, () => Hotspots, hotspots::hotspots;
+    GET    "/v1/hotspots",                  Reader,   Leader(LeaderRead),   NOTHING, () => HotspotDetails, hotspots::hotspots;
+    /// Lists each data node's memory, disk and load, now and after the current plan
+    GET    "/v1/resources",                 Reader,   Leader(LeaderRead),   NOTHING, () => Resources, resources::resources;
 
     // The control cluster.
     /// Returns the health of the cluster or of one collection, with a remedy for each problem

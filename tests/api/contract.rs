@@ -230,6 +230,9 @@ async fn rebalancing(served: &Served) {
     has(&forecast, "nodes[].before", "copies size_bytes memory disk over_watermark");
 
     has(&get(served, "/v1/hotspots").await, "", "shards nodes");
+    let resources = get(served, "/v1/resources").await;
+    has(&resources, "", "base_revision moves load_is_time nodes");
+    has(&resources, "nodes[]", "id memory disk load");
 
     let policy = get(served, "/v1/rebalance/policy").await;
     has(&policy, "", POLICY);

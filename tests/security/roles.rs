@@ -41,6 +41,7 @@ const CONTROL_NODE: &str = "
     GET    /v1/rebalance/policy           reader writer operator admin control
     GET    /v1/settings                   reader writer operator admin control
     GET    /v1/hotspots                   reader writer operator admin control
+    GET    /v1/resources                  reader writer operator admin control
     GET    /v1/events                     reader writer operator admin control
     GET    /v1/members                    reader writer operator admin control
     GET    /v1/hello                      reader writer operator admin control

@@ -87,6 +87,9 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
     let mut usage = Usage::default();
     usage.disk_total_bytes = leader_view.report(&row.id).disk_total_bytes;
     usage.disk_free_bytes = heartbeat.and_then(|heartbeat| heartbeat.disk_free_bytes);
+    let memory = leader_view.memory_use(state, &row.id);
+    usage.memory_total_bytes = memory.map(|memory| memory.total_bytes);
+    usage.memory_used_bytes = memory.map(|memory| memory.used_bytes);
     usage.reads_per_s = rate(|held| held.reads_per_s.0);
     usage.writes_per_s = rate(|held| held.writes_per_s.0);
     usage.vectors = vectors::on_node(state, leader_view, row);

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use http::HeaderMap;
 use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
 use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CollectionState, HealthStatus};
@@ -157,6 +158,12 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     each("data_node_disk_free_bytes", "Free space on a data node's disk", &|row| {
         Some(leader_view.nodes.get(&row.id)?.disk_free_bytes? as f64)
     });
+    each("data_node_memory_size_bytes", "Memory of a data node's machine or cgroup", &|row| {
+        Some(leader_view.memory_use(&state, &row.id)?.total_bytes as f64)
+    });
+    each("data_node_memory_used_bytes", "Memory in use on a data node's machine or in its cgroup", &|row| {
+        Some(leader_view.memory_use(&state, &row.id)?.used_bytes as f64)
+    });
     let conditions = leader_view.conditions(&state);
     each("data_node_disk_stalled", "Whether a live data node reports that its disk is stalled", &|row| {
         let is_known = row.is_down() || !leader_view.liveness.is_unheard(&row.id);
@@ -176,6 +183,8 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     each("data_node_copies", "Copies that are assigned to a data node", &|row| {
         Some(state.copies_of(&row.id) as f64)
     });
+    let help = "The setting memory_watermark, as a share of a data node's memory";
+    scrape.add("memory_watermark_ratio", help, ConstGauge::new(state.memory_watermark().0 as f64 / 1_000.0));
     let (unreachable, failing) = (conditions.nodes(Cause::Unreachable), conditions.failing_copies());
     app.metrics.observe_troubles(unreachable.count() as u64, failing.count() as u64);
 }
