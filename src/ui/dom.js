@@ -74,6 +74,8 @@ function update(target, { attributes, children }) {
     const value = attributes[name];
     if (name === "key" || value === old[name]) continue;
     if (value === undefined || value === false) target.removeAttribute(name);
+    // The content security policy forbids the attribute `style`, but allows the property.
+    else if (name === "style") /** @type {HTMLElement} */ (target).style.cssText = String(value);
     else target.setAttribute(name, String(value));
   }
   drawn.set(target, attributes);

@@ -13,6 +13,8 @@ const SINGLE_ROWS = 8;
 const MIGRATIONS = 200;
 const SPLITS = 200;
 const EVENTS = 50;
+/** The pause after a request that runs the planner, as a multiple of its duration. */
+const PLAN_REST = 20;
 
 /** @typedef {{changed: () => void, refused: (refusal: Refusal) => void, eventKind: () => string}} Page */
 
@@ -21,6 +23,7 @@ export class Follower {
   #eventsRevision = -1;
   #eventKind = "";
   #round = 0;
+  #planMs = 0;
 
   /** @param {Model} model @param {AbortSignal} signal @param {Page} page */
   constructor(model, signal, page) {
@@ -54,6 +57,8 @@ export class Follower {
     this.#poll("shards", (ageMs) => ageMs >= this.#listPeriodMs && model.revision !== null, () => this.#unserved());
     this.#poll("collections", (ageMs) => model.hasCollections && ageMs >= this.#listPeriodMs, () => this.#collections());
     this.#poll("hotspots", (ageMs) => ageMs >= Math.max(10_000, this.#listPeriodMs), () => this.#hotspots());
+    this.#poll("resources", (ageMs) => model.live && ageMs >= Math.max(10_000, this.#listPeriodMs, PLAN_REST * this.#planMs),
+      () => this.#resources());
     this.#poll("events",
       () => model.status?.revision !== this.#eventsRevision || page.eventKind() !== this.#eventKind,
       () => this.#events());
@@ -140,6 +145,20 @@ export class Follower {
 
   async #hotspots() {
     this.model.hotspots = this.model.live ? await get("hotspots", {}, this.signal) : { shards: [], nodes: [] };
+  }
+
+  /** Each request runs the planner, so a failed one is not retried early. An older leader lacks the route. */
+  async #resources() {
+    const began = performance.now();
+    try {
+      this.model.resources = await get("resources", {}, this.signal);
+      this.model.resourcesAt = Date.now();
+      this.model.resourcesError = null;
+    } catch (error) {
+      // The poll of the status notices a refused token.
+      if (!this.signal.aborted) this.model.resourcesError = error;
+    }
+    this.#planMs = performance.now() - began;
   }
 
   async #events() {

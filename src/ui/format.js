@@ -18,6 +18,9 @@ export function bytes(n) {
   return `${n.toFixed(unit > 0 && n < 9.95 ? 1 : 0)} ${units[unit]}`;
 }
 
+/** Microseconds of work per second. @param {number} us */
+export const work = (us) => `${us < 9_950 ? (us / 1_000).toFixed(1) : number(us / 1_000)} ms/s`;
+
 /** @param {number} ms */
 export function duration(ms) {
   const seconds = Math.max(0, Math.round(ms / 1000));

@@ -3,7 +3,7 @@
 /** @import {Model} from "./model.js" */
 /** @import {DataNode, Heat} from "./types.js" */
 import { h } from "./dom.js";
-import { duration, number } from "./format.js";
+import { duration, number, work } from "./format.js";
 import { badge, bar, command, empty, heading, nodeLink, prose, shardLink, table } from "./parts.js";
 
 const BUSIEST = 8;
@@ -15,9 +15,9 @@ const FRESH_MS = 10_000;
 const rate = (node) => (node.reads_per_s ?? 0) + (node.writes_per_s ?? 0);
 
 /** @param {import("./dom.js").View} link @param {Heat} heat */
-function hotspot(link, { load, factor, advice }) {
+function hotspot(link, { load, time_us_per_s: time, factor, advice }) {
   return h("div", { key: link.attributes.href, class: "row" },
-    h("div", "line", link, badge("note", `${factor.toFixed(1)} × the mean`), h("span", "muted", `${number(load)}/s on average`)),
+    h("div", "line", link, badge("note", `${factor.toFixed(1)} × the mean`), h("span", "muted", `${number(load)}/s on average`, time != null && `, ${work(time)} of work`)),
     h("p", "muted small", prose(advice)));
 }
 

@@ -16,6 +16,7 @@ import { Model } from "./model.js";
 import { movingView, splitsView } from "./moving.js";
 import { nodeCount, nodesView, searchTarget } from "./nodes.js";
 import { aimCommands, copy } from "./parts.js";
+import { resourcesView } from "./resources.js";
 import { signIn } from "./sign-in.js";
 
 /** The gap between redraws is ten times the duration of the last one, within these bounds. */
@@ -54,6 +55,7 @@ function redraw() {
   draw("moving", status && movingView(model, status));
   element("splits").hidden = model.splitting.length === 0;
   draw("splits", splitsView(model));
+  draw("resources", resourcesView(model));
   draw("load", loadView(model));
   draw("events", eventsView(model));
   drawDetail(model, redraw);

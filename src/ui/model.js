@@ -3,7 +3,7 @@
 // The map and the watch decide which nodes and shards exist. Polled rows only add to nodes that exist,
 // so that a late response can't bring a removed node back.
 
-/** @import {Change, ClusterEvent, ClusterMap, Collection, CollectionRecord, DataNode, Hotspots, Migration, Shard, Splitting, Status} from "./types.js" */
+/** @import {Change, ClusterEvent, ClusterMap, Collection, CollectionRecord, DataNode, Hotspots, Migration, Resources, Shard, Splitting, Status} from "./types.js" */
 
 const collator = new Intl.Collator("en", { numeric: true });
 /** Puts d2 before d10. @param {string} a @param {string} b */
@@ -46,6 +46,12 @@ export class Model {
   migrations = new Map();
   /** @type {Hotspots} */
   hotspots = { shards: [], nodes: [] };
+  /** @type {Resources | null} */
+  resources = null;
+  /** When `resources` arrived, by the browser's clock. */
+  resourcesAt = 0;
+  /** Why the last request for them failed. @type {unknown} */
+  resourcesError = null;
   /** @type {ClusterEvent[]} */
   events = [];
 

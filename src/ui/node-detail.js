@@ -9,6 +9,7 @@ import { finding } from "./health.js";
 import { drainProgress, startProgress } from "./moving.js";
 import { nodeState } from "./nodes.js";
 import { badge, command, facts } from "./parts.js";
+import { nodeResources } from "./resources.js";
 
 const MAX_CELLS = 1_000;
 
@@ -45,6 +46,7 @@ export function nodeDetail(model, node) {
     startProgress(node),
     node.intent === "draining" && drainProgress(node),
     model.reasonsOf(node.id).map((reason) => finding(model, reason)),
+    nodeResources(model, node.id),
     h("h3", "", `${count(held.length, "copy", "copies")}, ${count(primaries, "primary", "primaries")}`),
     held.length > 0 && [cellsView(model, node, MAX_CELLS), legend()],
     held.length > MAX_CELLS && [

@@ -55,8 +55,12 @@
  * @typedef {Move & {id: number, phase: string, bytes_done: number | null, bytes_total: number | null,
  *   eta_ms: number | null, error: string | null, waiting_for?: {report: string, detail: string}[]}} Migration
  *
- * @typedef {{load: number, factor: number, advice: string}} Heat
+ * @typedef {{load: number, time_us_per_s?: number | null, factor: number, advice: string}} Heat
  * @typedef {{shards: (Heat & {id: number})[], nodes: (Heat & {id: string})[]}} Hotspots
+ *
+ * @typedef {{used: number, planned: number, total: number, limit: number}} ResourceUse
+ * @typedef {{id: string, memory: ResourceUse | null, disk: ResourceUse | null, load: ResourceUse | null}} NodeResources
+ * @typedef {{moves: number, load_is_time: boolean, nodes: NodeResources[]}} Resources
  *
  * @typedef {{revision: number, seq: number, at: string, kind: string, detail: string, actor: string, address?: string,
  *   shard?: number}} ClusterEvent

@@ -17,7 +17,8 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files! {
     "api.js" "cells.js" "collections.js" "control.js" "detail.js" "dom.js" "events.js" "follow.js" "format.js"
     "health.js" "icon.svg" "index.html" "load.js" "main.js" "model.js" "moving.js" "node-detail.js"
-    "nodes.css" "nodes.js" "page.css" "parts.js" "shard-detail.js" "sign-in.js" "types.js" "watch.js"
+    "nodes.css" "nodes.js" "page.css" "parts.js" "resources.js" "shard-detail.js" "sign-in.js" "types.js"
+    "watch.js"
 };
 
 /// `GET /` and `GET /ui`. The redirect is relative, since a proxy may have stripped a path prefix.
