@@ -274,6 +274,35 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: ruvector_cluster_data_node_memory_used_bytes{cluster="bad",instance="n1",node="d1"}
+        values: 76x15
+      - series: ruvector_cluster_data_node_memory_size_bytes{cluster="bad",instance="n1",node="d1"}
+        values: 100x15
+      - series: ruvector_cluster_data_node_memory_used_bytes{cluster="bad",instance="n1",node="d2"}
+        values: 74x15
+      - series: ruvector_cluster_data_node_memory_size_bytes{cluster="bad",instance="n1",node="d2"}
+        values: 100x15
+      - series: ruvector_cluster_data_node_memory_used_bytes{cluster="good",instance="n1",node="d1"}
+        values: 84x15
+      - series: ruvector_cluster_data_node_memory_size_bytes{cluster="good",instance="n1",node="d1"}
+        values: 100x15
+      - series: ruvector_cluster_memory_watermark_ratio{cluster="bad",instance="n1"}
+        values: 0.8x15
+      - series: ruvector_cluster_memory_watermark_ratio{cluster="good",instance="n1"}
+        values: 0.9x15
+    alert_rule_test:
+      - {alertname: RuvectorMemoryFilling, eval_time: 9m, exp_alerts: []}
+      - alertname: RuvectorMemoryFilling
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, node: d1}
+            exp_annotations:
+              summary: "Data node d1 is near or over its memory watermark"
+              remedy: ruvector-cluster nodes list
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#memory-filling
+
+  - interval: 1m
+    input_series:
       - series: process_open_fds{cluster="bad",job="vector-node",instance="d1"}
         values: 81x15
       - series: process_max_fds{cluster="bad",job="vector-node",instance="d1"}

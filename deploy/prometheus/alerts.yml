@@ -167,6 +167,20 @@ groups:
           remedy: df -h /var/lib/{{ $labels.job }}
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#disk-filling
 
+      # Fires 5 points below the cluster's memory_watermark.
+      - alert: RuvectorMemoryFilling
+        expr: |
+          max by (cluster, node) (max_over_time((
+            ruvector_cluster_data_node_memory_used_bytes / ruvector_cluster_data_node_memory_size_bytes
+              - ignoring (node) group_left ruvector_cluster_memory_watermark_ratio
+          )[1m:15s])) > -0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Data node {{ $labels.node }} is near or over its memory watermark"
+          remedy: ruvector-cluster nodes list
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#memory-filling
+
       - alert: RuvectorDescriptorsLow
         expr: process_open_fds{job=~"ruvector-cluster|vector-node|ruvector-sidecar"} / process_max_fds > 0.8
         for: 10m
