@@ -16,6 +16,7 @@ from ruvector_cluster import (
     Drain,
     FieldChange,
     HealthReason,
+    ResourceUse,
     Settings,
     StartProgress,
 )
@@ -53,6 +54,19 @@ class Fields(Scripted):
         node = self.told({**NODE, **more}).node("d1")
         self.assertEqual((node.disk_total_bytes, node.disk_free_bytes, node.maintenance_until), (9, 8, NOON))
         self.assertEqual(node.drain, Drain(NOON, 4, 3, 2, 1, None, True, (BlockedCopy(7, "no room"),)))
+
+    def test_memory_and_resources(self) -> None:
+        node = self.told({**NODE, "memory_total_bytes": 9, "memory_used_bytes": 4}).node("d1")
+        self.assertEqual((node.memory_total_bytes, node.memory_used_bytes, node.extra), (9, 4, {}))
+        nodes = [{"id": "d1", "memory": {"used": 4, "planned": 3, "total": 10, "limit": 9}, "disk": None, "load": None}]
+        (used,) = self.told({"base_revision": 3, "moves": 1, "load_is_time": True, "nodes": nodes}).resources().nodes
+        self.assertEqual((used.memory, used.disk), (ResourceUse(4, 3, 10, 9), None))
+
+    def test_hotspots_with_and_without_times(self) -> None:
+        heat = {"load": 1.5, "factor": 2, "advice": ""}
+        body = {"shards": [{"id": 1, "primary": None, **heat}], "nodes": [{"id": "d1", "time_us_per_s": 7, **heat}]}
+        hot = self.told(body).hotspots()
+        self.assertEqual((hot.shards[0].time_us_per_s, hot.nodes[0].time_us_per_s), (None, 7))
 
     def test_starting_node(self) -> None:
         start = {"started_at": NOON_TEXT, "attempts": 2, "copies_opened": 3, "copies_total": 4, "bytes_processed": 5, "stalled": True}

@@ -13,6 +13,7 @@ from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migrat
 from .model.collections import DEFAULT_COLLECTION, Collection
 from .model.enums import EventOrder, ShardStatus
 from .model.forecasts import Forecast, NewNodes
+from .model.plans import Resources
 from .model.verifications import Verification
 from .paths import Consistency, collection_name, collection_path, consistency_of, migration_path, node_path, number, shard_path, time_text
 
@@ -209,6 +210,10 @@ class Reads:
     def hotspots(self) -> Hotspots:
         """Returns the shards and nodes with more than their share of the load, as reported to the leader. Always linearizable."""
         return self._caller.call(Call("GET", "/v1/hotspots")).read(Hotspots)
+
+    def resources(self) -> Resources:
+        """Returns each data node's memory, disk and load, now and after the current plan. Each call runs the leader's planner."""
+        return self._caller.call(Call("GET", "/v1/resources")).read(Resources)
 
     def what_if(
         self,

@@ -159,6 +159,7 @@ class AsyncClient(Mirror):
     policy = awaited(Client.policy)
     settings = awaited(Client.settings)
     hotspots = awaited(Client.hotspots)
+    resources = awaited(Client.resources)
     what_if = awaited(Client.what_if)
     snapshot = awaited(Client.snapshot)
     routes = awaited(Client.routes)

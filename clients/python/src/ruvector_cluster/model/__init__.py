@@ -26,7 +26,7 @@ from .enums import (
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
 from .forecasts import AffectedShards, Forecast, NewNodes, NodeForecast, NodeUsage
 from .nodes import BlockedCopy, Drain, Node, SlowState, StartProgress, StopSafety
-from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
+from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, NodeResources, Plan, Policy, Resources, ResourceUse
 from .points import Filter, Hit, NodeInfo, Page, Point, QueryResult, Search, SearchResult, UpdateResult
 from .shards import (
     AwaitedReport,
@@ -91,6 +91,7 @@ __all__ = [
     "NodeForecast",
     "NodeInfo",
     "NodeIntent",
+    "NodeResources",
     "NodeStatus",
     "NodeUsage",
     "Origin",
@@ -102,6 +103,8 @@ __all__ = [
     "Policy",
     "QueryResult",
     "Reason",
+    "ResourceUse",
+    "Resources",
     "ResumeReport",
     "Route",
     "Search",

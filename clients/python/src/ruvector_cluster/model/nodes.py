@@ -110,3 +110,6 @@ class Node:
     slow: Optional[SlowState] = None
     #: Set if the node is an attached server. It is its storage: shared, local or read-only.
     attached: Optional[str] = None
+    #: The memory of the node's machine or cgroup, and the part that is in use. Not replicated.
+    memory_total_bytes: Optional[int] = None
+    memory_used_bytes: Optional[int] = None

@@ -1,4 +1,4 @@
-"""Rebalance plans, the rebalance policy, and hot spots."""
+"""Rebalance plans, the rebalance policy, hot spots, and the resources of data nodes."""
 
 from __future__ import annotations
 
@@ -97,6 +97,8 @@ class HotShard:
     factor: float
     advice: str
     extra: Extra = extra_field()
+    #: Microseconds of work per second. None while load is counted in requests.
+    time_us_per_s: Optional[int] = None
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,8 @@ class HotNode:
     factor: float
     advice: str
     extra: Extra = extra_field()
+    #: Microseconds of work per second. None while load is counted in requests.
+    time_us_per_s: Optional[int] = None
 
 
 @dataclass(frozen=True)
@@ -118,4 +122,42 @@ class Hotspots:
 
     shards: tuple[HotShard, ...]
     nodes: tuple[HotNode, ...]
+    extra: Extra = extra_field()
+
+
+@dataclass(frozen=True)
+class ResourceUse:
+    """A node's use of one resource."""
+
+    used: int
+    #: The estimate for the time after the moves.
+    planned: int
+    #: What the node has. For load, its share of the cluster's.
+    total: int
+    #: The watermark. For load, `start_imbalance` times the share.
+    limit: int
+    extra: Extra = extra_field()
+
+
+@dataclass(frozen=True)
+class NodeResources:
+    """The memory and disk of a data node in bytes, and its load. Each is None if the leader has no figure."""
+
+    id: str
+    memory: Optional[ResourceUse]
+    disk: Optional[ResourceUse]
+    load: Optional[ResourceUse]
+    extra: Extra = extra_field()
+
+
+@dataclass(frozen=True)
+class Resources:
+    """What each data node uses now, and after the coordinator's current plan."""
+
+    base_revision: int
+    #: The number of migrations in flight, plus the moves of the plan.
+    moves: int
+    #: Whether load is in microseconds of work per second. Otherwise it is in thousandths of a request per second.
+    load_is_time: bool
+    nodes: tuple[NodeResources, ...]
     extra: Extra = extra_field()
