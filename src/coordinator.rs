@@ -46,6 +46,7 @@ pub(crate) use driver::Host;
 pub use driver::compat::Control;
 pub use driver::{Coordinator, HeartbeatError, aside};
 pub use explain::explain;
+pub(crate) use explain::resources;
 pub use restored_cuts::cuts_to_restore;
 pub use resume::{ResumePlan, plan_resume};
 pub(crate) use routine::LocalFacts;

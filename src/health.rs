@@ -40,6 +40,7 @@ pub(crate) mod rules;
 pub(crate) mod safe_to_stop;
 pub(crate) mod security;
 mod shards;
+pub(crate) mod shedding;
 pub(crate) mod slow_nodes;
 pub(crate) mod splits;
 mod starts;

@@ -23,7 +23,7 @@ use crate::liveness::Liveness;
 use crate::load::{LoadWatch, NodeLoad};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::node_report::NodeReport;
-pub(crate) use memory::MemoryRatios;
+pub(crate) use memory::{MemoryRatios, scaled};
 pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
 pub use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};

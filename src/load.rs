@@ -2,7 +2,7 @@
 //! the leader tracks load.
 //!
 //! Heartbeats report the reads and writes per second at each shard's primary. Each rate has two exponential moving averages, one
-//! over a short window and one over a long window. The planner uses `min(short, long)` ([`Rate::sure`]). After the rate rises,
+//! over a short window and one over a long window. The planner uses `min(1.1 * short, long)`. After the rate rises,
 //! the minimum is the long average, so the planner sees the rise slowly. After the rate falls, the minimum is the short average,
 //! so the planner sees the fall quickly.
 //!
@@ -51,7 +51,7 @@ const BREAK_MS: u64 = LONG_MS;
 const MAX_SAMPLE_MS: u64 = SHORT_MS;
 
 /// The cost of a read. In docs/reference/performance.md, two cores serve 22,252 linearizable reads per second.
-const READ_US: u64 = 90;
+pub(crate) const READ_US: u64 = 90;
 
 /// The cost of a write to each copy. There, two cores apply 9,097 writes per second to three copies.
 const WRITE_US: u64 = 75;
@@ -74,6 +74,11 @@ impl Rate {
     /// Returns the lower of the two averages.
     pub fn sure(self) -> u64 {
         u64::from(self.short.min(self.long))
+    }
+
+    /// Returns the long average, unless the rate has fallen by more than a tenth. This passes on less noise than [`Rate::sure`].
+    pub(crate) fn steady(self) -> u64 {
+        u64::from(self.long).min(u64::from(self.short) * 11 / 10)
     }
 
     fn is_zero(self) -> bool {
@@ -114,7 +119,7 @@ pub struct ShardLoad {
 impl ShardLoad {
     /// Returns the microseconds of work per second that only the primary does, and those that every copy does.
     pub(crate) fn time_us(&self) -> (u64, u64) {
-        (self.reads_us.sure(), cost_us(self.writes.sure(), WRITE_US))
+        (self.reads_us.steady(), cost_us(self.writes.steady(), WRITE_US))
     }
 }
 
@@ -167,6 +172,11 @@ impl ShardRates {
 }
 
 impl NodeLoad {
+    /// Returns how long the node has been observed, at most [`LONG_MS`].
+    pub(crate) fn observed_ms(&self) -> u64 {
+        self.heard_ms
+    }
+
     /// Records the arrival of a heartbeat. Returns the time that it covers, and how long the node had been observed before.
     pub fn begin(&mut self, boot_ms: u64) -> (u64, u64) {
         let for_ms = self.last_boot_ms.map_or(0, |last| boot_ms.saturating_sub(last)).min(MAX_SAMPLE_MS);

@@ -19,36 +19,44 @@
 //!
 //! Within these rules, the planner has these goals, in order of priority:
 //!
-//! 1. the fewest moves;
-//! 2. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight, first within each
+//! 1. no node above a watermark;
+//! 2. an even use of memory, disk and load (`placement/objective.rs`);
+//! 3. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight, first within each
 //!    collection and then in total;
-//! 3. an even spread of the request load;
-//! 4. an even spread of the stored bytes.
+//! 4. the fewest moves.
+//!
+//! In a cluster that stores little, only load and the counts matter, and the counts come first.
 //!
 //! Invariant: planning never fails. A copy that can't be placed is left as it is, and the plan says which copy that is, and why.
 
 mod balance;
-mod balance_load;
 mod bound;
 mod build;
 mod cancel;
 mod candidates;
 mod caps;
 mod chain;
+mod count_limits;
 mod describe;
 mod eligibility;
+mod estimate;
 mod explain;
 mod forced;
 mod free_space;
+mod gauges;
 mod hashed;
 mod hotspots;
 mod layout;
 mod loads;
 mod objection;
+mod objective;
 mod plan;
 mod primaries;
 mod problem;
+mod relief;
+mod resources;
 mod shares;
+mod shed;
 mod solve;
 mod space;
 mod steps;
@@ -57,11 +65,14 @@ mod what_if;
 pub use build::is_mass_failure;
 pub use explain::{Explained, explain};
 pub use free_space::Room;
-pub(crate) use hotspots::divisible_hot_shards;
 pub use hotspots::hotspots;
+pub(crate) use hotspots::{divisible_hot_shards, hotspot_details};
 pub use loads::COOL_DOWN_MS;
 pub use objection::objection;
+pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
+pub(crate) use resources::{excesses, resources};
+pub(crate) use space::Size;
 pub(crate) use what_if::what_if;
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow)
             ))
         });
     }
-    match node_without_space(view, shard) {
+    match node_without_space(state, view, shard) {
         Some((node, amounts)) => {
             Err(Refusal::invalid(format!("{node} lacks the disk space to split shard {id}: {amounts}")))
         }

@@ -23,10 +23,10 @@ use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
 use super::unfit_primaries::Handovers;
 use super::verdicts::{MAX_FAILOVERS, Verdicts};
 use crate::leader_view::{LeaderView, Now};
-use crate::load::LoadWatch;
+use crate::load::{LoadWatch, SHORT_MS};
 use crate::metadata::{Change, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand};
 use crate::migration::{self, Parties, Slots, Turn};
-use crate::placement::{LoadMoves, PlanOptions, Planned, Purpose, Room, planned};
+use crate::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, Room, planned};
 
 /// The initial assignment waits until no node has joined for this many heartbeat intervals.
 const SETTLED_INTERVALS: u64 = 2;
@@ -150,8 +150,6 @@ fn planned_changes(
         return Vec::new();
     }
     let mut planned = plan(metadata, leader_view, now);
-    decision.balancing = Some(planned.is_levelling);
-    decision.load_watch = watched(metadata, leader_view, &planned, now);
     // Any of these nodes may turn out to have brought a shard of `default`.
     let awaited = brought::awaited(metadata, leader_view, now);
     let may_start_default = is_settled && awaited.is_empty();
@@ -163,15 +161,29 @@ fn planned_changes(
     if may_start_default {
         changes.extend(brought::adoptions(metadata));
     }
-    if !leader_view.all_holders_reported(metadata) {
+    if !leader_view.all_holders_reported(metadata) || is_measuring(leader_view) {
         // Skip balancing until every node with copies has reported whether it can serve.
         planned.plan.moves.truncate(planned.forced);
         planned.for_load = 0;
+    } else {
+        decision.balancing = Some(planned.is_levelling);
+        decision.load_watch = watched(metadata, leader_view, &planned, now);
     }
     if may_migrate {
         changes.extend(migrations(metadata, leader_view, &planned, now));
     }
     changes
+}
+
+/// Whether a new leader still lacks sizes or loads that may have outweighed the counts. Balancing would then undo its predecessor's.
+fn is_measuring(leader_view: &LeaderView) -> bool {
+    let reports = || leader_view.nodes.values();
+    let is_large = || {
+        let bytes = reports().map(|last| last.size_bytes()).fold(0, u64::saturating_add);
+        bytes / leader_view.nodes.len().max(1) as u64 >= FLOOR_BYTES / 2
+    };
+    reports().all(|last| last.load.observed_ms() < SHORT_MS)
+        && (reports().any(|last| !last.complete) || is_large())
 }
 
 fn automatic_splits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<SplitCommand> {
@@ -219,11 +231,15 @@ pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: N
 
 /// Returns the load watch after this plan. Load balancing counts as unfinished while a migration is in flight.
 fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now: Now) -> Option<LoadWatch> {
-    let is_uneven = planned.is_load_uneven?;
+    let Some(is_uneven) = planned.is_load_uneven else {
+        return planned.is_levelling_bytes.then(|| leader_view.load_watch.with_bytes(true));
+    };
     let is_in_flight =
         leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some();
     let seen = leader_view.load_watch.seen(is_uneven || is_in_flight, now.boot_ms);
-    Some(seen.with_bytes(planned.is_levelling_bytes))
+    // The shards in flight may be the ones that the next plan needs.
+    let continues = leader_view.load_watch.levels_bytes() && metadata.live_migrations().next().is_some();
+    Some(seen.with_bytes(planned.is_levelling_bytes || continues))
 }
 
 /// Ends the drains that are complete and the maintenance windows that have expired.

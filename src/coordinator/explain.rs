@@ -8,7 +8,7 @@ mod splits;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, ShardStatus,
+    CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, Resources, ShardStatus,
 };
 
 use super::decide::{is_settled, is_swap, migrations, plan_options};
@@ -20,6 +20,11 @@ use crate::metadata::{Change, Metadata, MigrationRow, ShardRow};
 use crate::migration::{self, Lacking, Parties, Slots, Turn};
 use crate::placement::{self, Explained, Planned, Room};
 use crate::text::{bytes, bytes_needed, reword_stored, some};
+
+/// Returns what the data nodes use, now and after the plan that the coordinator would make now.
+pub(crate) fn resources(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Resources {
+    placement::resources(metadata, leader_view, &plan_options(metadata, leader_view, now))
+}
 
 /// Explains `shard` using the plan that the coordinator would make now. Returns `None` if there is no such shard. Without
 /// `leader_view`, which only the leader has, sizes are unknown.

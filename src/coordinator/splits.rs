@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
-use crate::leader_view::{Divisibility, Effect, LeaderView, MIN_KEYS, Now, Purpose, SplitLimits};
+use crate::leader_view::{Divisibility, Effect, LeaderView, MIN_KEYS, Now, Purpose, SplitLimits, scaled};
 use crate::metadata::{ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 use crate::text::{bytes, bytes_needed};
@@ -57,10 +57,16 @@ pub(crate) fn needs_all_nodes(state: &Metadata, shard: ShardId) -> bool {
 }
 
 /// Returns a node of the shard that lacks the disk space for the halves, and a clause with the amounts.
-pub(crate) fn node_without_space<'a>(view: &LeaderView, shard: &'a ShardRow) -> Option<(&'a NodeId, String)> {
+pub(crate) fn node_without_space<'a>(
+    state: &Metadata,
+    view: &LeaderView,
+    shard: &'a ShardRow,
+) -> Option<(&'a NodeId, String)> {
     shard.full_copies().find_map(|node| {
         let free = view.nodes.get(node)?.disk_free_bytes?;
-        let needed = split_space_bytes(view.held(node, shard.id)?.size_bytes);
+        let size = view.held(node, shard.id)?.size_bytes;
+        let ratio = view.report(node).disk_ratios().find(|(id, _)| *id == state.collection_of(shard.id));
+        let needed = split_space_bytes(size).max(scaled(size, ratio.map(|(_, ratio)| ratio)));
         (free < needed)
             .then(|| (node, format!("it needs {} free, and has {}", bytes_needed(needed), bytes(free))))
     })
@@ -134,7 +140,7 @@ fn waits_given<'a>(
     };
     let own = || {
         if split.phase == SplitPhase::Queued {
-            return node_without_space(view, shard)
+            return node_without_space(state, view, shard)
                 .map(|(node, amounts)| format!("free disk space on {node} ({amounts})"));
         }
         let building = shard
@@ -267,7 +273,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             && (are_all_able || !needs_all_nodes(state, shard.id))
             && view.node_without_memory(state, shard).is_none()
             && shard.copies().all(|node| shard.in_sync.contains(node))
-            && node_without_space(view, shard).is_none();
+            && node_without_space(state, view, shard).is_none();
         let is_divisible = || view.divisibility(state, shard) == Divisibility::Divisible;
         if is_due && can_start && has_turn(shard, &busy, limit) && is_divisible() {
             busy.extend(shard.copies());

@@ -17,6 +17,7 @@ mod maintenance;
 mod mass_failover;
 mod only_copy;
 mod replication_factor;
+mod resources;
 mod restarts;
 mod restored_collections;
 mod resume;

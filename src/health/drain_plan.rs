@@ -15,7 +15,7 @@ use crate::coordinator::release;
 use crate::leader_view::{LeaderView, Purpose};
 use crate::metadata::collections::Exclusion;
 use crate::metadata::{Metadata, NodeRow, RejectionCode, ShardRow};
-use crate::placement::{self, LoadMoves, PlanOptions, Room};
+use crate::placement::{self, LoadMoves, PlanOptions, Room, Size};
 use crate::text::{bytes_needed, share};
 
 /// The maximum number of shards, and of nodes per obstacle, that a rejection lists.
@@ -118,7 +118,7 @@ impl Obstacle {
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     shards: usize,
-    bytes: u64,
+    size: Size,
 }
 
 /// The copies that can't be moved, and the obstacles of each candidate target.
@@ -193,7 +193,8 @@ impl<'a> Shortage<'a> {
             return self.busy.push(shard.id);
         }
         self.unplaced.shards += 1;
-        self.unplaced.bytes = self.unplaced.bytes.saturating_add(bytes);
+        let size = self.room.size_of(shard.id, bytes);
+        self.unplaced.size = self.unplaced.size.plus(size);
         for node in self.state.nodes().filter(|node| node.id != *self.draining) {
             let tally = self
                 .obstacles
@@ -202,7 +203,7 @@ impl<'a> Shortage<'a> {
                 .entry(&node.id)
                 .or_default();
             tally.shards += 1;
-            tally.bytes = tally.bytes.saturating_add(bytes);
+            tally.size = tally.size.plus(size);
         }
     }
 
@@ -243,9 +244,11 @@ impl<'a> Shortage<'a> {
             self.stuck.len()
         )];
         if self.unplaced.shards > 0 {
-            let Tally { shards, bytes } = self.unplaced;
-            sentences
-                .push(format!("There is no eligible target for {shards} of them ({})", bytes_needed(bytes)));
+            let Tally { shards, size } = self.unplaced;
+            sentences.push(format!(
+                "There is no eligible target for {shards} of them ({})",
+                bytes_needed(size.disk)
+            ));
         }
         sentences.extend(self.obstacles.iter().map(|(obstacle, nodes)| self.sentence(*obstacle, nodes)));
         if self.state.num_nodes() == 1 {
@@ -317,7 +320,7 @@ impl<'a> Shortage<'a> {
         let plain = |node: &NodeId, tally: &Tally| format!("{node}{}", of_shards(tally));
         let full = |node: &NodeId, tally: &Tally| {
             let Some(row) = self.state.node(node) else { return node.to_string() };
-            let lacking = bytes_needed(self.room.lacking(row, tally.bytes));
+            let lacking = bytes_needed(self.room.lacking(row, tally.size));
             let limit = Room::fullest(row, self.leader_view, self.state.policy());
             let usage = limit.map_or(String::new(), |limit| format!("; it is at {limit}"));
             format!("{node} (lacks {lacking} for {} of them{usage})", tally.shards)
@@ -375,8 +378,10 @@ impl<'a> Shortage<'a> {
             racks => format!(" in a rack other than {}", listed(same_domain.iter(), racks)),
         };
         let node = if first(Obstacle::Excluded).is_some() { "an eligible data node" } else { "a data node" };
-        remedies
-            .push(format!("add {node}{where_to} with free space for {}", bytes_needed(self.unplaced.bytes)));
+        remedies.push(format!(
+            "add {node}{where_to} with free space for {}",
+            bytes_needed(self.unplaced.size.disk)
+        ));
         remedies
     }
 
@@ -401,8 +406,8 @@ impl<'a> Shortage<'a> {
 
     fn remedies_for_full_nodes(&self) -> Vec<String> {
         let full = self.obstacles.get(&Obstacle::Full).into_iter().flatten();
-        let full: Vec<(&NodeRow, u64)> =
-            full.filter_map(|(node, tally)| Some((self.state.node(node)?, tally.bytes))).collect();
+        let full: Vec<(&NodeRow, Size)> =
+            full.filter_map(|(node, tally)| Some((self.state.node(node)?, tally.size))).collect();
         let is_disk =
             |row| Room::fullest(row, self.leader_view, self.state.policy()).is_none_or(|limit| limit.is_disk);
         let mut remedies = Vec::new();
@@ -413,7 +418,7 @@ impl<'a> Shortage<'a> {
             remedies.push("register them with a higher capacity_bytes".to_owned());
         }
         let needed: Option<Vec<u64>> =
-            full.iter().map(|(row, bytes)| self.room.watermark_percent_for(row, *bytes)).collect();
+            full.iter().map(|(row, size)| self.room.watermark_percent_for(row, *size)).collect();
         // Add one percent, because disks keep filling.
         let watermark =
             needed.and_then(|needed| needed.into_iter().max()).map(|percent| (percent + 1).min(100) * 10);

@@ -108,8 +108,9 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
             "To resume automatic splits and migrations",
         )
     } else {
-        others.retain(|row| node_without_space(view, row).is_some());
-        let short: BTreeMap<_, _> = others.iter().filter_map(|row| node_without_space(view, row)).collect();
+        others.retain(|row| node_without_space(state, view, row).is_some());
+        let short: BTreeMap<_, _> =
+            others.iter().filter_map(|row| node_without_space(state, view, row)).collect();
         let amounts = some(short.iter().map(|(node, amounts)| format!("{node} ({amounts})")));
         let why = format!("data nodes without the disk space: {amounts}");
         finding(&others, short.into_keys().collect(), &why, "Free that space, or add data nodes. For details")

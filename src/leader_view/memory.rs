@@ -31,9 +31,12 @@ impl MemoryUse {
         self.used_bytes >= self.watermark_bytes.midpoint(self.total_bytes)
     }
 
-    /// Returns how many more bytes of copies fit, or `None` if memory doesn't limit them.
-    pub(crate) fn left_bytes(self) -> Option<u64> {
-        (self.holds_copies || self.is_over()).then(|| self.watermark_bytes.saturating_sub(self.used_bytes))
+    /// Returns how many more bytes of copies fit, or `None` if memory doesn't limit them. Negative above the watermark.
+    pub(crate) fn left_bytes(self) -> Option<i64> {
+        let left = || {
+            i64::try_from(self.watermark_bytes).unwrap_or(i64::MAX).saturating_sub_unsigned(self.used_bytes)
+        };
+        (self.holds_copies || self.is_over()).then(left)
     }
 }
 
@@ -42,9 +45,8 @@ impl MemoryUse {
 pub(crate) struct MemoryRatios(BTreeMap<CollectionId, Thousandths>);
 
 impl MemoryRatios {
-    /// Returns the memory of a copy with a size of `bytes`.
-    pub(crate) fn memory_bytes(&self, collection: CollectionId, bytes: u64) -> u64 {
-        scaled(bytes, self.0.get(&collection).copied())
+    pub(crate) fn of(&self, collection: CollectionId) -> Option<Thousandths> {
+        self.0.get(&collection).copied()
     }
 
     /// Returns the size of a copy that takes `memory_bytes`.
@@ -54,7 +56,8 @@ impl MemoryRatios {
     }
 }
 
-fn scaled(bytes: u64, ratio: Option<Thousandths>) -> u64 {
+/// Multiplies `bytes` by a ratio, if there is one.
+pub(crate) fn scaled(bytes: u64, ratio: Option<Thousandths>) -> u64 {
     ratio.map_or(bytes, |ratio| bytes.saturating_mul(ratio.0).div_ceil(Thousandths::ONE.0))
 }
 
@@ -97,7 +100,7 @@ impl LeaderView {
     ) -> Option<&'a NodeId> {
         shard.full_copies().find(|node| {
             let left = self.memory_use(state, node).and_then(MemoryUse::left_bytes);
-            left.is_some_and(|left| left < self.memory_of_copy(state, node, shard).max(1))
+            left.is_some_and(|left| i128::from(left) < self.memory_of_copy(state, node, shard).max(1).into())
         })
     }
 }

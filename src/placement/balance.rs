@@ -323,7 +323,8 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
 
     /// Moves copies off the nodes with a surplus, the fullest first.
     pub(super) fn give(&mut self) {
-        while let Some((_, from)) = self.over.first().copied() {
+        self.layout.allow_refusals();
+        while let Some((_, from)) = self.over.first().copied().filter(|_| !self.layout.has_given_up()) {
             // A copy that does not fit now won't fit later, because targets only fill up. Replicas go first: they need no
             // hand-over.
             for leads in [false, true] {
@@ -345,6 +346,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
 
     /// Fills the nodes with a deficit, the emptiest first, from the fullest nodes.
     pub(super) fn receive(&mut self) {
+        self.layout.allow_refusals();
         let mut lacking: Vec<(i128, NodeIndex)> = self.under.nodes.iter().flatten().copied().collect();
         lacking.sort_unstable();
         // Per source: the scan cursor in its shards for the current target.
@@ -353,6 +355,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
             let mut asked = Vec::new();
             let mut exhausted = Vec::new();
             while self.is_under(to)
+                && !self.layout.has_given_up()
                 && let Some(key @ (_, from)) = self.spare.first().copied()
             {
                 asked.push(from);

@@ -3,19 +3,22 @@
 
 mod brought;
 mod classes;
+mod gathered;
 mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{HeldShard, Intent, MigrationKind, RebalancePolicy, Role, ShardStatus};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, RebalancePolicy, ShardStatus};
 
 use super::free_space::Room;
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
+use super::space::{Machine, Size};
 use crate::leader_view::{Cause, Conditions, Effect, LastHeartbeat, LeaderView, Purpose, Scope};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow, ShardRow, Verdict};
+use gathered::Gathered;
 
 /// Minimum number of simultaneous node failures that can indicate a partition. A single failure never does.
 const MASS_FAILURE_NODES: u64 = 2;
@@ -26,6 +29,7 @@ pub(crate) struct Built {
     pub(crate) problem: Problem,
     /// By node index.
     pub(crate) nodes: Vec<NodeId>,
+    pub(crate) machines: Vec<Machine>,
     /// By shard index.
     pub(crate) shards: Vec<ShardId>,
     /// Whether each assigned shard's primary is up and has reported its size.
@@ -100,7 +104,7 @@ impl Built {
         let mut spec = source.shard_spec(shard, &nodes);
         let size = |primary: &NodeId| source.leader_view.held(primary, shard.id).map(|held| held.size_bytes);
         let bytes = shard.primary.as_ref().and_then(size);
-        spec.bytes = bytes.unwrap_or(0);
+        spec.size.stored = bytes.unwrap_or(0);
         let is_deleting = |node: &&NodeId| source.metadata.retiring_row(shard.id, node).is_some();
         spec.barred.extend(nodes.iter().filter(is_deleting).filter_map(|node| index(&nodes, node)));
         let is_measured = |node: &NodeId| measured.is_none_or(|measured| measured == node);
@@ -128,9 +132,13 @@ impl Built {
         });
         let mut specs: Vec<NodeSpec> = specs.collect();
         let awaited = source.await_restarts(&mut specs);
+        let ratios: Vec<_> = collections.iter().map(|row| room.ratios().of(row.id)).collect();
         for shard in &mut specs_of_shards {
-            shard.memory_bytes = room.ratios().memory_bytes(collections[shard.collection].id, shard.bytes);
+            shard.size = ratios[shard.collection].size(shard.size.stored);
         }
+        let machine =
+            |node: &NodeRow| if is_measured(&node.id) { room.machine(node) } else { Machine::default() };
+        let machines = metadata.nodes().map(machine).collect();
         let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
         let is_standby = |node: &NodeIndex| {
             specs[*node].usage == NodeUse::Maintenance && metadata.is_standby(&nodes[*node])
@@ -160,7 +168,7 @@ impl Built {
                 .collect(),
         };
         source.exempt_urgent(&mut problem, &shards, &awaited);
-        Self { problem, nodes, shards, are_sizes_known }
+        Self { problem, nodes, machines, shards, are_sizes_known }
     }
 }
 
@@ -195,90 +203,11 @@ pub(crate) fn place_of(ids: &[ShardId], id: ShardId) -> Option<usize> {
     ids[lowest..=highest].binary_search(&id).ok().map(|place| lowest + place)
 }
 
-/// The nodes' assignments and reported sizes, regrouped by shard.
-///
-/// A node's shards are scattered in memory, so each shard gets one compact row with the data that every shard needs. Heartbeat
-/// data about a copy is read only where needed.
-struct Gathered {
-    /// The highest replication factor.
-    wanted: usize,
-    /// For each shard: the number of copies combined with [`HAS_PRIMARY`], then `wanted` nodes with the primary first. The number
-    /// is `wanted + 1` if the shard has too many copies or a learner copy.
-    rows: Vec<u32>,
-    /// Bytes of the primary's copy.
-    bytes: Vec<u64>,
-    /// Whether all of these sizes were reported.
-    are_known: bool,
-}
-
-/// A flag in the number of copies, set if one of them is the primary.
-const HAS_PRIMARY: u32 = 1 << 31;
-
-impl Gathered {
-    fn of(source: &Source<'_>, nodes: &[NodeId], ids: &[ShardId], wanted: usize) -> Self {
-        let (rows, bytes) = (vec![0; ids.len() * (wanted + 1)], vec![0; ids.len()]);
-        let mut gathered = Self { wanted, rows, bytes, are_known: true };
-        for (node, number) in nodes.iter().zip(0_u32..) {
-            let reported = source.leader_view.nodes.get(node);
-            let has_listed_copies = reported.is_some_and(|reported| source.has_listed_copies(node, reported));
-            // Both lists are sorted by shard, so one pass finds the report for each copy.
-            let mut reported = reported.into_iter().flat_map(|leader_view| &leader_view.held).peekable();
-            for (shard, role) in source.metadata.roles_of(node) {
-                while reported.next_if(|(held, _)| **held < shard).is_some() {}
-                let reported = reported.next_if(|(held, _)| **held == shard).map(|(_, held)| held);
-                // A collection with an invalid config never gets its copies, which must not stop the balancing of the others.
-                let is_creating =
-                    || source.metadata.named_collection_of(shard).is_some_and(|row| !row.is_initialized);
-                gathered.are_known &=
-                    role != Role::Primary || (has_listed_copies && reported.is_some()) || is_creating();
-                if let Some(place) = place_of(ids, shard) {
-                    gathered.hold(place, number, role, reported);
-                }
-            }
-        }
-        gathered
-    }
-
-    fn hold(&mut self, place: usize, node: u32, role: Role, reported: Option<&HeldShard>) {
-        let wanted = self.wanted;
-        let Some((count, slots)) = self.rows[place * (wanted + 1)..][..=wanted].split_first_mut() else {
-            return;
-        };
-        match role {
-            Role::Retiring => return,
-            Role::Primary => {
-                self.bytes[place] = reported.map_or(0, |held| held.size_bytes);
-                *count |= HAS_PRIMARY;
-            }
-            Role::Replica | Role::Learner => {}
-        }
-        let held = (*count & !HAS_PRIMARY) as usize;
-        if held >= wanted || role == Role::Learner {
-            *count = (*count & HAS_PRIMARY) | u32::try_from(wanted + 1).unwrap_or(!HAS_PRIMARY);
-            return;
-        }
-        slots[held] = node;
-        if role == Role::Primary {
-            slots[..=held].rotate_right(1);
-        }
-        *count += 1;
-    }
-
-    /// Returns the shard's copies if it has a primary and exactly `factor` copies. The caller knows from the status that they
-    /// are in sync.
-    fn whole(&self, place: usize, factor: usize) -> Option<Copies> {
-        let (count, slots) = self.rows[place * (self.wanted + 1)..][..=self.wanted].split_first()?;
-        let is_whole = (count ^ HAS_PRIMARY) as usize == factor;
-        let copy = |node: &u32| Copy { node: *node as usize, in_sync: true };
-        is_whole.then(|| slots[..factor].iter().map(copy).collect())
-    }
-}
-
 impl ShardSpec {
     fn of(usage: ShardUse, copies: Copies) -> Self {
         let has_primary = !copies.is_empty();
         let (idle, barred) = (Vec::new(), Vec::new());
-        Self { collection: 0, usage, has_primary, copies, idle, barred, bytes: 0, memory_bytes: 0 }
+        Self { collection: 0, usage, has_primary, copies, idle, barred, size: Size::default() }
     }
 }
 
@@ -378,7 +307,7 @@ impl<'a> Source<'a> {
                 Some(copies) => ShardSpec::of(ShardUse::Open, copies),
                 None => self.metadata.shard(*id).map_or_else(unassigned, |row| self.shard_spec(row, nodes)),
             };
-            (spec.collection, spec.bytes) = (*collection, gathered.bytes[place]);
+            (spec.collection, spec.size.stored) = (*collection, gathered.bytes[place]);
             spec
         };
         let mut specs: Vec<ShardSpec> = ids.iter().zip(&summaries).enumerate().map(spec).collect();

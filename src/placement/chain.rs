@@ -65,6 +65,7 @@ enum Found {
 pub(crate) fn balance_by_chains(balancer: &mut Balancer<'_, '_, '_>, most: u32) {
     let mut chains =
         Chains { closed: vec![false; balancer.layout.count().len()], most, retries: MAX_RETRIES };
+    balancer.layout.allow_refusals();
     for start in balancer.too_full() {
         while balancer.is_over(start) && !chains.closed[start] && chains.follow(balancer, Some(start)) {}
     }
@@ -87,6 +88,9 @@ impl Chains {
     fn follow(&mut self, balancer: &mut Balancer<'_, '_, '_>, start: Option<NodeIndex>) -> bool {
         let mut barred = Vec::new();
         loop {
+            if balancer.layout.has_given_up() {
+                return false;
+            }
             match Search::new(balancer, &self.closed, &barred, self.most).run(start) {
                 Found::Chain(links) => match shift_along(balancer, &links) {
                     Ok(()) => return true,
@@ -227,7 +231,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
     fn expand(&mut self, node: NodeIndex, (cost, moves): Cost) {
         let balancer = self.balancer;
         let layout = &*balancer.layout;
-        if !layout.usage()[node].gives() {
+        if !layout.usage()[node].gives() || layout.has_given_up() {
             return;
         }
         // Skip paths that can't be cheaper than the chain already found.

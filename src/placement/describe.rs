@@ -272,17 +272,20 @@ impl<'a> Describer<'a> {
                 Some(("deleting_copy", "is still deleting an earlier copy of this shard".to_owned()))
             }
             Eligibility::NoSpace => {
-                let (space, size) = (layout.space()[node], self.built.problem.shards[shard].size());
-                let sizes = |left: Option<u64>, needed| {
+                let (space, size) = (layout.space()[node], self.built.problem.shards[shard].size);
+                let sizes = |left: Option<i64>, needed| {
                     format!(
                         "has {} available and the copy needs {}",
-                        bytes(left.unwrap_or(0)),
+                        bytes(left.unwrap_or(0).max(0).unsigned_abs()),
                         bytes_needed(needed)
                     )
                 };
                 Some(match self.row(node).filter(|_| space.lacks_memory_for(size)) {
                     Some(row) => {
                         ("low_memory", format!("{}: {}", sizes(space.memory, size.memory), self.memory(row)))
+                    }
+                    None if space.lacking(size).stored > space.lacking(size).disk => {
+                        ("no_room", sizes(space.stored, size.stored))
                     }
                     None => ("no_room", sizes(space.disk, size.disk)),
                 })
@@ -384,7 +387,7 @@ impl<'a> Describer<'a> {
         let fits = |node: &NodeIndex| self.has_place(layout, shard, *node);
         let others = (0..layout.problem.nodes.len()).filter(fits);
         let list = self.listed(others.filter_map(|node| Some((node, self.closed(layout, shard, node)?))));
-        let size = bytes_needed(self.built.problem.shards[shard].bytes);
+        let size = bytes_needed(self.built.problem.shards[shard].size.disk);
         format!("no node that the zone and rack rules allow can accept the copy ({size}): {list}")
     }
 

@@ -9,7 +9,7 @@
 //! rebuilt elsewhere after that wait (`explain/rebuild.rs`).
 
 mod copies;
-mod on_load;
+mod on_resources;
 mod rebuild;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
@@ -54,7 +54,7 @@ pub fn explain(
     shard: ShardId,
 ) -> Option<Explained> {
     let row = metadata.shard(shard)?;
-    let solved = Solved::of(metadata, leader_view, policy, options, Some(shard));
+    let solved = Solved::of(metadata, leader_view, policy, options, Some(shard)).measured(policy);
     let place = solved.built.shards.binary_search(&shard).ok()?;
     let planned = solved.to_planned(metadata, leader_view, policy, options);
     let mut case = Case::of(metadata, leader_view, policy, options, &solved, (place, row));
@@ -262,7 +262,7 @@ impl<'a> Case<'a> {
             }
         }
         waits.extend(self.rebuild_waits());
-        waits.extend(self.on_load());
+        waits.extend(self.on_resources());
         waits
     }
 }
@@ -281,6 +281,7 @@ fn explains_staying(code: &str) -> bool {
             | "within_thresholds"
             | "no_taker"
             | "others_first"
+            | "resources_first"
             | "down"
             | HEARD_BY_OTHERS
             | "away"

@@ -12,8 +12,10 @@ use std::sync::OnceLock;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
-use super::space::{Size, Space};
-use crate::leader_view::{LeaderView, MemoryRatios};
+use super::estimate::Ratios;
+use super::gauges::Gauges;
+use super::space::{Machine, Size, Space, signed};
+use crate::leader_view::LeaderView;
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, MigrationRow, NodeRow};
 use crate::text::{bytes, percent};
@@ -50,7 +52,7 @@ pub struct Room<'a> {
     /// What transfers in flight have yet to add to each node.
     coming: BTreeMap<&'a NodeId, Size>,
     /// Computed on first use, since that reads the reports of all nodes.
-    ratios: OnceLock<MemoryRatios>,
+    ratios: OnceLock<Ratios>,
     /// False while the first copies are placed if too few disks are below the watermark, so that a new cluster can still start.
     checks_disks: bool,
     /// The same for memory.
@@ -128,21 +130,48 @@ impl<'a> Room<'a> {
 
     /// Whether the node has reached its disk watermark or its memory watermark.
     pub(crate) fn is_full(&self, node: &NodeRow) -> bool {
-        self.below_watermark(node) == Some(0) || self.in_memory(node) == Some(0)
+        self.below_watermark(node) == Some(0) || self.in_memory(node).is_some_and(|left| left <= 0)
     }
 
     /// Whether memory, rather than the disk, limits what the node can take.
     pub(crate) fn is_bound_by_memory(&self, node: &NodeRow) -> bool {
-        self.in_memory(node).is_some_and(|memory| self.on_disk(node).is_none_or(|disk| memory < disk))
+        let Space { stored, disk, memory } = self.reported(node);
+        memory.is_some_and(|memory| stored.into_iter().chain(disk).all(|left| memory.max(0) < left))
     }
 
-    fn in_memory(&self, node: &NodeRow) -> Option<u64> {
+    fn in_memory(&self, node: &NodeRow) -> Option<i64> {
         self.leader_view.memory_use(self.metadata, &node.id).filter(|_| self.checks_memory)?.left_bytes()
     }
 
-    fn on_disk(&self, node: &NodeRow) -> Option<u64> {
+    /// Returns what the node has left by its reports.
+    fn reported(&self, node: &NodeRow) -> Space {
+        let left = |limit: Limit| signed(limit.headroom(self.policy));
         let free = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
-        self.below_watermark(node).into_iter().chain(free).min()
+        let disk = of_disk(node, self.leader_view).filter(|_| self.checks_disks).map(left);
+        let disk = disk.into_iter().chain(free.map(signed)).min();
+        Space { stored: of_capacity(node, self.leader_view).map(left), disk, memory: self.in_memory(node) }
+    }
+
+    pub(super) fn inputs(&self) -> (&'a Metadata, &'a LeaderView, &'a RebalancePolicy) {
+        (self.metadata, self.leader_view, self.policy)
+    }
+
+    pub(super) fn totals(&self, node: &NodeRow) -> Size {
+        let report = self.leader_view.report(&node.id);
+        let memory = report.limits.memory.as_ref().filter(|memory| memory.holds_copies);
+        let (stored, disk) = (node.capacity_bytes.unwrap_or(0), report.disk_total_bytes.unwrap_or(0));
+        Size { stored, disk, memory: memory.map_or(0, |memory| memory.total_bytes) }
+    }
+
+    /// Describes the node for balancing. Reads its copies only if it lacks its margin.
+    pub(super) fn machine(&self, node: &NodeRow) -> Machine {
+        let total = self.totals(node);
+        // Copies that the node has not listed would count twice.
+        let is_listed = self.leader_view.nodes.get(&node.id).is_some_and(|last| last.complete);
+        match !is_listed || self.space(node).fits(total.margin()) {
+            true => Machine { total, for_copies: Space::default() },
+            false => Gauges::of(self, node).machine(total),
+        }
     }
 
     /// Describes the node's memory, as in `95% of 8.0 GiB`.
@@ -161,46 +190,43 @@ impl<'a> Room<'a> {
         limits(node, leader_view).min_by_key(|limit| limit.headroom(policy))
     }
 
-    /// What the node has to free before it can take `bytes` more. It includes the excess over the watermark.
-    pub(crate) fn lacking(&self, node: &NodeRow, bytes: u64) -> u64 {
-        let headroom = limits(node, self.leader_view).map(|limit| limit.headroom(self.policy));
-        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
-        let wanted = i128::from(self.wanted(node, bytes));
-        let lacking = headroom.chain(on_disk.map(i128::from)).min().map_or(0, |free| wanted - free);
-        u64::try_from(lacking.max(0)).unwrap_or(u64::MAX)
+    /// What the node has to free on its disk before it can take `size` more. It includes the excess over the watermark.
+    pub(crate) fn lacking(&self, node: &NodeRow, size: Size) -> u64 {
+        let lacking = self.reported(node).lacking(self.wanted(node, size));
+        lacking.disk.max(lacking.stored)
     }
 
-    /// The lowest watermark, in whole per cent, under which the node could take `bytes` more; `None` if no watermark suffices.
-    pub(crate) fn watermark_percent_for(&self, node: &NodeRow, bytes: u64) -> Option<u64> {
-        let wanted = self.wanted(node, bytes);
+    /// The lowest watermark, in whole per cent, under which the node could take `size` more; `None` if no watermark suffices.
+    pub(crate) fn watermark_percent_for(&self, node: &NodeRow, size: Size) -> Option<u64> {
+        let wanted = self.wanted(node, size);
         let on_disk = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
         let percent = |limit: Limit| {
+            let wanted = if limit.is_disk { wanted.disk } else { wanted.stored };
             ((u128::from(limit.used) + u128::from(wanted)) * 100).div_ceil(limit.total.max(1).into())
         };
         let needed = limits(node, self.leader_view).map(percent).max()?;
         u64::try_from(needed)
             .ok()
-            .filter(|needed| *needed <= 100 && on_disk.is_none_or(|free| free >= wanted))
+            .filter(|needed| *needed <= 100 && on_disk.is_none_or(|free| free >= wanted.disk))
     }
 
-    /// `bytes` and the copies in flight. At least 1, because a node at its watermark does not even take an empty copy.
-    fn wanted(&self, node: &NodeRow, bytes: u64) -> u64 {
-        self.coming.get(&node.id).map_or(0, |coming| coming.disk).saturating_add(bytes).max(1)
+    /// `size` and the copies in flight. At least 1, because a node at its watermark does not even take an empty copy.
+    fn wanted(&self, node: &NodeRow, size: Size) -> Size {
+        self.coming.get(&node.id).copied().unwrap_or_default().plus(size).at_least_1()
     }
 
-    pub(crate) fn ratios(&self) -> &MemoryRatios {
-        self.ratios.get_or_init(|| self.leader_view.memory_ratios(self.metadata))
+    pub(super) fn ratios(&self) -> &Ratios {
+        self.ratios.get_or_init(|| Ratios::of_reports(self.metadata, self.leader_view))
     }
 
     /// Returns what `bytes` of a shard take on a node.
     pub(crate) fn size_of(&self, shard: ShardId, bytes: u64) -> Size {
-        Size { disk: bytes, memory: self.ratios().memory_bytes(self.metadata.collection_of(shard), bytes) }
+        self.ratios().of(self.metadata.collection_of(shard)).size(bytes)
     }
 
     /// Returns what the node has left once the transfers in flight have arrived.
     pub(crate) fn space(&self, node: &NodeRow) -> Space {
-        let reported = Space { disk: self.on_disk(node), memory: self.in_memory(node) };
-        reported.after_adding(self.coming.get(&node.id).copied().unwrap_or_default())
+        self.reported(node).after_adding(self.coming.get(&node.id).copied().unwrap_or_default())
     }
 
     /// Returns whether the node has the disk space and the memory for `bytes` of a shard now.
@@ -231,15 +257,18 @@ impl<'a> Room<'a> {
 
     /// Reserves `bytes` on the node for a transfer, on disk and in memory.
     pub fn take(&mut self, node: &'a NodeId, bytes: u64) {
-        self.add_coming(node, Size { disk: bytes, memory: bytes });
+        self.add_coming(node, Size { stored: bytes, disk: bytes, memory: bytes });
     }
 }
 
 fn limits(node: &NodeRow, leader_view: &LeaderView) -> impl Iterator<Item = Limit> + use<> {
-    let free = leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
-    let disk = leader_view.report(&node.id).disk_total_bytes.zip(free);
-    let disk = disk.map(|(total, free)| Limit { used: total.saturating_sub(free), total, is_disk: true });
-    of_capacity(node, leader_view).into_iter().chain(disk)
+    of_capacity(node, leader_view).into_iter().chain(of_disk(node, leader_view))
+}
+
+fn of_disk(node: &NodeRow, leader_view: &LeaderView) -> Option<Limit> {
+    let free = leader_view.nodes.get(&node.id)?.disk_free_bytes?;
+    let total = leader_view.report(&node.id).disk_total_bytes?;
+    Some(Limit { used: total.saturating_sub(free), total, is_disk: true })
 }
 
 fn of_capacity(node: &NodeRow, leader_view: &LeaderView) -> Option<Limit> {

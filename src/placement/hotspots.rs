@@ -3,15 +3,20 @@
 //!
 //! The prediction comes from the plan that load balancing would make now, so it can't contradict the real moves.
 
+use std::collections::BTreeSet;
+
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{HotNode, HotShard, Hotspots, MigrationKind};
+use ruvector_cluster_protocol::wire::{
+    HotNode, HotNodeDetails, HotShard, HotShardDetails, HotspotDetails, Hotspots, MigrationKind,
+    RebalancePolicy, Strategy,
+};
 
 use super::build::{Built, Source, place_of};
 use super::layout::Layout;
-use super::loads::{COOL_DOWN_MS, Loads, NodeLoads, counts};
-use super::plan::by_policy;
-use super::problem::{Action, NodeIndex, Step, Tolerance, Why};
-use super::solve::{Balancing, OnLoad, solve_with_load};
+use super::loads::{COOL_DOWN_MS, LoadUnit};
+use super::objective::{Loads, Objective, Resource};
+use super::plan::{LoadMoves, PlanOptions, Purpose, Solved};
+use super::problem::{Action, NodeIndex, Step};
 use crate::leader_view::{LeaderView, Now};
 use crate::load::SUSTAINED_MS;
 use crate::metadata::{Metadata, MigrationRow};
@@ -19,61 +24,56 @@ use crate::metadata::{Metadata, MigrationRow};
 /// Maximum number of shards reported, and of nodes.
 const MAX_REPORTED: usize = 1_000;
 
-/// A shard with less than one request per second is never hot, whatever the load of the others.
-const LEAST_LOAD: u64 = 1_000;
-
 /// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
-    let policy = metadata.policy();
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
-    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
-    let loads = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view);
-    let layout = Layout::new(&built.problem);
-    let Some(loads) = loads.map(|loads| loads.resting(metadata, &built.shards, now_ms)) else {
-        return Hotspots::default();
+    let HotspotDetails { shards, nodes, .. } = hotspot_details(metadata, leader_view, now);
+    Hotspots {
+        shards: shards.into_iter().map(|details| details.shard).collect(),
+        nodes: nodes.into_iter().map(|details| details.node).collect(),
+    }
+}
+
+/// Like [`hotspots`], with the times.
+pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> HotspotDetails {
+    let policy = &RebalancePolicy { enabled: true, ..metadata.policy().clone() };
+    let options = PlanOptions {
+        purpose: Purpose::Automatic {
+            levelling: false,
+            levelling_bytes: leader_view.load_watch.levels_bytes(),
+        },
+        strategy: Strategy::Balanced,
+        load: LoadMoves::Settled,
+        ..PlanOptions::for_operator(now.wall_ms.max(metadata.log_time_ms()), policy)
     };
-    let Some(nodes) = NodeLoads::of(&layout, &loads) else { return Hotspots::default() };
-    let within = Tolerance {
-        upto_thousandths: policy.stop_imbalance.min(policy.start_imbalance).0.clamp(1_000, 2_000),
-    };
-    let start = Tolerance { upto_thousandths: policy.start_imbalance.0.clamp(1_000, 2_000) };
-    let by = by_policy(policy, &loads, within);
-    let solution =
-        solve_with_load(&built.problem, Some(Balancing::between(start, within)), OnLoad::Balance(by));
-    let steps = solution.steps.into_iter().filter(|step| step.why == Why::BalanceLoad).collect();
-    let view = View {
-        metadata,
-        leader_view,
-        built: &built,
-        loads: &loads,
-        nodes: &nodes,
-        steps,
-        waits: waits(metadata, leader_view, now),
-    };
-    Hotspots { shards: view.shards(policy.hot_factor.0), nodes: view.nodes(by.start) }
+    let Solved { built, solution, loads, resting, before, .. } =
+        Solved::of(metadata, leader_view, policy, &options, None).measured(policy);
+    let mut details = HotspotDetails::default();
+    let Some((loads, nodes)) = loads.zip(before.filter(Objective::has_load)) else { return details };
+    let steps = solution.steps.into_iter().filter(|step| step.why.is_for_resources()).collect();
+    let waits = waits(metadata, leader_view, now);
+    let view =
+        View { metadata, leader_view, built: &built, loads: &loads, nodes: &nodes, steps, resting, waits };
+    // The field `load` is always in requests.
+    let requests = LoadUnit::Requests.loads(&built, leader_view).unwrap_or_else(|| loads.clone());
+    (details.shards, details.nodes) = (view.shards(&requests), view.nodes(&requests));
+    details
 }
 
 /// Returns the shards that `split_hot` applies to, and that alone have more load than any node's share. Omits a shard if its last
 /// split did not divide the load.
 pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<ShardId> {
     let (policy, now_ms) = (metadata.policy(), now.wall_ms.max(metadata.log_time_ms()));
-    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
-    let Some(loads) = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view) else {
+    let built = &Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
+    let Some(loads) = &LoadUnit::of(metadata, leader_view).loads(built, leader_view) else {
         return Vec::new();
     };
-    let Some(nodes) = NodeLoads::of(&Layout::new(&built.problem), &loads) else { return Vec::new() };
-    let view = View {
-        metadata,
-        leader_view,
-        built: &built,
-        loads: &loads,
-        nodes: &nodes,
-        steps: Vec::new(),
-        waits: String::new(),
-    };
-    let is_hot =
-        |place: &usize| loads.of_copy(*place, true) >= LEAST_LOAD && view.is_more_than_a_node(*place);
-    let hot = (0..built.shards.len()).filter(is_hot).map(|place| built.shards[place]);
+    let nodes = Layout::new(&built.problem).rate(&built.machines, Some(loads), policy.stop_imbalance.0);
+    let Some(nodes) = &nodes.filter(Objective::has_load) else { return Vec::new() };
+    let (steps, resting, waits) = Default::default();
+    let view = View { metadata, leader_view, built, loads, nodes, steps, resting, waits };
+    let least = view.largest_share().max(loads.least - 1);
+    let hot = (0..built.shards.len()).filter(|place| loads.of_copy(*place, true) > least);
+    let hot = hot.map(|place| built.shards[place]);
     hot.filter(|id| metadata.split_policy_of(*id).hot && !view.has_kept_its_load(*id)).collect()
 }
 
@@ -95,14 +95,20 @@ struct View<'a> {
     leader_view: &'a LeaderView,
     built: &'a Built,
     loads: &'a Loads,
-    nodes: &'a NodeLoads,
-    /// The steps that load balancing would take next.
+    nodes: &'a Objective,
+    /// The steps that the balancing of resources would take next.
     steps: Vec<Step>,
+    resting: BTreeSet<usize>,
     waits: String,
 }
 
 impl View<'_> {
-    fn shards(&self, hot_factor: u64) -> Vec<HotShard> {
+    fn is_time(&self) -> bool {
+        LoadUnit::of(self.metadata, self.leader_view) == LoadUnit::Time
+    }
+
+    fn shards(&self, requests: &Loads) -> Vec<HotShardDetails> {
+        let (hot_factor, is_time) = (self.metadata.policy().hot_factor.0, self.is_time());
         let specs = &self.built.problem.shards;
         let load = |place: usize| self.loads.of_copy(place, true);
         let all: u128 = (0..specs.len()).map(|place| u128::from(load(place))).sum();
@@ -110,35 +116,47 @@ impl View<'_> {
             let over_mean = u128::from(load(place)) * 1_000 * specs.len() as u128 / all.max(1);
             u64::try_from(over_mean).unwrap_or(u64::MAX)
         };
-        let is_hot = |place: &usize| load(*place) >= LEAST_LOAD && factor(*place) >= hot_factor;
+        let is_hot = |place: &usize| load(*place) >= self.loads.least && factor(*place) >= hot_factor;
         let mut hot: Vec<usize> = (0..specs.len()).filter(is_hot).collect();
         hot.sort_by_key(|place| (std::cmp::Reverse(load(*place)), *place));
         hot.truncate(MAX_REPORTED);
         let to_wire = |place: usize| HotShard {
             id: self.built.shards[place],
             primary: self.metadata.shard(self.built.shards[place]).and_then(|row| row.primary.clone()),
-            load: Thousandths(load(place)),
+            load: Thousandths(requests.of_copy(place, true)),
             factor: Thousandths(factor(place)),
             advice: self.of_shard(place),
+        };
+        hot.into_iter()
+            .map(|place| HotShardDetails::new(to_wire(place), is_time.then(|| load(place))))
+            .collect()
+    }
+
+    fn nodes(&self, requests: &Loads) -> Vec<HotNodeDetails> {
+        let (start, is_time) = (self.metadata.policy().start_imbalance.0.max(1_001), self.is_time());
+        let mut hot: Vec<NodeIndex> =
+            self.nodes.nodes().filter(|node| self.factor(*node).0 >= start).collect();
+        hot.sort_by_key(|node| (std::cmp::Reverse(self.factor(*node)), *node));
+        hot.truncate(MAX_REPORTED);
+        let mut served = vec![0_u64; self.built.nodes.len()];
+        for (shard, spec) in self.built.problem.shards.iter().enumerate() {
+            for (place, copy) in spec.copies.iter().enumerate() {
+                served[copy.node] = served[copy.node].saturating_add(requests.of_copy(shard, place == 0));
+            }
+        }
+        let to_wire = |node: NodeIndex| {
+            let (id, load) = (self.name(node).clone(), Thousandths(served[node]));
+            let time = self.nodes.use_of(node, Resource::Load).filter(|_| is_time).map(|(used, _)| used);
+            HotNodeDetails::new(
+                HotNode { id, load, factor: self.factor(node), advice: self.of_node(node) },
+                time,
+            )
         };
         hot.into_iter().map(to_wire).collect()
     }
 
-    fn nodes(&self, start: u64) -> Vec<HotNode> {
-        let specs = &self.built.problem.nodes;
-        let is_hot = |node: &NodeIndex| {
-            counts(&self.built.problem, *node) && self.nodes.factor(*node) >= start.max(1_001)
-        };
-        let mut hot: Vec<NodeIndex> = (0..specs.len()).filter(is_hot).collect();
-        hot.sort_by_key(|node| (std::cmp::Reverse(self.nodes.factor(*node)), *node));
-        hot.truncate(MAX_REPORTED);
-        let to_wire = |node: NodeIndex| HotNode {
-            id: self.built.nodes[node].clone(),
-            load: Thousandths(self.nodes.raw_load(node)),
-            factor: Thousandths(self.nodes.factor(node)),
-            advice: self.of_node(node),
-        };
-        hot.into_iter().map(to_wire).collect()
+    fn factor(&self, node: NodeIndex) -> Thousandths {
+        Thousandths(self.nodes.factor(node, Resource::Load))
     }
 
     fn name(&self, node: NodeIndex) -> &NodeId {
@@ -160,6 +178,8 @@ impl View<'_> {
         }
         let waits = &self.waits;
         if let Some(step) = self.steps.iter().find(|step| step.shard == place) {
+            let waits =
+                if step.why.is_for_bytes() { &format!(", since {}", step.why.sentence()) } else { waits };
             return match step.action {
                 Action::Promote { to, .. } => {
                     format!("its primary role will move to {}{waits}", self.name(to))
@@ -174,7 +194,7 @@ impl View<'_> {
         let Some(primary) = spec.copies.first().map(|copy| copy.node) else {
             return "it has no copy".to_owned();
         };
-        let (name, carries) = (self.name(primary), Thousandths(self.nodes.factor(primary)));
+        let (name, carries) = (self.name(primary), self.factor(primary));
         if self.leaves(primary).next().is_some() {
             return format!("other shards will move off {name}{waits}");
         }
@@ -183,7 +203,7 @@ impl View<'_> {
                 "{name} carries {carries} times its share, which is within start_imbalance: nothing needs to be done"
             );
         }
-        if self.loads.rests[place] {
+        if self.resting.contains(&place) {
             return format!("it moved less than {} s ago, and is in its cool-down", COOL_DOWN_MS / 1_000);
         }
         format!("{name} carries {carries} times its share, and {}", NO_MOVE)
@@ -266,14 +286,16 @@ impl View<'_> {
 
     /// Returns whether the load of the shard's primary alone exceeds the share of the biggest node.
     fn is_more_than_a_node(&self, place: usize) -> bool {
-        let nodes = self.nodes.weight.iter().enumerate();
-        let biggest =
-            nodes.filter(|(node, _)| counts(&self.built.problem, *node)).map(|(_, weight)| *weight).max();
-        biggest.is_some_and(|weight| self.nodes.fraction(self.loads.of_copy(place, true)) > weight)
+        self.loads.of_copy(place, true) > self.largest_share()
+    }
+
+    fn largest_share(&self) -> u64 {
+        let shares = self.nodes.nodes().filter_map(|node| self.nodes.use_of(node, Resource::Load));
+        shares.map(|(_, share)| share).max().unwrap_or(u64::MAX)
     }
 }
 
-const NO_MOVE: &str = "no move that respects racks, free space and copy counts is worth its cost now: add a node, \
+const NO_MOVE: &str = "no move that respects racks, memory, disk space and copy counts is worth its cost now: add a node, \
     or raise the capacity of nodes that can handle more load";
 
 fn in_flight(row: &MigrationRow) -> String {

@@ -8,13 +8,16 @@
 //! A copy is *fresh* if its node had no copy of the shard before the plan. A fresh copy needs one transfer wherever it ends up,
 //! so moving it to yet another node in the layout adds no cost.
 
+mod resources;
 mod scope;
 
 use smallvec::SmallVec;
 
 use super::caps::Caps;
+use super::objective::Objective;
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardUse, Why};
 use super::space::Space;
+use resources::Guard;
 use scope::Tally;
 pub(crate) use scope::{Scope, Unit};
 
@@ -62,12 +65,15 @@ pub(crate) struct Layout<'a> {
     pub(crate) copies: Vec<Copies>,
     /// Idle copies to remove.
     pub(crate) dropped: Vec<(usize, NodeIndex)>,
-    /// Shards that were changed only to balance load or bytes, in the order of the changes.
-    pub(crate) for_load: Vec<(usize, Why)>,
+    /// Shards that were changed only for resources, in the order of the changes.
+    pub(crate) for_resources: Vec<(usize, Why)>,
     /// Source and target of the last such change, unless it was a swap.
     pub(crate) went_alone: Option<(NodeIndex, NodeIndex)>,
     /// By node.
     space: Vec<Space>,
+    /// Set by [`Layout::measure`].
+    pub(crate) objective: Option<Objective>,
+    guard: Option<Guard>,
     /// Set while first copies are balanced, so that no other shard is changed.
     pub(crate) only_new_move: bool,
     /// Rises with every change.
@@ -88,9 +94,11 @@ impl<'a> Layout<'a> {
             overall_usage: nodes.clone().map(|node| problem.overall_usage(node)).collect(),
             copies: problem.shards.iter().map(|shard| shard.copies.clone()).collect(),
             dropped: Vec::new(),
-            for_load: Vec::new(),
+            for_resources: Vec::new(),
             went_alone: None,
             space: problem.nodes.iter().map(|node| node.space).collect(),
+            objective: None,
+            guard: None,
             only_new_move: false,
             changes: 0,
             is_touched: vec![false; problem.shards.len()],
@@ -114,7 +122,7 @@ impl<'a> Layout<'a> {
 
     fn could_hold(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
-        self.space[node].fits(spec.size()) && !spec.barred.contains(&node) && !self.is_discarded(shard, node)
+        self.space[node].fits(spec.size) && !spec.barred.contains(&node) && !self.is_discarded(shard, node)
     }
 
     /// Whether the plan removes a surplus, out-of-sync copy from `node`. A move to that node would cancel out against the
@@ -288,7 +296,7 @@ impl<'a> Layout<'a> {
     /// need not accept new copies. It must be up, or the plan would remove a live copy in favor of an absent one.
     pub(crate) fn may_keep(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
-        let has_space = self.space[node].fits(spec.size());
+        let has_space = self.space[node].fits(spec.size);
         let usage = self.problem.usage(shard, node);
         let has_left = self.had(shard, node) && !self.stands_on(shard, node);
         usage.keeps() && usage.is_up() && has_left && has_space && !self.is_discarded(shard, node)
@@ -330,9 +338,11 @@ impl<'a> Layout<'a> {
         before.is_none_or(|copy| is_origin || (copy.in_sync && self.problem.usage(shard, to).leads()))
     }
 
-    /// Whether balancing may move the copy on `from` to `to`, as far as its primary role and its collection's balance go.
+    /// Whether balancing may move the copy on `from` to `to`, as far as its primary role, its collection and resources go.
     pub(crate) fn may_pass(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
-        self.spares_collection(Unit::Copies, shard, from, to) && self.may_inherit(shard, from, to)
+        self.spares_collection(Unit::Copies, shard, from, to)
+            && self.may_inherit(shard, from, to)
+            && self.spares_resources(Unit::Copies, shard, from, to)
     }
 
     /// Whether the shard's primary is on `node`.
@@ -422,6 +432,7 @@ impl<'a> Layout<'a> {
 
     fn pass_primary(&mut self, shard: usize, from: NodeIndex, to: NodeIndex) {
         let keeps_shares = self.problem.usage(shard, from).leads() && self.problem.usage(shard, to).leads();
+        self.objective.iter_mut().for_each(|objective| objective.hand_over(shard, from, to));
         self.tally_up(shard, |tally| {
             tally.primaries.held[from] -= 1;
             tally.primaries.held[to] += 1;
@@ -442,7 +453,8 @@ impl<'a> Layout<'a> {
     }
 
     fn recount(&mut self, shard: usize, node: NodeIndex) {
-        self.space[node] = self.space[node].after_adding(self.problem.shards[shard].size());
+        self.space[node] = self.space[node].after_adding(self.problem.shards[shard].size);
+        self.objective.iter_mut().for_each(|it| it.add(node, it.of_copy(shard, false), 1));
         self.tally_up(shard, |tally| {
             tally.copies.held[node] += 1;
             tally.primaries.is_current = false;
@@ -451,7 +463,8 @@ impl<'a> Layout<'a> {
     }
 
     fn uncount(&mut self, shard: usize, node: NodeIndex) {
-        self.space[node] = self.space[node].after_removing(self.problem.shards[shard].size());
+        self.space[node] = self.space[node].after_removing(self.problem.shards[shard].size);
+        self.objective.iter_mut().for_each(|it| it.add(node, it.of_copy(shard, false), -1));
         self.tally_up(shard, |tally| {
             tally.copies.held[node] -= 1;
             tally.primaries.is_current = false;

@@ -6,18 +6,23 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{Balance, MigrationKind, Move, Plan, RebalancePolicy, Strategy};
 
-use super::balance_load::{LoadBalancing, What};
 use super::build::{Built, Source};
 use super::describe::Describer;
 use super::hashed::Orders;
-use super::loads::Loads;
+use super::layout::Layout;
+use super::loads::{LoadUnit, resting};
+use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective};
 use super::problem::{Action, Problem, Step, Tolerance, Why};
-use super::solve::{Balancing, OnLoad, Solution, solve_all, solve_by_orders};
+use super::solve::{Balancing, Goal, Solution, Stage, solve_by_orders, solve_for};
+use super::space::Machine;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
 /// Maximum number of unplaceable shards that a plan lists. Further ones have similar causes.
 const MAX_INFEASIBLE: usize = 1_000;
+
+/// From this command version on, no leader balances counts at the expense of resources.
+const PUTS_RESOURCES_FIRST: u32 = 11;
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +33,12 @@ pub enum Purpose {
     Automatic {
         /// Whether balancing has started and not yet reached its stop threshold.
         levelling: bool,
-        /// The same for the balancing of bytes.
+        /// The same for shedding, and for the balancing of memory and disk.
         levelling_bytes: bool,
     },
 }
 
-/// How a plan handles uneven load. Once load needs no more moves, bytes are balanced in the same way.
+/// How a plan handles uneven load. Memory and disk don't fluctuate, so they are not watched first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadMoves {
     /// Moves nothing, and only reports whether load exceeds the start threshold.
@@ -86,34 +91,33 @@ impl PlanOptions {
         }
     }
 
-    fn on_load<'a>(&self, policy: &RebalancePolicy, loads: Option<&'a Loads>, of: Balancing) -> OnLoad<'a> {
-        let Some(loads) = loads else { return OnLoad::Idle };
-        let watched = by_policy(policy, loads, of.stop);
-        let balanced = LoadBalancing { start: watched.stop, ..watched };
-        match self.load {
-            LoadMoves::Watched => OnLoad::Watch(watched),
-            LoadMoves::Settled => OnLoad::Balance(balanced),
-            LoadMoves::All => OnLoad::BalanceLast(balanced),
-        }
-    }
-
-    /// Like `on_load`, for bytes. They don't fluctuate, so there is no observation period.
-    pub(super) fn on_bytes<'a>(
+    /// Returns what the plan does about memory, disk and load, if all sizes are known.
+    pub(super) fn goal<'a>(
         &self,
+        metadata: &Metadata,
         policy: &RebalancePolicy,
-        (bytes, loads): (Option<&'a Loads>, Option<&'a Loads>),
-        of: Balancing,
-    ) -> OnLoad<'a> {
-        let Some(bytes) = bytes else { return OnLoad::Nothing };
-        let by = by_policy(policy, bytes, of.stop);
-        // For bytes, no shard counts as hot.
-        let begins = LoadBalancing { what: What::Bytes { beside: loads }, hot_factor: u64::MAX, ..by };
-        let goes_on = LoadBalancing { start: begins.stop, ..begins };
-        match (self.purpose, self.load) {
-            (_, LoadMoves::All) => OnLoad::BalanceLast(goes_on),
-            (Purpose::Automatic { levelling_bytes: true, .. }, _) => OnLoad::Balance(goes_on),
-            (Purpose::Automatic { levelling_bytes: false, .. }, _) => OnLoad::Balance(begins),
-            (Purpose::Operator, LoadMoves::Watched | LoadMoves::Settled) => OnLoad::Nothing,
+        (machines, loads, resting): (&'a [Machine], Option<&'a Loads>, &'a BTreeSet<usize>),
+    ) -> Goal<'a> {
+        let bytes = match (self.purpose, self.load) {
+            (_, LoadMoves::All) | (Purpose::Automatic { levelling_bytes: true, .. }, _) => Stage::Begun,
+            (Purpose::Automatic { levelling_bytes: false, .. }, _) => Stage::Watched,
+            (Purpose::Operator, LoadMoves::Watched | LoadMoves::Settled) => Stage::Off,
+        };
+        let is_starting = matches!(self.purpose, Purpose::Automatic { levelling: false, .. });
+        Goal {
+            machines,
+            loads,
+            resting,
+            start: policy.start_imbalance.0.max(1_000),
+            stop: policy.stop_imbalance.min(policy.start_imbalance).0.max(1_000),
+            hot_factor: policy.hot_factor.0,
+            counts_upto: self.balancing(policy).unwrap_or(Balancing::FULL).stop.upto_thousandths,
+            may_unbalance_counts: metadata.command_version() >= PUTS_RESOURCES_FIRST,
+            doubt_of_counts: if is_starting { Doubt::Much } else { Doubt::None },
+            shedding: bytes,
+            bytes,
+            load: if self.load == LoadMoves::Watched { Stage::Watched } else { Stage::Begun },
+            is_complete: self.load == LoadMoves::All,
         }
     }
 
@@ -131,24 +135,6 @@ impl PlanOptions {
     }
 }
 
-/// Returns the parameters for load balancing. The numbers of copies and primaries stay within the tolerance `upto`.
-pub(crate) fn by_policy<'a>(
-    policy: &RebalancePolicy,
-    loads: &'a Loads,
-    upto: Tolerance,
-) -> LoadBalancing<'a> {
-    let within = |value: Thousandths| value.0.max(1_000);
-    let stop = within(policy.stop_imbalance.min(policy.start_imbalance));
-    LoadBalancing {
-        what: What::Load,
-        loads,
-        start: within(policy.start_imbalance),
-        stop,
-        hot_factor: policy.hot_factor.0,
-        upto: upto.upto_thousandths,
-    }
-}
-
 /// A plan, and the first copies of shards that have none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
@@ -160,11 +146,11 @@ pub struct Planned {
     pub is_levelling: bool,
     /// The number of leading moves that restore a rule.
     pub forced: usize,
-    /// The number of trailing moves that balance load or bytes.
+    /// The number of trailing moves that are for memory, disk or load.
     pub for_load: usize,
-    /// Whether bytes are being balanced.
+    /// Whether memory or disk is being balanced.
     pub is_levelling_bytes: bool,
-    /// With `LoadMoves::Watched`, whether load exceeds the start threshold. Otherwise, whether the plan has moves for load.
+    /// With `LoadMoves::Watched`, whether load exceeds the start threshold and a move would help. Otherwise, whether moves remain.
     /// `None` if other work takes precedence.
     pub is_load_uneven: Option<bool>,
 }
@@ -203,6 +189,12 @@ pub(super) struct Solved {
     pub(super) balancing: Option<Balancing>,
     /// None while no shard has any load.
     pub(super) loads: Option<Loads>,
+    /// The shards in their cool-down.
+    pub(super) resting: BTreeSet<usize>,
+    /// Whether counts yield to resources.
+    pub(super) puts_resources_first: bool,
+    /// What the nodes use before the plan. Set by [`Solved::measured`].
+    pub(super) before: Option<Objective>,
 }
 
 impl Solved {
@@ -222,23 +214,34 @@ impl Solved {
         let orders = balancing.and_then(|_| {
             Orders::of(&built.problem, &built.nodes, &joined_ms, &built.shards, options.strategy)
         });
-        let loads = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view);
-        let bytes = Loads::of_bytes(&built.problem).filter(|_| built.are_sizes_known);
-        let resting = |loads: Loads| match options.load {
-            LoadMoves::Watched | LoadMoves::Settled => loads.resting(metadata, &built.shards, options.now_ms),
-            LoadMoves::All => loads,
+        let loads = LoadUnit::of(metadata, leader_view).loads(&built, leader_view);
+        let resting = match options.load {
+            LoadMoves::Watched | LoadMoves::Settled => resting(metadata, &built.shards, options.now_ms),
+            LoadMoves::All => BTreeSet::new(),
         };
-        let (loads, bytes) = (loads.map(resting), bytes.map(resting));
-        let on = |upto| {
-            let carried = (bytes.as_ref(), loads.as_ref());
-            (options.on_load(policy, carried.1, upto), options.on_bytes(policy, carried, upto))
-        };
-        let (on_load, on_bytes) = balancing.map_or((OnLoad::Nothing, OnLoad::Nothing), on);
+        let mut goal = options.goal(metadata, policy, (&built.machines, loads.as_ref(), &resting));
+        // An unknown size could be anything. A node over its watermark can't wait for that.
+        if !built.are_sizes_known {
+            goal.bytes = Stage::Off;
+        }
         let solution = match &orders {
             Some(orders) => solve_by_orders(&built.problem, orders),
-            None => solve_all(&built.problem, balancing, on_load, on_bytes),
+            None => solve_for(&built.problem, balancing, balancing.and(Some(&goal))),
         };
-        Self { built, solution, balancing, loads }
+        let is_large = |objective: &Objective| objective.mean_bytes >= FLOOR_BYTES / 2;
+        let puts_resources_first =
+            goal.may_unbalance_counts && solution.objective.as_ref().is_some_and(is_large);
+        Self { built, solution, balancing, loads, resting, puts_resources_first, before: None }
+    }
+
+    /// Adds what the nodes use once the migrations in flight have ended.
+    pub(super) fn measured(self, policy: &RebalancePolicy) -> Self {
+        let before = Layout::new(&self.built.problem).rate(
+            &self.built.machines,
+            self.loads.as_ref(),
+            policy.stop_imbalance.0,
+        );
+        Self { before, ..self }
     }
 
     pub(super) fn to_planned(
@@ -269,16 +272,11 @@ impl Solved {
                 infeasible: describer.infeasible(solution, most),
             },
             assigned: assigned.collect(),
-            is_levelling: steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_load()),
-            for_load: steps.iter().rev().take_while(|step| step.why.is_for_load()).count(),
-            is_levelling_bytes: steps.iter().any(|step| step.why == Why::BalanceBytes),
-            is_load_uneven: match options.load {
-                LoadMoves::Watched => solution.is_load_uneven,
-                LoadMoves::Settled | LoadMoves::All => {
-                    let is_balanced = steps.iter().any(|step| step.why == Why::BalanceLoad);
-                    solution.is_load_uneven.map(|_| is_balanced)
-                }
-            },
+            is_levelling: steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_resources()),
+            for_load: steps.iter().rev().take_while(|step| step.why.is_for_resources()).count(),
+            is_levelling_bytes: solution.pending.is_some_and(|pending| pending.bytes)
+                || steps.iter().any(|step| step.why.is_for_bytes()),
+            is_load_uneven: solution.pending.map(|pending| pending.load),
             forced: steps.iter().take_while(|step| step.why.is_forced()).count(),
         }
     }
@@ -347,7 +345,7 @@ fn balance(problem: &Problem, counts: &[u64]) -> Balance {
 impl Built {
     pub(super) fn to_move(&self, step: &Step) -> Move {
         let name = |node: usize| Some(self.nodes[node].clone());
-        let bytes = self.problem.shards[step.shard].bytes;
+        let bytes = self.problem.shards[step.shard].size.stored;
         let (kind, from, to, bytes) = match step.action {
             Action::Move { from, to } => (MigrationKind::Move, name(from), name(to), bytes),
             Action::Promote { from, to } => (MigrationKind::Promote, name(from), name(to), 0),
@@ -375,8 +373,11 @@ impl Why {
             Self::Surplus => "there are more copies than wanted",
             Self::Balance => "copies are unbalanced",
             Self::BalancePrimaries => "primaries are unbalanced",
-            Self::BalanceLoad => "load is unbalanced",
+            Self::ShedMemory => "its node has reached the memory watermark",
+            Self::ShedDisk => "its node has reached the disk watermark",
+            Self::BalanceMemory => "memory is unbalanced",
             Self::BalanceBytes => "stored bytes are unbalanced",
+            Self::BalanceLoad => "load is unbalanced",
         }
     }
 }

@@ -174,6 +174,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
         let may_pass = |to: &Copy| {
             self.layout.may_lead(shard, to)
                 && self.layout.spares_collection(Unit::Primaries, shard, primary.node, to.node)
+                && self.layout.spares_resources(Unit::Primaries, shard, primary.node, to.node)
         };
         match way {
             Way::Giving if primary.node == node => {

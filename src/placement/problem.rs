@@ -189,16 +189,8 @@ pub(crate) struct ShardSpec {
     /// Nodes that can't take a copy of this shard yet: they are still deleting one, the store of their copy is failing,
     /// or their link with the primary is broken.
     pub(crate) barred: Vec<NodeIndex>,
-    /// Bytes of one copy, as far as known.
-    pub(crate) bytes: u64,
-    /// The memory of one copy.
-    pub(crate) memory_bytes: u64,
-}
-
-impl ShardSpec {
-    pub(crate) fn size(&self) -> Size {
-        Size { disk: self.bytes, memory: self.memory_bytes }
-    }
+    /// What one copy takes, as far as known.
+    pub(crate) size: Size,
 }
 
 /// The complete input of the solver.
@@ -295,7 +287,7 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Whether this step and `other` are the two halves of a swap for load or bytes.
+    /// Whether this step and `other` are the two halves of a swap for resources.
     pub(crate) fn is_swap_with(&self, other: &Self) -> bool {
         let is_reverse = match (other.action, self.action) {
             (Action::Move { from, to }, Action::Move { from: source, to: target })
@@ -304,7 +296,7 @@ impl Step {
             }
             _ => false,
         };
-        is_reverse && self.why == other.why && self.why.is_for_load()
+        is_reverse && self.why == other.why && self.why.is_for_resources()
     }
 }
 
@@ -366,10 +358,16 @@ pub(crate) enum Why {
     Balance,
     /// Primaries are unbalanced.
     BalancePrimaries,
-    /// The source has more than its share of load, or this is the return half of such a swap.
-    BalanceLoad,
-    /// The source has more than its share of bytes, or this is the return half of such a swap.
+    /// The source is over its memory watermark.
+    ShedMemory,
+    /// The source is over its disk watermark.
+    ShedDisk,
+    /// The source has more than its share of memory, or this is the return half of such a swap.
+    BalanceMemory,
+    /// The same for the disk.
     BalanceBytes,
+    /// The same for load.
+    BalanceLoad,
 }
 
 impl Why {
@@ -378,9 +376,14 @@ impl Why {
         self < Self::Balance
     }
 
-    /// Whether the step balances load or bytes, as opposed to counts.
-    pub(crate) fn is_for_load(self) -> bool {
-        self >= Self::BalanceLoad
+    /// Whether the step is for memory, disk or load, as opposed to counts.
+    pub(crate) fn is_for_resources(self) -> bool {
+        self >= Self::ShedMemory
+    }
+
+    /// Whether the step is for memory or disk.
+    pub(crate) fn is_for_bytes(self) -> bool {
+        self.is_for_resources() && self != Self::BalanceLoad
     }
 }
 

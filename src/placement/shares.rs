@@ -32,6 +32,8 @@ struct Basin {
     weight: u64,
     low: u64,
     high: u64,
+    /// What it has already of other classes, which raises its floor.
+    others: u64,
 }
 
 /// The nodes of a rack: each kind of basin, and how many there are of it.
@@ -53,6 +55,16 @@ pub(crate) struct Group<'a> {
     pub(crate) copies: &'a [u64],
 }
 
+/// A node's part in the sharing out of a resource.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Amount {
+    pub(crate) weight: u64,
+    /// What its copies of the class take now.
+    pub(crate) held: u64,
+    /// Its share of the classes that came before.
+    pub(crate) others: u64,
+}
+
 /// Each node's share, in units of 2^-20 copies. Cloning copies a pointer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shares(Arc<[u64]>);
@@ -64,7 +76,7 @@ impl Shares {
             let (usage, weight, held) = (group.usage[node], problem.nodes[node].weight, group.copies[node]);
             let low = if usage.gives() { 0 } else { held };
             let high = if usage.takes() && weight > 0 { group.shards.max(low) } else { held };
-            Basin { weight, low, high }
+            Basin { weight, low, high, others: 0 }
         };
         let (rack_cap, zone_cap) = (caps.rack as u64 * group.shards, caps.zone as u64 * group.shards);
         Self::filled(problem, basin, (rack_cap, zone_cap), group.copies.iter().sum())
@@ -76,9 +88,29 @@ impl Shares {
         let basin = |node: NodeIndex| {
             let held = primaries[node];
             let (low, high) = if group.usage[node].leads() { (0, group.copies[node]) } else { (held, held) };
-            Basin { weight: problem.nodes[node].weight, low, high }
+            Basin { weight: problem.nodes[node].weight, low, high, others: 0 }
         };
         Self::filled(problem, basin, (group.shards, group.shards), primaries.iter().sum())
+    }
+
+    /// Computes the shares of a resource, of which one copy of each of the class's shards takes `one`. The amounts take the
+    /// place of copies. Unlike a share of copies, this doesn't depend on what a full node holds.
+    pub(crate) fn of_amounts(
+        problem: &Problem,
+        (class, caps): (usize, Caps),
+        one: u64,
+        of_node: impl Fn(NodeIndex) -> Amount,
+    ) -> Self {
+        let basin = |node: NodeIndex| {
+            let Amount { weight, held, others } = of_node(node);
+            match problem.usage_in(class, node).gives() {
+                true if problem.nodes[node].weight > 0 => Basin { weight, low: 0, high: one, others },
+                true => Basin { weight: 0, low: 0, high: 0, others: 0 },
+                false => Basin { weight: 0, low: held, high: held, others: 0 },
+            }
+        };
+        let all = (0..problem.nodes.len()).map(|node| of_node(node).held).sum();
+        Self::filled(problem, basin, (caps.rack as u64 * one, caps.zone as u64 * one), all)
     }
 
     /// Adds up each node's shares.
@@ -163,7 +195,7 @@ fn fixed(copies: u64) -> u128 {
 impl Basin {
     fn at(&self, level: u128) -> u128 {
         let content = u128::from(self.weight).saturating_mul(level) >> LEVEL_PLACES;
-        content.clamp(fixed(self.low), fixed(self.high))
+        content.saturating_sub(fixed(self.others)).clamp(fixed(self.low), fixed(self.high))
     }
 }
 
@@ -219,8 +251,7 @@ mod tests {
             has_primary: false,
             idle: Vec::new(),
             barred: Vec::new(),
-            bytes: 0,
-            memory_bytes: 0,
+            size: Default::default(),
         };
         Problem {
             nodes: nodes.iter().map(node).collect(),

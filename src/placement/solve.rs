@@ -3,25 +3,32 @@
 //! 1. Repair the shards that have the wrong number of copies, or violate a placement rule (`placement.rs`).
 //! 2. Balance the number of copies per node.
 //! 3. Balance the number of primaries per node.
-//! 4. If requested, balance the request load, and then the stored bytes.
+//! 4. Move copies off the nodes that are over a watermark (`shed.rs`), and balance memory, disk and load (`relief.rs`).
+//!
+//! In a cluster that stores enough, phases 2 and 3 yield to phase 4 (`layout/resources.rs`). Each step then either lowers the
+//! objective, or balances counts without raising it. So a series of plans ends with an empty one.
 //!
 //! If there are several collections, phases 2 and 3 run for each collection, and then for the nodes' totals (`layout/scope.rs`).
 //!
 //! With `c` copies, `n` nodes, `r` racks and `m` moves, reading the state costs O(c), and each move costs O(r + log n). A search
 //! for a chain of moves through several nodes (`chain.rs`) costs O(c r), and ordering the steps costs O(m log m).
 
+use std::collections::BTreeSet;
+
 use super::balance::{Balancer, Targets, balance_by_scans};
-use super::balance_load::{LoadBalancing, balance_load, is_uneven};
 use super::bound::lower_bound;
 use super::cancel;
 use super::chain;
 use super::forced::{self, Unplaced};
 use super::hashed::{self, Orders};
 use super::layout::{Layout, Scope, Unit};
+use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective, Resource};
 use super::primaries::{self, balance_primaries};
 use super::problem::{Blocked, Problem, Step, Tolerance};
+use super::relief::{Relief, Search};
 use super::shares::Shares;
-use super::space::Space;
+use super::shed::shed;
+use super::space::{Machine, Space};
 use super::steps::{settle_primaries, steps};
 
 /// Maximum rounds of repair and balancing. A copy that had no space may fit once balancing has moved others away.
@@ -59,20 +66,50 @@ impl Balancing {
     }
 }
 
-/// What is done about load, or about bytes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum OnLoad<'a> {
-    /// Nothing.
-    Nothing,
-    /// There is no load, so it counts as balanced.
-    Idle,
-    /// Only reports whether it is unbalanced, if there is nothing else to do.
-    Watch(LoadBalancing<'a>),
-    /// Balances it if there is nothing else to do.
-    Balance(LoadBalancing<'a>),
-    /// Balances it after all other steps, using shards that the plan does not otherwise change.
-    BalanceLast(LoadBalancing<'a>),
+/// How far the balancing of a resource is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Off,
+    /// It has not begun, so its start threshold applies. Load is then only reported as uneven, since it may be a burst.
+    Watched,
+    /// It continues to its stop threshold.
+    Begun,
 }
+
+/// What a plan does about memory, disk and load.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Goal<'a> {
+    /// By node.
+    pub(crate) machines: &'a [Machine],
+    pub(crate) loads: Option<&'a Loads>,
+    /// The shards that have moved recently, and are not balanced now.
+    pub(crate) resting: &'a BTreeSet<usize>,
+    /// The thresholds, in thousandths of a node's share.
+    pub(crate) start: u64,
+    pub(crate) stop: u64,
+    /// A shard is hot above this many thousandths of the mean load.
+    pub(crate) hot_factor: u64,
+    /// The tolerance that counts stay within where they come first, in thousandths.
+    pub(crate) counts_upto: u64,
+    /// False while an older leader may take over, which would balance the counts again.
+    pub(crate) may_unbalance_counts: bool,
+    pub(crate) doubt_of_counts: Doubt,
+    pub(crate) shedding: Stage,
+    /// For memory and disk.
+    pub(crate) bytes: Stage,
+    pub(crate) load: Stage,
+    /// Whether resources are balanced after all other steps, and not only if there are none.
+    pub(crate) is_complete: bool,
+}
+
+/// What a later plan has to continue, or for watched load to begin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pending {
+    pub(crate) bytes: bool,
+    pub(crate) load: bool,
+}
+
+const BYTES: [Resource; 2] = [Resource::Memory, Resource::Disk];
 
 /// The solution of a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,8 +128,10 @@ pub(crate) struct Solution {
     pub(crate) space_left: Vec<Space>,
     /// The shares used for balancing, by [`Scope::index`]. Empty if balancing is off.
     pub(crate) measures: Vec<Measure>,
-    /// Whether load exceeds the start threshold. `None` if it was not checked because other work takes precedence.
-    pub(crate) is_load_uneven: Option<bool>,
+    /// What the nodes use after the plan.
+    pub(crate) objective: Option<Objective>,
+    /// `None` if resources were not looked at, because other work takes precedence.
+    pub(crate) pending: Option<Pending>,
 }
 
 /// The shares that a plan balances towards.
@@ -148,55 +187,101 @@ fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: boo
 /// Solves `problem`; without `balancing` only rules are restored.
 #[cfg(test)]
 pub(crate) fn solve(problem: &Problem, balancing: Option<Balancing>) -> Solution {
-    solve_with_load(problem, balancing, OnLoad::Nothing)
+    solve_for(problem, balancing, None)
 }
 
-/// Solves `problem`, and handles load as `on_load` specifies.
-pub(crate) fn solve_with_load(
+/// Like `solve`, and also balances resources for `goal`.
+pub(crate) fn solve_for(
     problem: &Problem,
     balancing: Option<Balancing>,
-    on_load: OnLoad<'_>,
+    goal: Option<&Goal<'_>>,
 ) -> Solution {
-    solve_all(problem, balancing, on_load, OnLoad::Nothing)
-}
-
-/// Like `solve_with_load`, and also handles bytes once load needs no moves.
-pub(crate) fn solve_all(
-    problem: &Problem,
-    balancing: Option<Balancing>,
-    on_load: OnLoad<'_>,
-    on_bytes: OnLoad<'_>,
-) -> Solution {
-    let mut layout = Layout::new(problem);
-    let mut unplaced = forced::force(&mut layout);
-    balance_first_copies(&mut layout, &mut unplaced);
-    let mut is_begun = vec![false; layout.scopes().count()];
-    if let Some(balancing) = balancing {
-        in_each_scope(&mut layout, Unit::Copies, |layout| {
-            let is_begun = &mut is_begun[layout.scope.index()];
-            let balancing = if *is_begun { Balancing::continued(balancing.stop) } else { balancing };
-            *is_begun |= balance(layout, balancing.in_scope(layout), &mut unplaced);
-        });
-    }
+    let Placed { mut layout, unplaced, is_begun } = place_copies(problem, balancing, goal);
     forced::remove_idle(&mut layout);
     settle_primaries(&mut layout);
     forced::leave_maintenance(&mut layout);
     balance_first_primaries(&mut layout);
+    // Moved copies take their primary roles along, so those are balanced once the copies have stopped moving.
+    let early = goal.filter(|goal| layout.puts_resources_first(goal) && !goal.is_complete);
+    let mut pending = early.and_then(|goal| balance_resources(&mut layout, goal));
     let (measures, lower_bound) = match balancing {
         Some(balancing) => {
-            in_each_scope(&mut layout, Unit::Primaries, |layout| {
-                hand_over(layout, balancing.in_scope(layout))
-            });
+            if layout.for_resources.is_empty() {
+                in_each_scope(&mut layout, Unit::Primaries, |layout| {
+                    hand_over(layout, balancing.in_scope(layout))
+                });
+            }
             measure(&mut layout, balancing, &is_begun)
         }
         None => (Vec::new(), lower_bound(&layout, None)),
     };
-    let is_load_uneven = balance_load_or_bytes(&mut layout, on_load, true);
-    // If load balancing ran and changed nothing, load can't be improved.
-    let is_load_settled = is_load_uneven == Some(false) || matches!(on_load, OnLoad::Balance(_));
-    balance_load_or_bytes(&mut layout, on_bytes, is_load_settled);
-    let solution = solution_of(layout, measures, lower_bound, unplaced);
-    Solution { is_load_uneven, ..solution }
+    if let Some(goal) = goal.filter(|_| early.is_none()) {
+        pending = balance_resources(&mut layout, goal);
+    }
+    Solution { pending, ..solution_of(layout, measures, lower_bound, unplaced) }
+}
+
+/// The result of the first two phases.
+struct Placed<'a> {
+    layout: Layout<'a>,
+    unplaced: Unplaced,
+    /// By scope: whether its copies were outside of the start threshold.
+    is_begun: Vec<bool>,
+}
+
+/// Repairs the shards, and balances the numbers of copies. Both choose their transfers by count. If that overfills a node, a later
+/// plan would need further transfers, so a second attempt lets the objective choose.
+fn place_copies<'a>(
+    problem: &'a Problem,
+    balancing: Option<Balancing>,
+    goal: Option<&Goal<'_>>,
+) -> Placed<'a> {
+    let attempt = |steered: Option<(&Goal<'_>, Search<'_>)>| {
+        let mut layout = Layout::new(problem);
+        let mut unplaced = forced::force(&mut layout);
+        balance_first_copies(&mut layout, &mut unplaced);
+        goal.into_iter().for_each(|goal| layout.measure(goal));
+        if let Some((goal, search)) = steered {
+            Relief::of(&mut layout, goal, search).iter_mut().for_each(|relief| relief.run(search));
+        }
+        let mut is_begun = vec![false; layout.scopes().count()];
+        if let Some(balancing) = balancing {
+            in_each_scope(&mut layout, Unit::Copies, |layout| {
+                let is_begun = &mut is_begun[layout.scope.index()];
+                let balancing = if *is_begun { Balancing::continued(balancing.stop) } else { balancing };
+                *is_begun |= balance(layout, balancing.in_scope(layout), &mut unplaced);
+            });
+        }
+        Placed { layout, unplaced, is_begun }
+    };
+    let first = attempt(None);
+    let layout = &first.layout;
+    let goal = goal.filter(|goal| {
+        goal.bytes != Stage::Off && layout.puts_resources_first(goal) && cancel::transfers(layout) > 0
+    });
+    let Some((goal, objective)) = goal.zip(layout.objective.as_ref()) else { return first };
+    let (before, after) = (layout.count_before(), layout.count());
+    // A repair alone is no reason to move other copies.
+    let is_balancing = first.is_begun.contains(&true);
+    let receivers: Vec<bool> =
+        before.iter().zip(after).map(|(before, after)| is_balancing && after > before).collect();
+    let search = Search {
+        resources: &Resource::ALL,
+        above: goal.stop,
+        doubt: Doubt::Some,
+        receivers: Some(&receivers),
+    };
+    if !search.has_source(objective) {
+        return first;
+    }
+    let second = attempt(Some((goal, search)));
+    // Equal shards can be placed in many equally good ways, of which the first has the fewest transfers.
+    let is_better =
+        second.layout.objective.as_ref().is_some_and(|other| other.sum() < objective.sum() / 10 * 9);
+    // Further transfers pay only if they spare a later plan.
+    let is_cheap = Search { above: goal.start, ..search }.has_source(objective)
+        || cancel::transfers(&second.layout) <= cancel::transfers(layout);
+    if is_better && is_cheap && second.unplaced.len() <= first.unplaced.len() { second } else { first }
 }
 
 /// Runs `pass` for each collection if there are several, and then for the totals. Repeats that while the totals change, since a
@@ -241,20 +326,33 @@ fn measure(layout: &mut Layout<'_>, balancing: Balancing, is_begun: &[bool]) -> 
     (measures, of_totals.max(of_collections))
 }
 
-/// Balances load or bytes, if `on` requests it and it may run now. Returns whether it exceeded the start threshold, or `None` if
-/// that was not checked.
-fn balance_load_or_bytes(layout: &mut Layout<'_>, on: OnLoad<'_>, may_begin: bool) -> Option<bool> {
-    let is_settled = may_begin && layout.is_as_before();
-    match on {
-        OnLoad::Idle => Some(false),
-        OnLoad::Watch(of) if is_settled => Some(is_uneven(layout, &of)),
-        OnLoad::Balance(of) if is_settled => Some(balance_load(layout, &of)),
-        OnLoad::BalanceLast(of) => {
-            balance_load(layout, &of);
-            None
-        }
-        OnLoad::Nothing | OnLoad::Watch(_) | OnLoad::Balance(_) => None,
+/// Sheds, and balances resources if they may be balanced now.
+fn balance_resources(layout: &mut Layout<'_>, goal: &Goal<'_>) -> Option<Pending> {
+    shed(layout, goal);
+    if !goal.is_complete && !layout.is_as_before() {
+        return None;
     }
+    let has_bytes = layout.objective.as_ref().is_some_and(|objective| objective.mean_bytes >= FLOOR_BYTES);
+    let all = Search { resources: &Resource::ALL, above: goal.stop, doubt: Doubt::Some, receivers: None };
+    let begins = |resources| Search { resources, above: goal.start, doubt: Doubt::Much, ..all };
+    let widest = if [goal.bytes, goal.load].contains(&Stage::Begun) { all } else { begins(all.resources) };
+    let Some(mut relief) = Relief::of(layout, goal, widest) else { return Some(Pending::default()) };
+    let load = goal.load == Stage::Watched && relief.finds(begins(&[Resource::Load]));
+    let balances_bytes = has_bytes
+        && (goal.bytes == Stage::Begun || (goal.bytes == Stage::Watched && relief.finds(begins(&BYTES))));
+    let (first, end) =
+        (if balances_bytes { 0 } else { BYTES.len() }, BYTES.len() + usize::from(goal.load == Stage::Begun));
+    let search = Search { resources: &Resource::ALL[first..end], ..all };
+    relief.run(search);
+    // Balancing has not ended if it only waits for a cool-down.
+    let later = Goal { resting: &BTreeSet::new(), ..*goal };
+    let continues = !layout.for_resources.is_empty()
+        || (!goal.resting.is_empty()
+            && Relief::of(layout, &later, search).is_some_and(|mut it| it.finds(search)));
+    Some(Pending {
+        bytes: balances_bytes && continues,
+        load: load || (goal.load == Stage::Begun && continues),
+    })
 }
 
 /// Balances first copies fully, regardless of the thresholds: that is free now, and would need transfers later. Other shards are
@@ -342,5 +440,16 @@ fn solution_of(layout: Layout<'_>, measures: Vec<Measure>, lower_bound: u64, unp
     let before = layout.count_before();
     let steps = steps(&layout, &before, measures.get(Scope::Totals.index()).map(|measure| &measure.copies));
     let space_left = layout.space().to_vec();
-    Solution { steps, assigned, before, lower_bound, unplaced, space_left, measures, is_load_uneven: None }
+    let objective = layout.objective;
+    Solution {
+        steps,
+        assigned,
+        before,
+        lower_bound,
+        unplaced,
+        space_left,
+        measures,
+        objective,
+        pending: None,
+    }
 }

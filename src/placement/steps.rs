@@ -11,7 +11,7 @@
 //! 1. Repairs of rule violations, starting with the shards that are most at risk.
 //! 2. Moves that balance the number of copies, starting with the fullest sources and the emptiest targets.
 //! 3. Handovers that only balance the number of primaries.
-//! 4. Steps that balance the request load, and then the stored bytes, in the order in which the planner chose them.
+//! 4. Steps for memory, disk and load, in the order in which the planner chose them.
 
 use std::collections::BTreeMap;
 
@@ -146,16 +146,16 @@ pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>
     let mut count = before.to_vec();
     let mut dropped: Vec<(usize, NodeIndex)> = layout.dropped.clone();
     dropped.sort_unstable();
-    let for_load: BTreeMap<usize, (Why, usize)> =
-        layout.for_load.iter().enumerate().map(|(turn, (shard, why))| (*shard, (*why, turn))).collect();
+    let for_resources: BTreeMap<usize, (Why, usize)> =
+        layout.for_resources.iter().enumerate().map(|(turn, (shard, why))| (*shard, (*why, turn))).collect();
     for shard in shards.into_iter().filter(|shard| !layout.is_new(*shard)) {
         let from = dropped.partition_point(|(of, _)| *of < shard);
         let dropped = dropped[from..].iter().take_while(|(of, _)| *of == shard).map(|(_, node)| *node);
         let mut least = (0, i128::MIN);
         for (place, (action, why)) in of_shard(layout, shard, dropped.collect()).into_iter().enumerate() {
-            let (why, turn) = for_load.get(&shard).copied().unwrap_or((why, 0));
+            let (why, turn) = for_resources.get(&shard).copied().unwrap_or((why, 0));
             let rank = match why {
-                Why::BalanceLoad | Why::BalanceBytes => (3, turn as i128),
+                _ if why.is_for_resources() => (3, turn as i128),
                 Why::Balance => (1, rank_of(&mut count, action, shares)),
                 Why::BalancePrimaries => (2, 0),
                 _ => (0, safety(layout, shard) as i128),

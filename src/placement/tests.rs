@@ -11,6 +11,7 @@ mod idempotence;
 mod load;
 mod oracle;
 mod quality;
+mod resources;
 mod small;
 
 use proptest::prelude::*;
@@ -21,6 +22,7 @@ use super::problem::{
     Action, Blocked, Class, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse, Why,
 };
 use super::solve::{Balancing, Solution, solve};
+use super::space::Size;
 
 /// Configures `number` random cases, multiplied by `CASES`.
 fn cases(number: u32) -> ProptestConfig {
@@ -38,6 +40,10 @@ fn node(weight: u64, rack: usize) -> NodeSpec {
     NodeSpec { weight, rack, usage: NodeUse::Open, space: Default::default() }
 }
 
+fn on_disk(bytes: u64) -> Size {
+    Size { stored: bytes, disk: bytes, memory: 0 }
+}
+
 fn unassigned() -> ShardSpec {
     ShardSpec {
         usage: ShardUse::Unassigned,
@@ -45,8 +51,7 @@ fn unassigned() -> ShardSpec {
         has_primary: false,
         idle: Vec::new(),
         barred: Vec::new(),
-        bytes: 1,
-        memory_bytes: 0,
+        size: on_disk(1),
         collection: 0,
     }
 }

@@ -5,18 +5,17 @@
 //! 1. It adds and fails nodes (`scenario.rs`), and replaces the failed primaries (`model.rs`).
 //! 2. It scales the shards, and splits them by the coordinator's rules (`growth.rs`).
 //! 3. It solves the problem with the coordinator's thresholds, and applies the steps. Like the coordinator, it repeats
-//!    that until no step is left, with each node's free space computed again (`usage.rs`).
+//!    that until no step is left, with each node's free space computed again (`gauges.rs`).
 //! 4. It describes the result (`report.rs`).
 //!
 //! Caveats: it predicts the end state, so it ignores grace periods, and the space that a split or a move needs only for
-//! a while. It also ignores request load. The coordinator plans again after every few moves, and may break ties
+//! a while. The request load stays as it is now. The coordinator plans again after every few moves, and may break ties
 //! differently, so the result has totals and no list of moves.
 
 mod growth;
 mod model;
 mod report;
 mod scenario;
-mod usage;
 
 use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 

@@ -222,7 +222,7 @@ async fn rebalancing(served: &Served) {
     has(&planned, "", PLAN);
 
     let forecast = call(api, "POST", "/v1/rebalance/what-if", Some(json!({"grow": 2})), 200).await;
-    let fields = "base_revision unavailable read_only unplaced unplaced_codes fits transfers transfer_bytes \
+    let fields = "base_revision unavailable read_only unplaced unplaced_codes fits transfers transfer_bytes transfer_reasons \
         shards_before shards_after fullest nodes warnings";
     has(&forecast, "", fields);
     has(&forecast, "unavailable", "count shards collections");

@@ -94,6 +94,8 @@ fn view(forecast: &Forecast) -> View {
         ));
     }
     let transfers = counted(forecast.transfers, "transfer");
+    let reasons = forecast.transfer_reasons.iter();
+    below.extend(reasons.map(|(reason, count)| format!("{}: {reason}.", counted(count, "transfer"))));
     below.push(format!("{transfers}, {} to copy. Nothing was changed.", bytes(forecast.transfer_bytes)));
     below.extend(forecast.warnings.iter().map(|warning| format!("Note: {warning}.")));
     View {

@@ -32,7 +32,13 @@ fn expects_contact(app: &App) -> bool {
     let state = app.published();
     // The coordinator starts a moment after the election, and not before the bootstrap.
     let Some(led_for_ms) = app.coordinator.led_for_ms() else { return state.founded().is_some() };
-    let lacks_data_node = || app.with_leader_view(|view| unheard::data_nodes(&state, view).next().is_some());
+    // A node's first heartbeat lists only the copies that have changed. Plans need the sizes of all.
+    let lacks_data_node = || {
+        app.with_leader_view(|view| {
+            unheard::data_nodes(&state, view).next().is_some()
+                || view.nodes.values().any(|last| !last.complete)
+        })
+    };
     let lacks_control_node = |own| unheard::of_control_nodes(&own, &members::members(app)).is_some();
     (led_for_ms < DATA_NODES_MS && lacks_data_node() == Some(true))
         || (led_for_ms < CONTROL_NODES_MS && NodeId::new(app.node.name()).is_ok_and(lacks_control_node))

@@ -159,10 +159,10 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
         Some(leader_view.nodes.get(&row.id)?.disk_free_bytes? as f64)
     });
     each("data_node_memory_size_bytes", "Memory of a data node's machine or cgroup", &|row| {
-        Some(leader_view.memory_use(&state, &row.id)?.total_bytes as f64)
+        Some(leader_view.memory_use(&state, &row.id).filter(|_| !row.is_down())?.total_bytes as f64)
     });
     each("data_node_memory_used_bytes", "Memory in use on a data node's machine or in its cgroup", &|row| {
-        Some(leader_view.memory_use(&state, &row.id)?.used_bytes as f64)
+        Some(leader_view.memory_use(&state, &row.id).filter(|_| !row.is_down())?.used_bytes as f64)
     });
     let conditions = leader_view.conditions(&state);
     each("data_node_disk_stalled", "Whether a live data node reports that its disk is stalled", &|row| {

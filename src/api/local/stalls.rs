@@ -8,10 +8,19 @@ use ruvector_cluster_protocol::wire::operator::BlockedShard;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-/// The cached diagnosis of stalled drains.
+use crate::placement::Size;
+
+/// The last diagnoses of stalled drains, and of nodes that are over a watermark.
 #[derive(Default)]
 pub(crate) struct Stalls {
-    /// Locked while a result is computed.
+    pub(crate) blocked: Cached<BTreeMap<NodeId, Vec<BlockedShard>>>,
+    pub(crate) excesses: Cached<BTreeMap<NodeId, Size>>,
+}
+
+/// The result of a costly computation.
+#[derive(Default)]
+pub(crate) struct Cached<T> {
+    /// Locked while the value is computed.
     pub(crate) fresh_until: Arc<Mutex<Option<Instant>>>,
-    pub(crate) blocked: watch::Sender<BTreeMap<NodeId, Vec<BlockedShard>>>,
+    pub(crate) value: watch::Sender<T>,
 }

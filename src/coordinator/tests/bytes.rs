@@ -8,12 +8,19 @@ use ruvector_cluster_protocol::wire::{MigrationKind, Move, Strategy};
 
 use super::super::decide::plan_options;
 use super::super::explain;
-use super::world::TICK_MS;
-use super::{World, id, settled};
+use super::{World, id};
+use crate::load::SHORT_MS;
 use crate::metadata::{Change, NewMigration};
 use crate::placement::{COOL_DOWN_MS, PlanOptions, planned};
 
 const GIB: u64 = 1 << 30;
+
+/// Returns a settled cluster whose leader has measured for long enough to balance.
+fn settled() -> World {
+    let mut world = super::settled();
+    world.run_ms(SHORT_MS);
+    world
+}
 
 fn migrations(world: &World) -> Vec<NewMigration> {
     let asked = world.decided.iter().filter_map(|change| match change {
@@ -55,29 +62,24 @@ fn planned_moves(world: &World) -> usize {
 }
 
 #[test]
-fn bytes_are_balanced_by_exchanges_to_the_stop_threshold() {
+fn bytes_are_balanced_to_the_stop_threshold() {
     for most in [2, 8] {
         let mut world = settled();
         world.set_policy(|policy| policy.max_migrations = most);
         skew(&mut world);
         let before = fullest(&world);
         assert!(before > 1_150, "{before}");
-        let (copies, primaries) = (world.copies(), world.primaries());
         // Byte balancing starts without a delay.
         world.run_ms(2_000);
         assert!(!migrations(&world).is_empty());
-        world.settle();
-        let asked = migrations(&world);
+        world.run_ms(2 * COOL_DOWN_MS);
+        let mut asked = migrations(&world);
+        asked.retain(|asked| asked.kind == Some(MigrationKind::Move));
         println!("{before} -> {} by {} moves", fullest(&world), asked.len());
         assert!(fullest(&world) <= 1_050, "{before} to {}", fullest(&world));
-        assert!(asked.iter().all(|asked| asked.kind == Some(MigrationKind::Move)), "{asked:?}");
-        assert!(asked.iter().all(|asked| asked.reason.contains("bytes")), "{asked:?}");
-        assert!(asked.len() <= 64, "{} migrations", asked.len());
+        assert!(asked[0].reason.contains("bytes"), "{asked:?}");
+        assert!(asked.len() <= 64, "{} transfers", asked.len());
         world.assert_whole();
-        let near =
-            |one: &[u64], other: &[u64]| one.iter().zip(other).all(|(one, other)| one.abs_diff(*other) <= 1);
-        assert!(near(&world.copies(), &copies), "{:?}", world.copies());
-        assert!(near(&world.primaries(), &primaries), "{:?}", world.primaries());
         world.decided.clear();
         world.run_ms(3 * COOL_DOWN_MS);
         assert_eq!(world.decided, []);
@@ -146,7 +148,7 @@ fn byte_balancing_waits_for_all_primary_sizes() {
 }
 
 #[test]
-fn byte_moves_are_explained_and_exchanges_start_together() {
+fn byte_moves_are_explained() {
     let mut world = settled();
     skew(&mut world);
     world.set_policy(|policy| policy.max_migrations = 1);
@@ -163,11 +165,7 @@ fn byte_moves_are_explained_and_exchanges_start_together() {
     }
     world.nodes.values_mut().for_each(|node| node.idles = false);
     world.set_policy(|policy| policy.max_migrations = 8);
-    for _ in 0..(2 * COOL_DOWN_MS).div_ceil(TICK_MS) {
-        world.tick();
-        let counts = world.copies();
-        assert!(counts.iter().all(|count| (30..=34).contains(count)), "{counts:?}");
-    }
+    world.run_ms(2 * COOL_DOWN_MS);
     assert!(fullest(&world) <= 1_100, "{}", fullest(&world));
 }
 
@@ -205,7 +203,7 @@ fn shard_moved_for_bytes_cools_down() {
         world.set_policy(|policy| policy.enabled = true);
         let options = plan_options(&world.metadata, &world.leader_view, world.now());
         let plan = planned(&world.metadata, &world.leader_view, world.metadata.policy(), &options).plan;
-        plan.moves.iter().any(|step| moved.contains(&step.shard))
+        plan.moves.iter().any(|step| moved.contains(&step.shard) && step.reason.contains("bytes"))
     };
     assert!(!moves_again(&mut world, 2_000) && fullest(&world) > 1_100);
     assert!(moves_again(&mut world, COOL_DOWN_MS));

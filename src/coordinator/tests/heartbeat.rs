@@ -519,6 +519,7 @@ fn view_keeps_its_released_serialized_form() {
     });
     let added = json!({
         "has_stopped": false, "disk_total_bytes": 100, "lists_copies": true, "poll_broke_ms": null,
+        "disk_ratios": [{"id": 0, "ratio": 1.4}], "times_searches": true,
         "limits": {
             "memory": {"available_bytes": 1, "total_bytes": 2, "holds_copies": false},
             "ignores_min_in_sync": false,

@@ -94,7 +94,8 @@ fn steady_skew_is_balanced_primaries_first_and_converges() {
     assert!(hottest(&world) > 1_800, "{:?}", factors(&world));
     run_with_noise(&mut world, SUSTAINED_MS / 1_000);
     assert_eq!(world.decided, [], "it may be a burst");
-    run_with_noise(&mut world, 2 * COOL_DOWN_MS / 1_000);
+    // Balancing continues after each cool-down.
+    run_with_noise(&mut world, 4 * COOL_DOWN_MS / 1_000);
     let asked = migrations(&world);
     assert!(hottest(&world) < 1_200, "{:?}", factors(&world));
     assert_eq!(asked[0].kind, Some(MigrationKind::Promote));

@@ -118,6 +118,8 @@ fn wait_for_unknown_sizes_is_bounded() {
     world.lead();
     world.join("d7", "r1");
     let began_ms = world.now_ms;
+    // A new leader waits this long for sizes before it plans any balancing.
+    world.run_ms(crate::load::SHORT_MS);
     world.run_ms(9_000);
     assert!(starts(&world, began_ms).is_empty(), "sizes may come");
     world.run_ms(3_000);

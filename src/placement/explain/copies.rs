@@ -8,6 +8,7 @@ use crate::leader_view::{Cause, Purpose};
 use crate::metadata::{EventRow, MigrationRow};
 use crate::placement::describe::{Finding, at, counted};
 use crate::placement::eligibility::must_leave;
+use crate::placement::objective::Resource;
 use crate::placement::problem::{Action, NodeIndex, NodeUse, ShardUse, Step, Why};
 use crate::text::reword_stored;
 
@@ -303,6 +304,14 @@ impl Case<'_> {
         };
         let others = self.solved.solution.steps.iter().filter(|step| step.why == Why::Balance && goes(step));
         match others.count() as u64 {
+            0 if self.solved.puts_resources_first => {
+                let uses =
+                    self.fullest(node, &Resource::ALL).map_or(String::new(), |(_, uses)| format!(": {uses}"));
+                (
+                    "resources_first",
+                    format!("{share}, but memory, disk and load come before the number of copies{uses}"),
+                )
+            }
             0 => ("no_taker", format!("{share}, but no node below its share can take one of its copies")),
             others => {
                 let others = counted(others, "other copy", "other copies");

@@ -326,6 +326,15 @@ impl Layout<'_> {
         own == self.scope || (held[from] > shares.floor(from) && held[to] < shares.ceil(to))
     }
 
+    /// Whether the node has less than twice its rounded-up share of the shard's collection. That share is at least
+    /// `part_millionths` of the collection's copies.
+    pub(crate) fn is_below_loose_cap(&self, shard: usize, node: NodeIndex, part_millionths: u64) -> bool {
+        let (own, tally) = (self.scope_of(shard), &self.tallies[self.scope_of(shard).index()]);
+        let copies = (tally.shards.len() * self.caps(shard).copies) as u64;
+        let share = tally.copies.shares.ceil(node).max((copies * part_millionths).div_ceil(1_000_000));
+        own == Scope::Totals || tally.copies.held[node] < 2 * share
+    }
+
     /// Whether the shard's collection stays within `upto_thousandths` of its shares if this many of its copies and primaries go
     /// from one node to the other. A negative number goes the other way.
     pub(crate) fn keeps_collection_within(

@@ -1,32 +1,27 @@
-//! Tests of byte balancing: it runs last, keeps the rules and the counts, and does not unbalance load.
+//! Tests of the balancing of disks where the counts come first, as they do while an older leader may take over.
 
 use proptest::prelude::*;
 
-use super::super::balance_load::{LoadBalancing, MAX_STEPS, What};
 use super::super::layout::Layout;
-use super::super::loads::{Loads, NodeLoads};
-use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
-use super::super::solve::{Balancing, OnLoad, Solution, solve, solve_all};
-use super::load::{START, STOP, are_counts_missed, by, hottest, unevenness, zipf};
-use super::{carry_out, cases, counts, node, problems, settled};
+use super::super::objective::{Loads, Resource};
+use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Why};
+use super::super::relief::MAX_STEPS;
+use super::super::solve::{Balancing, Goal, Solution, Stage, solve, solve_for};
+use super::load::{START, STOP, are_counts_missed, goal, hottest, plan_for, unevenness, zipf};
+use super::{carry_out, cases, counts, node, on_disk, problems, settled};
 
 const GIB: u64 = 1 << 30;
 
 /// Plans like the coordinator does when all sizes are known.
 fn plan(problem: &Problem, loads: Option<&Loads>, start: u64) -> Solution {
-    let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let balancing = Balancing::between(tolerance(START), tolerance(STOP));
-    let bytes = Loads::of_bytes(problem);
-    let on_load = loads.map_or(OnLoad::Idle, |loads| OnLoad::Balance(by(loads, STOP)));
-    let what = What::Bytes { beside: loads };
-    let of = |bytes| LoadBalancing { what, hot_factor: u64::MAX, ..by(bytes, start) };
-    let on_bytes = bytes.as_ref().map_or(OnLoad::Nothing, |bytes| OnLoad::Balance(of(bytes)));
-    solve_all(problem, Some(balancing), on_load, on_bytes)
+    let bytes = if start == STOP { Stage::Begun } else { Stage::Watched };
+    plan_for(problem, &Goal { bytes, may_unbalance_counts: false, ..goal(loads) })
 }
 
 /// Returns the fullest node's bytes divided by the mean, in thousandths.
 fn fullest(problem: &Problem) -> u64 {
-    Loads::of_bytes(problem).map_or(0, |bytes| hottest(problem, &bytes))
+    let objective = Layout::new(problem).rate(&[], None, STOP);
+    objective.map_or(0, |it| it.nodes().map(|node| it.factor(node, Resource::Disk)).max().unwrap())
 }
 
 /// Plans and applies until a plan is empty. Returns the number of steps.
@@ -35,7 +30,9 @@ fn spread(problem: &mut Problem, loads: Option<&Loads>) -> usize {
     for _ in 0..32 {
         let solution = plan(problem, loads, STOP);
         assert!(solution.steps.len() <= MAX_STEPS);
-        assert!(solution.steps.iter().all(|step| step.why == Why::BalanceBytes), "{:?}", solution.steps);
+        let is_wanted =
+            |step: &Step| step.why == Why::BalanceBytes || (loads.is_some() && step.why == Why::BalanceLoad);
+        assert!(solution.steps.iter().all(is_wanted), "{:?}", solution.steps);
         if solution.steps.is_empty() {
             return steps;
         }
@@ -54,24 +51,19 @@ fn carry_by_exchange(problem: &mut Problem, solution: &Solution, loads: Option<&
         let (exchange, rest) = steps.split_at(halves);
         steps = rest;
         let was_missed = are_counts_missed(problem);
-        let before = loads.and_then(|loads| NodeLoads::of(&Layout::new(problem), loads));
+        let before = unevenness(problem, &goal(loads));
         let part = Solution { steps: exchange.to_vec(), assigned: Vec::new(), ..solution.clone() };
         carry_out(problem, &part);
         assert!(was_missed || !are_counts_missed(problem), "{exchange:?}");
-        let after = loads.and_then(|loads| NodeLoads::of(&Layout::new(problem), loads));
-        for (before, after) in before.iter().zip(&after) {
-            for place in 0..problem.nodes.len() {
-                let (was, is) = (before.factor(place), after.factor(place));
-                assert!(is <= STOP || is <= was, "{was} to {is} on {place}: {exchange:?}");
-            }
-        }
+        assert!(unevenness(problem, &goal(loads)) < before, "{exchange:?}");
     }
 }
 
 fn comes_back(first: &Step, second: &Step) -> bool {
     matches!(
         (first.action, second.action),
-        (Action::Move { from, to }, Action::Move { from: other, to: back }) if (from, to) == (back, other)
+        (Action::Move { from, to }, Action::Move { from: other, to: back })
+            | (Action::Promote { from, to }, Action::Promote { from: other, to: back }) if (from, to) == (back, other)
     )
 }
 
@@ -81,7 +73,7 @@ fn skewed(shards: usize) -> Problem {
     let mut order: Vec<usize> = (0..shards).collect();
     order.sort_by_key(|shard| (problem.shards[*shard].copies[0].node, *shard));
     for (rank, shard) in order.into_iter().enumerate() {
-        problem.shards[shard].bytes = GIB * (16 / (1 + 16 * rank as u64 / shards as u64));
+        problem.shards[shard].size = on_disk(GIB * (16 / (1 + 16 * rank as u64 / shards as u64)));
     }
     problem
 }
@@ -106,11 +98,11 @@ fn large_shards_are_swapped_with_small_ones_until_balanced() {
 #[test]
 fn bytes_follow_capacity_and_balance_above_start_threshold() {
     let mut problem = settled(96, vec![node(1_000, 0), node(1_000, 0), node(2_000, 0), node(2_000, 0)]);
-    problem.shards.iter_mut().for_each(|shard| shard.bytes = 4 * GIB);
+    problem.shards.iter_mut().for_each(|shard| shard.size = on_disk(4 * GIB));
     assert_eq!(plan(&problem, None, STOP).steps, []);
     let led = |problem: &Problem, shard: usize| problem.shards[shard].copies[0].node == 0;
     for shard in (0..96).filter(|shard| led(&problem, *shard)).collect::<Vec<_>>() {
-        problem.shards[shard].bytes = 6 * GIB;
+        problem.shards[shard].size = on_disk(6 * GIB);
     }
     let between = fullest(&problem);
     assert!((STOP + 1..=START).contains(&between), "{between}");
@@ -140,8 +132,7 @@ fn byte_balancing_does_not_unbalance_load() {
         loads.reads[shards - 1] = 500_000_000;
         let hot = hottest(&problem, &loads);
         let solution = plan(&problem, Some(&loads), STOP);
-        assert!(solution.steps.iter().any(|step| step.why == Why::BalanceLoad), "that comes first");
-        assert!(solution.steps.iter().all(|step| step.why == Why::BalanceLoad), "and alone");
+        assert_eq!(solution.steps[0].why, Why::BalanceLoad, "the hot shard's node comes first");
         for _ in 0..32 {
             let solution = plan(&problem, Some(&loads), STOP);
             carry_by_exchange(&mut problem, &solution, Some(&loads));
@@ -151,20 +142,14 @@ fn byte_balancing_does_not_unbalance_load() {
     }
 }
 
-/// An operator's plan does both at once: load first, then bytes, changing each shard at most once.
+/// An operator's plan does both at once, and changes each shard at most once.
 #[test]
-fn bytes_follow_load_in_one_plan_and_share_its_step_limit() {
-    let problem = skewed(256);
-    let mut loads = zipf(256, (1, 1), |shard| shard);
-    loads.rests = vec![false; 256];
-    let bytes = Loads::of_bytes(&problem).unwrap();
-    let what = What::Bytes { beside: Some(&loads) };
-    let on_bytes = OnLoad::BalanceLast(LoadBalancing { what, hot_factor: u64::MAX, ..by(&bytes, STOP) });
-    let solution =
-        solve_all(&problem, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, STOP)), on_bytes);
-    let of_load = solution.steps.iter().take_while(|step| step.why == Why::BalanceLoad).count();
-    assert!(solution.steps[of_load..].iter().all(|step| step.why == Why::BalanceBytes));
-    assert!(of_load > 0 && solution.steps.len() <= MAX_STEPS, "{of_load} of {}", solution.steps.len());
+fn bytes_and_load_share_a_plans_step_limit() {
+    let (problem, loads) = (skewed(256), zipf(256, (1, 1), |shard| shard));
+    let goal = Goal { is_complete: true, ..goal(Some(&loads)) };
+    let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
+    let has = |why| solution.steps.iter().any(|step| step.why == why);
+    assert!(has(Why::BalanceLoad) && has(Why::BalanceBytes) && solution.steps.len() <= MAX_STEPS);
     let mut shards: Vec<usize> = solution.steps.iter().map(|step| step.shard).collect();
     shards.sort_unstable();
     shards.dedup();
@@ -174,14 +159,14 @@ fn bytes_follow_load_in_one_plan_and_share_its_step_limit() {
 #[test]
 fn bytes_below_1_gib_per_node_count_as_balanced() {
     let mut problem = skewed(96);
-    let bytes: u64 = problem.shards.iter().map(|shard| 3 * shard.bytes).sum();
+    let bytes: u64 = problem.shards.iter().map(|shard| 3 * shard.size.disk).sum();
     let per_node = bytes / 8;
     let shrunk =
         |bytes: u64, to: u64| u64::try_from(u128::from(bytes) * u128::from(to) / u128::from(per_node));
-    let sizes: Vec<u64> = problem.shards.iter().map(|shard| shard.bytes).collect();
+    let sizes: Vec<u64> = problem.shards.iter().map(|shard| shard.size.disk).collect();
     let mut sized = |to: u64| {
         for (shard, bytes) in problem.shards.iter_mut().zip(&sizes) {
-            shard.bytes = shrunk(*bytes, to).unwrap();
+            shard.size = on_disk(shrunk(*bytes, to).unwrap());
         }
         plan(&problem, None, START).steps.len()
     };
@@ -192,7 +177,7 @@ fn bytes_below_1_gib_per_node_count_as_balanced() {
 #[test]
 fn a_shard_of_more_than_a_nodes_share_ends_without_thrash() {
     let mut problem = skewed(96);
-    problem.shards[17].bytes = 10_000 * GIB;
+    problem.shards[17].size = on_disk(10_000 * GIB);
     let holders = |problem: &Problem| problem.shards[17].copies.clone();
     let held = holders(&problem);
     let steps = spread(&mut problem, None);
@@ -206,12 +191,12 @@ fn huge_sizes_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
     problem.nodes[0].weight = (1 << 49) - 1;
     for huge in [1 << 63, u64::MAX] {
-        problem.shards.iter_mut().for_each(|shard| shard.bytes = huge);
+        problem.shards.iter_mut().for_each(|shard| shard.size = on_disk(huge));
         plan(&problem, None, STOP);
-        problem.shards[0].bytes = 1;
+        problem.shards[0].size = on_disk(1);
         plan(&problem, None, STOP);
-        problem.shards.iter_mut().skip(1).for_each(|shard| shard.bytes = 1);
-        problem.shards[0].bytes = huge;
+        problem.shards.iter_mut().skip(1).for_each(|shard| shard.size = on_disk(1));
+        problem.shards[0].size = on_disk(huge);
         plan(&problem, None, STOP);
     }
 }
@@ -224,13 +209,13 @@ proptest! {
         mut problem in problems(),
         draws in prop::collection::vec((0_u64..2_000_000, 0_u64..500_000, 0_u32..37, 0_u8..8), 60),
         is_idle in any::<bool>(),
-        room in prop::collection::vec(0_u64..(1 << 39), 14),
+        room in prop::collection::vec(0_i64..(1 << 39), 14),
     ) {
         for (place, shard) in problem.shards.iter_mut().enumerate() {
             shard.copies.iter_mut().for_each(|copy| copy.in_sync = true);
             shard.usage = if problem.nodes[shard.copies[0].node].usage.is_up() { ShardUse::Open } else { ShardUse::Pinned };
             let draw = draws[place];
-            shard.bytes = (1 << draw.2) + draw.0;
+            shard.size = on_disk((1 << draw.2) + draw.0);
         }
         for _ in 0..2 {
             let solution = solve(&problem, Some(Balancing::FULL));
@@ -240,27 +225,30 @@ proptest! {
             node.space.disk = Some(*room);
         }
         let of = |part: fn(&(u64, u64, u32, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
-        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), rests: vec![false; problem.shards.len()] };
+        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000 };
         let loads = Some(&loads).filter(|_| !is_idle);
-        let bytes = |problem: &Problem| Loads::of_bytes(problem).map_or(0, |bytes| unevenness(problem, &bytes));
+        let bytes = |problem: &Problem| unevenness(problem, &goal(loads));
         for round in 0.. {
             prop_assert!(round < 64, "it does not come to rest");
             let solution = plan(&problem, loads, STOP);
             if solution.steps.is_empty() {
                 break;
             }
-            let of_bytes = solution.steps.iter().filter(|step| step.why == Why::BalanceBytes).count();
+            let of_bytes = solution.steps.iter().filter(|step| step.why.is_for_resources()).count();
             prop_assert!(of_bytes == 0 || of_bytes == solution.steps.len(), "they come last, and alone");
             if of_bytes == 0 {
                 carry_out(&mut problem, &solution);
                 continue;
             }
             let (before, held) = (bytes(&problem), counts(&problem));
-            let mut free: Vec<Option<u64>> = problem.nodes.iter().map(|node| node.space.disk).collect();
+            let mut free: Vec<Option<i64>> = problem.nodes.iter().map(|node| node.space.disk).collect();
             for step in &solution.steps {
-                let Action::Move { from, to } = step.action else { panic!("bytes go with copies: {step:?}") };
+                let Action::Move { from, to } = step.action else {
+                    prop_assert_eq!(step.why, Why::BalanceLoad, "bytes go with copies");
+                    continue;
+                };
                 prop_assert!(problem.nodes[from].usage.gives() && problem.nodes[to].usage.takes());
-                let bytes = problem.shards[step.shard].bytes;
+                let bytes = problem.shards[step.shard].size.disk as i64;
                 prop_assert!(free[to].is_none_or(|free| free >= bytes), "no room: {:?}", step);
                 free[to] = free[to].map(|free| free - bytes);
                 free[from] = free[from].map(|free| free + bytes);

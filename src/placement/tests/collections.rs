@@ -1,14 +1,13 @@
 //! Tests of problems with several collections.
 
 use super::super::balance::Targets;
-use super::super::balance_load::{LoadBalancing, What};
 use super::super::build::place_of;
 use super::super::layout::{Layout, Unit};
-use super::super::loads::{Loads, NodeLoads};
+use super::super::objective::{Loads, Resource};
 use super::super::primaries::are_uneven;
 use super::super::problem::Access;
-use super::super::solve::{OnLoad, solve_all};
-use super::load::{STOP, by};
+use super::super::solve::{Goal, solve_for};
+use super::load::{STOP, goal};
 use super::quality::transfers;
 use super::*;
 use ruvector_cluster_protocol::ids::ShardId;
@@ -178,17 +177,26 @@ fn load_and_bytes_are_exchanged_between_collections() {
     for is_bytes in [false, true] {
         let mut problem = tenants(4, 24, 1, 1);
         let amount = |shard: &ShardSpec| if shard.copies[0].node == 0 { 50_000 } else { 10_000 };
-        let writes = problem.shards.iter().map(amount).collect();
-        let loads = Loads { reads: vec![0; 24], writes, rests: vec![false; 24] };
-        let what = if is_bytes { What::Bytes { beside: None } } else { What::Load };
-        let on = OnLoad::Balance(LoadBalancing { what, upto: 1_000, ..by(&loads, STOP) });
-        let (on_load, on_bytes) = if is_bytes { (OnLoad::Idle, on) } else { (on, OnLoad::Nothing) };
-        let solution = solve_all(&problem, Some(Balancing::FULL), on_load, on_bytes);
+        let amounts: Vec<u64> = problem.shards.iter().map(amount).collect();
+        if is_bytes {
+            problem
+                .shards
+                .iter_mut()
+                .zip(&amounts)
+                .for_each(|(shard, amount)| shard.size = on_disk(amount << 20));
+        }
+        let loads = Loads { reads: vec![0; 24], writes: amounts, least: 1_000 };
+        let goal = Goal {
+            counts_upto: 1_000,
+            may_unbalance_counts: false,
+            ..goal(Some(&loads).filter(|_| !is_bytes))
+        };
+        let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
         carry_out(&mut problem, &solution);
         assert_balanced(&problem);
         // The best placement has two of the six large shards on a node.
-        let nodes = NodeLoads::of(&Layout::new(&problem), &loads).unwrap();
-        assert_eq!((0..4).map(|node| nodes.raw_load(node)).max(), Some(140_000));
+        let nodes = Layout::new(&problem).rate(&[], Some(&loads), STOP).unwrap();
+        assert_eq!((0..4).map(|node| nodes.use_of(node, Resource::Load).unwrap().0).max(), Some(140_000));
     }
 }
 
@@ -256,9 +264,9 @@ proptest! {
         sizes.into_iter().for_each(|shards| create(&mut problem, shards, Class::unrestricted(2)));
         settle(&mut problem);
         let (reads, writes) = rates.into_iter().take(problem.shards.len()).unzip();
-        let loads = Loads { reads, writes, rests: vec![false; problem.shards.len()] };
-        let on_load = OnLoad::Balance(LoadBalancing { upto: 1_000, ..by(&loads, STOP) });
-        let solution = solve_all(&problem, Some(Balancing::FULL), on_load, OnLoad::Nothing);
+        let loads = Loads { reads, writes, least: 1_000 };
+        let goal = Goal { counts_upto: 1_000, ..goal(Some(&loads)) };
+        let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
         carry_out(&mut problem, &solution);
         prop_assert_eq!(transfers(&solve(&problem, Some(Balancing::FULL))), 0);
     }

@@ -28,7 +28,8 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
     let caps = Caps::of(problem, 0);
     let (spec, target) = (&problem.shards[shard], &problem.nodes[to]);
     let takes = target.usage == NodeUse::Open && target.weight > 0;
-    let has_space = target.space.disk.is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&to);
+    let has_space =
+        target.space.disk.is_none_or(|free| free >= spec.size.disk as i64) && !spec.barred.contains(&to);
     let is_held = spec.copies.iter().any(|copy| copy.node == to) || spec.idle.contains(&to);
     let stays = |usage: NodeUse| !matches!(usage, NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff);
     let before: Vec<usize> = spec.copies.iter().map(|copy| copy.node).collect();
@@ -65,7 +66,7 @@ prop_compose! {
     /// Problems that also have limited space, idle copies, and copies that are being deleted.
     fn hard_problems()(
         problem in problems(),
-        rooms in prop::collection::vec(0_u64..4, 14),
+        rooms in prop::collection::vec(0_i64..4, 14),
         draws in prop::collection::vec((0_usize..40, 0_usize..14), 60),
         weightless in 0_usize..40,
     ) -> Problem {

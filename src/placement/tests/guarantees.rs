@@ -200,7 +200,7 @@ enum Change {
     Joins { weight: u64, rack: usize },
     Becomes(NodeUse),
     Weighs(u64),
-    HasSpaceFor(u64),
+    HasSpaceFor(i64),
 }
 
 fn change() -> impl Strategy<Value = (Change, usize)> {
@@ -215,7 +215,7 @@ fn change() -> impl Strategy<Value = (Change, usize)> {
         (1_u64..5, 0_usize..5).prop_map(|(weight, rack)| Change::Joins { weight: weight * 500, rack }),
         usage.prop_map(Change::Becomes),
         (0_u64..5).prop_map(|weight| Change::Weighs(weight * 500)),
-        (0_u64..40).prop_map(Change::HasSpaceFor),
+        (0_i64..40).prop_map(Change::HasSpaceFor),
     ];
     (change, any::<usize>())
 }
@@ -231,10 +231,10 @@ fn happens(problem: &mut Problem, (change, draw): (Change, usize)) {
 }
 
 /// Bytes of all copies on each node.
-fn bytes(problem: &Problem) -> Vec<u64> {
+fn bytes(problem: &Problem) -> Vec<i64> {
     let mut bytes = vec![0; problem.nodes.len()];
     for shard in &problem.shards {
-        shard.copies.iter().for_each(|copy| bytes[copy.node] += shard.bytes);
+        shard.copies.iter().for_each(|copy| bytes[copy.node] += shard.size.disk as i64);
     }
     bytes
 }
@@ -251,7 +251,7 @@ proptest! {
     ) {
         let mut problem = settled(shards, nodes.into_iter().map(|(weight, rack)| node(weight * 500, rack)).collect());
         for (number, shard) in problem.shards.iter_mut().enumerate() {
-            shard.bytes = 1 + number as u64 % 5;
+            shard.size = super::on_disk(1 + number as u64 % 5);
         }
         problem.zone_of_rack = vec![0; 5];
         changes.into_iter().for_each(|change| happens(&mut problem, change));
@@ -262,7 +262,7 @@ proptest! {
         carry_out(&mut problem, &solution);
         let after = bytes(&problem);
         for (number, node) in problem.nodes.iter().enumerate() {
-            let came = after[number].saturating_sub(before[number]);
+            let came = after[number] - before[number];
             prop_assert!(node.space.disk.is_none_or(|free| came <= free), "node {} takes {}", number, came);
             // Rolled-back trial moves must not leave extra free space.
             let left = node.space.disk.map(|free| free + before[number] - after[number]);
@@ -284,8 +284,7 @@ proptest! {
         }
         // Update the free space, as later heartbeats would.
         for (number, node) in problem.nodes.iter_mut().enumerate() {
-            let (came, left) = (after[number].saturating_sub(before[number]), before[number].saturating_sub(after[number]));
-            node.space.disk = node.space.disk.map(|free| free - came + left);
+            node.space.disk = node.space.disk.map(|free| free + before[number] - after[number]);
         }
         prop_assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
     }

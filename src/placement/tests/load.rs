@@ -1,30 +1,65 @@
 //! Tests of load balancing: it keeps the rules and the counts, needs few moves, and converges.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::super::balance::Targets;
-use super::super::balance_load::{LoadBalancing, MAX_STEPS, What};
 use super::super::layout::{Layout, Unit};
-use super::super::loads::{Loads, NodeLoads};
+use super::super::objective::{Doubt, Loads, Resource};
 use super::super::plan::{PlanOptions, chosen};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
-use super::super::solve::{Balancing, OnLoad, Solution, solve, solve_with_load};
+use super::super::relief::MAX_STEPS;
+use super::super::solve::{Balancing, Goal, Solution, Stage, solve, solve_for};
 use super::{carry_out, cases, counts, node, primaries, problems, settled};
 
 pub(super) const START: u64 = 1_100;
 pub(super) const STOP: u64 = 1_050;
 
-pub(super) fn by(loads: &Loads, start: u64) -> LoadBalancing<'_> {
-    LoadBalancing { what: What::Load, loads, start, stop: STOP, hot_factor: 2_000, upto: STOP }
+/// Returns the goal of a coordinator that has begun to balance everything.
+pub(super) fn goal(loads: Option<&Loads>) -> Goal<'_> {
+    static NONE: BTreeSet<usize> = BTreeSet::new();
+    Goal {
+        machines: &[],
+        loads,
+        resting: &NONE,
+        start: START,
+        stop: STOP,
+        hot_factor: 2_000,
+        counts_upto: STOP,
+        may_unbalance_counts: true,
+        doubt_of_counts: Doubt::Much,
+        shedding: Stage::Begun,
+        bytes: Stage::Begun,
+        load: Stage::Begun,
+        is_complete: false,
+    }
 }
 
-/// Plans like the coordinator, which balances load only if there is nothing else to do.
-fn plan(problem: &Problem, loads: &Loads, start: u64) -> Solution {
+/// Plans with the default thresholds for counts.
+pub(super) fn plan_for(problem: &Problem, goal: &Goal<'_>) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let balancing = Balancing::between(tolerance(START), tolerance(STOP));
-    solve_with_load(problem, Some(balancing), OnLoad::Balance(by(loads, start)))
+    solve_for(problem, Some(Balancing::between(tolerance(START), tolerance(STOP))), Some(goal))
+}
+
+/// Plans like the coordinator. With a `start` of [`START`], it balances load only after it has found it uneven.
+fn plan(problem: &Problem, loads: &Loads, start: u64) -> Solution {
+    let watched = plan_for(problem, &Goal { load: Stage::Watched, ..goal(Some(loads)) });
+    if start == STOP || watched.pending.is_some_and(|pending| pending.load) {
+        plan_for(problem, &goal(Some(loads)))
+    } else {
+        watched
+    }
+}
+
+fn plan_fully(problem: &Problem, loads: &Loads) -> Solution {
+    solve_for(
+        problem,
+        Some(Balancing::FULL),
+        Some(&Goal { is_complete: true, stop: 1_000, ..goal(Some(loads)) }),
+    )
 }
 
 /// Plans and applies until a plan is empty. Returns the number of steps.
@@ -45,9 +80,8 @@ fn spread(problem: &mut Problem, loads: &Loads) -> usize {
 
 /// The most loaded node's load over the mean, in thousandths.
 pub(super) fn hottest(problem: &Problem, loads: &Loads) -> u64 {
-    let layout = Layout::new(problem);
-    NodeLoads::of(&layout, loads)
-        .map_or(0, |nodes| (0..problem.nodes.len()).map(|node| nodes.factor(node)).max().unwrap())
+    let objective = Layout::new(problem).rate(&[], Some(loads), STOP);
+    objective.map_or(0, |it| it.nodes().map(|node| it.factor(node, Resource::Load)).max().unwrap())
 }
 
 /// Returns a lower bound for the hottest node's load over the mean, in thousandths, while counts stay balanced. That node has the
@@ -70,7 +104,7 @@ fn least(problem: &Problem, loads: &Loads) -> u64 {
 /// Generates loads by Zipf's law with exponent 1 over the shards, ranked by `rank`. `parts` is the ratio of reads to writes.
 pub(super) fn zipf(shards: usize, parts: (u64, u64), rank: impl Fn(usize) -> usize) -> Loads {
     let part = |part: u64| (0..shards).map(|shard| part * 10_000_000 / (1 + rank(shard) as u64)).collect();
-    Loads { reads: part(parts.0), writes: part(parts.1), rests: vec![false; shards] }
+    Loads { reads: part(parts.0), writes: part(parts.1), least: 1_000 }
 }
 
 fn noisy(loads: &Loads, round: u64) -> Loads {
@@ -81,7 +115,7 @@ fn noisy(loads: &Loads, round: u64) -> Loads {
         };
         values.iter().enumerate().map(|(place, value)| value * noise(place) / 1_000).collect()
     };
-    Loads { reads: each(&loads.reads, 1), writes: each(&loads.writes, 2), rests: loads.rests.clone() }
+    Loads { reads: each(&loads.reads, 1), writes: each(&loads.writes, 2), least: 1_000 }
 }
 
 #[test]
@@ -170,16 +204,14 @@ fn hot_shard_stays_while_other_shards_move_off_its_node() {
 fn shard_in_cool_down_is_left_alone_and_capacity_counts() {
     let mut problem =
         settled(96, vec![node(1_000, 0), node(1_000, 0), node(2_000, 0), node(2_000, 0), node(2_000, 0)]);
-    let even = Loads { reads: vec![50_000; 96], writes: vec![50_000; 96], rests: vec![false; 96] };
+    let even = Loads { reads: vec![50_000; 96], writes: vec![50_000; 96], least: 1_000 };
     assert!(hottest(&problem, &even) < STOP, "copies lie by capacity, and so does load");
     let mut loads = even.clone();
-    for (shard, spec) in problem.shards.iter().enumerate().filter(|(_, spec)| spec.copies[0].node == 0) {
-        loads.reads[shard] = 400_000;
-        loads.rests[shard] = spec.has_primary;
-    }
-    let solution = plan(&problem, &loads, START);
-    assert!(solution.steps.iter().all(|step| !loads.rests[step.shard]));
-    loads.rests = vec![false; 96];
+    let resting: BTreeSet<usize> =
+        (0..96).filter(|shard| problem.shards[*shard].copies[0].node == 0).collect();
+    resting.iter().for_each(|shard| loads.reads[*shard] = 400_000);
+    let solution = plan_for(&problem, &Goal { resting: &resting, ..goal(Some(&loads)) });
+    assert!(solution.steps.iter().all(|step| !resting.contains(&step.shard)));
     spread(&mut problem, &loads);
     assert!(hottest(&problem, &loads) <= START, "{}", hottest(&problem, &loads));
 }
@@ -187,31 +219,24 @@ fn shard_in_cool_down_is_left_alone_and_capacity_counts() {
 #[test]
 fn a_cluster_without_load_or_with_one_node_is_even() {
     let problem = settled(12, vec![node(1_000, 0); 4]);
-    let idle = Loads { reads: vec![0; 12], writes: vec![0; 12], rests: vec![false; 12] };
-    assert_eq!(plan(&problem, &idle, START).is_load_uneven, Some(false));
+    let idle = Loads { reads: vec![0; 12], writes: vec![0; 12], least: 1_000 };
+    assert_eq!(plan(&problem, &idle, START).pending, Some(Default::default()));
     let mut lone = settled(12, vec![node(1_000, 0); 3]);
     lone.nodes[0].usage = NodeUse::Away;
     lone.nodes[1].usage = NodeUse::Away;
     let loads = Loads { reads: vec![9_000_000; 12], ..idle };
-    assert_eq!(
-        solve_with_load(&lone, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, STOP)))
-            .steps
-            .iter()
-            .filter(|step| step.why == Why::BalanceLoad)
-            .count(),
-        0
-    );
+    assert_eq!(plan_fully(&lone, &loads).steps.iter().filter(|step| step.why == Why::BalanceLoad).count(), 0);
 }
 
 #[test]
 fn huge_loads_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
     problem.nodes[0].weight = (1 << 49) - 1;
-    let mut loads = Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], rests: vec![false; 64] };
+    let mut loads = Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], least: 1_000 };
     plan(&problem, &loads, STOP);
-    solve_with_load(&problem, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, 1_000)));
+    plan_fully(&problem, &loads);
     loads.reads = (0..64).map(|shard| if shard == 0 { u64::MAX } else { 1 }).collect();
-    solve_with_load(&problem, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, 1_000)));
+    plan_fully(&problem, &loads);
 }
 
 /// If `max_moves` cut a swap in half, the next plan would move that half back.
@@ -235,11 +260,9 @@ pub(super) fn are_counts_missed(problem: &Problem) -> bool {
     Targets::of(&layout, &shares, STOP).are_missed(&layout)
 }
 
-/// Returns the objective that load balancing minimizes.
-pub(super) fn unevenness(problem: &Problem, loads: &Loads) -> i128 {
-    let layout = Layout::new(problem);
-    let Some(nodes) = NodeLoads::of(&layout, loads) else { return 0 };
-    nodes.load.iter().zip(&nodes.weight).map(|(load, weight)| load * load / weight).sum()
+/// Returns the objective that balancing minimizes.
+pub(super) fn unevenness(problem: &Problem, goal: &Goal<'_>) -> i128 {
+    Layout::new(problem).rate(goal.machines, goal.loads, STOP).map_or(0, |objective| objective.sum())
 }
 
 proptest! {
@@ -259,24 +282,22 @@ proptest! {
             carry_out(&mut problem, &solution);
         }
         let of = |part: fn(&(u64, u64, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
-        let loads = Loads {
-            reads: of(|draw| draw.0),
-            writes: of(|draw| draw.1),
-            rests: draws.iter().map(|draw| draw.2 == 0).take(problem.shards.len()).collect(),
-        };
-        let (was_missed, mut before) = (are_counts_missed(&problem), unevenness(&problem, &loads));
+        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000 };
+        let resting: BTreeSet<usize> = (0..draws.len()).filter(|shard| draws[*shard].2 == 0).collect();
+        let goal = Goal { resting: &resting, ..goal(Some(&loads)) };
+        let (was_missed, mut before) = (are_counts_missed(&problem), unevenness(&problem, &goal));
         let held = counts(&problem);
         for round in 0.. {
             prop_assert!(round < 32, "it does not come to rest");
-            let solution = plan(&problem, &loads, STOP);
+            let solution = plan_for(&problem, &goal);
             if solution.steps.is_empty() {
                 break;
             }
             // `carry_out` checks the hard rules.
             carry_out(&mut problem, &solution);
-            let after = unevenness(&problem, &loads);
+            let after = unevenness(&problem, &goal);
             if solution.steps.iter().all(|step| step.why == Why::BalanceLoad) {
-                prop_assert!(solution.steps.iter().all(|step| !loads.rests[step.shard]));
+                prop_assert!(solution.steps.iter().all(|step| !resting.contains(&step.shard)));
                 prop_assert!(after < before, "{} to {}", before, after);
             } else {
                 // The counts can now be improved. That takes precedence, and gets a plan of its own.

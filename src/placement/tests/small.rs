@@ -199,8 +199,7 @@ fn missing_copy_does_not_wait_for_balancing() {
         has_primary: true,
         idle: idle.to_vec(),
         barred: Vec::new(),
-        bytes: 1,
-        memory_bytes: 0,
+        size: super::on_disk(1),
         collection: 0,
     };
     let problem = Problem {

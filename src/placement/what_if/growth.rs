@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use ruvector_cluster_protocol::ids::{CollectionId, Thousandths};
 
 use super::model::Model;
-use super::usage::scale;
 use crate::leader_view::{MIN_KEYS, SplitRule};
 use crate::placement::build::Source;
+use crate::placement::gauges::scale;
 use crate::placement::problem::ShardUse;
 
 /// Bounds the memory that a request adds to a real plan.
@@ -44,14 +44,14 @@ impl Model<'_> {
     fn scale_shard(&mut self, shard: usize, factor: Thousandths) {
         let scaled = |value: u64| scale(value, factor.0, 1_000);
         self.shards[shard].vectors = self.shards[shard].vectors.map(scaled);
-        self.resize(shard, scaled(self.problem.shards[shard].bytes).min(MAX_SHARD_BYTES));
+        self.resize(shard, scaled(self.problem.shards[shard].size.stored).min(MAX_SHARD_BYTES));
     }
 
     /// Splits the largest of a collection's `shards`, until none exceeds the limit.
     fn split(&mut self, shards: &[usize], rule: SplitRule) -> Result<(), String> {
         let unused_ids = self.source.metadata.unused_shard_ids().len();
         let max_splits = MAX_SPLITS.min(MAX_SPLITS_TIMES_NODES / self.nodes.len().max(1)).min(unused_ids);
-        let entry = |model: &Self, shard: usize| (model.problem.shards[shard].bytes, Reverse(shard));
+        let entry = |model: &Self, shard: usize| (model.problem.shards[shard].size.stored, Reverse(shard));
         let mut largest: BinaryHeap<_> = shards.iter().map(|shard| entry(self, *shard)).collect();
         let mut count = shards.len();
         while let Some((_, Reverse(shard))) =
@@ -67,6 +67,10 @@ impl Model<'_> {
             }
             self.scale_shard(shard, Thousandths(500));
             self.shards.push(self.shards[shard]);
+            for rates in self.loads.iter_mut().flat_map(|loads| [&mut loads.reads, &mut loads.writes]) {
+                rates[shard] /= 2;
+                rates.push(rates[shard]);
+            }
             self.problem.shards.push(self.problem.shards[shard].clone());
             largest.extend([entry(self, shard), entry(self, self.shards.len() - 1)]);
             count += 1;

@@ -1,25 +1,30 @@
 //! The hypothetical cluster of a what-if plan: the planner's problem, which the plan's steps are applied to.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeUsage, RebalancePolicy};
 
 use super::scenario::{Change, Node};
-use super::usage::{Resources, disk_ratio};
-use crate::leader_view::{self, Effect, MemoryRatios};
+use crate::leader_view::{self, Effect};
 use crate::metadata::ShardRow;
 use crate::placement::build::{Built, Source, number_racks};
 use crate::placement::forced::Unplaced;
+use crate::placement::free_space::Room;
+use crate::placement::gauges::Gauges;
 use crate::placement::hashed::Orders;
-use crate::placement::loads::Loads;
+use crate::placement::loads::LoadUnit;
+use crate::placement::objective::Loads;
 use crate::placement::plan::{LoadMoves, PlanOptions, Purpose};
 use crate::placement::problem::{
     Access, Action, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardUse, Step, Why,
 };
-use crate::placement::solve::{OnLoad, Solution, solve_all, solve_by_orders};
-use crate::placement::space::Size;
+use crate::placement::resources::held;
+use crate::placement::solve::{Pending, Solution, Stage, solve_by_orders, solve_for};
+use crate::placement::space::Machine;
 
-/// Most plans need three rounds: one for repairs and copies, one for bytes, and one that finds nothing.
-const MAX_ROUNDS: usize = 16;
+/// Most plans need about ten rounds, since each stage of balancing waits for the one before, and a shard moves once in a round.
+const MAX_ROUNDS: usize = 64;
 
 /// What the problem doesn't say about a shard.
 #[derive(Clone, Copy)]
@@ -37,6 +42,8 @@ pub(super) struct Shard<'a> {
 pub(super) struct Outcome {
     pub(super) transfers: u64,
     pub(super) transfer_bytes: u64,
+    /// The transfers by their reason.
+    pub(super) reasons: BTreeMap<Why, u64>,
     pub(super) unplaced: Unplaced,
     /// Whether the last round had nothing to do.
     pub(super) is_complete: bool,
@@ -49,20 +56,36 @@ pub(super) struct Model<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) shards: Vec<Shard<'a>>,
     pub(super) real_shards: usize,
-    ratios: MemoryRatios,
-    resources: Vec<Resources>,
+    pub(super) loads: Option<Loads>,
+    room: Room<'a>,
+    /// An added node resembles a real one, also in what it uses besides its copies.
+    machines: Vec<(Gauges, Machine)>,
 }
 
 impl<'a> Model<'a> {
     /// Builds the cluster as it is just after the nodes have joined and failed.
     pub(super) fn new(source: Source<'a>, nodes: Vec<Node<'a>>) -> Self {
-        let Built { problem, nodes: ids, shards, .. } = Built::of(source, None);
-        let ratios = source.leader_view.memory_ratios(source.metadata);
-        let disk_ratio = disk_ratio(source.leader_view);
-        let resources =
-            source.metadata.nodes().map(|row| Resources::of(source, row, &ratios, disk_ratio)).collect();
-        let mut model =
-            Self { source, problem, nodes, shards: Vec::new(), real_shards: shards.len(), ratios, resources };
+        let built = Built::of(source, None);
+        let loads = LoadUnit::of(source.metadata, source.leader_view).loads(&built, source.leader_view);
+        let Built { problem, nodes: ids, shards, .. } = built;
+        let room = Room::of_reports(source.metadata, source.leader_view, source.policy);
+        let machine = |row| (Gauges::of(&room, row), room.totals(row));
+        let machines = source
+            .metadata
+            .nodes()
+            .map(machine)
+            .map(|(gauges, total)| (gauges, gauges.machine(total)))
+            .collect();
+        let mut model = Self {
+            source,
+            problem,
+            nodes,
+            shards: Vec::new(),
+            real_shards: shards.len(),
+            loads,
+            room,
+            machines,
+        };
         model.change_nodes(&ids);
         let mut primaries: Vec<u64> = ids.iter().map(|id| source.metadata.primaries_of(id)).collect();
         for row in source.metadata.shards_at(&shards) {
@@ -83,7 +106,7 @@ impl<'a> Model<'a> {
                 Change::Lost => problem.nodes[real].usage = NodeUse::Dead,
                 Change::Added => {
                     problem.nodes.push(NodeSpec { usage: NodeUse::Open, ..problem.nodes[real] });
-                    self.resources.push(self.resources[real]);
+                    self.machines.push(self.machines[real]);
                     for class in &mut problem.classes {
                         class.access.extend(class.access.get(real).copied());
                     }
@@ -134,40 +157,35 @@ impl<'a> Model<'a> {
     }
 
     pub(super) fn resize(&mut self, shard: usize, bytes: u64) {
-        let collection = self.source.metadata.collection_of(self.shards[shard].row.id);
-        let spec = &mut self.problem.shards[shard];
-        (spec.bytes, spec.memory_bytes) = (bytes, self.ratios.memory_bytes(collection, bytes));
-    }
-
-    /// Returns the number and the size of each node's copies.
-    fn held(&self) -> Vec<(u64, Size)> {
-        let mut held = vec![(0, Size::default()); self.nodes.len()];
-        for shard in &self.problem.shards {
-            for copy in &shard.copies {
-                let (count, size) = held[copy.node];
-                held[copy.node] = (count + 1, size.plus(shard.size()));
-            }
-        }
-        held
+        self.problem.shards[shard].size = self.room.size_of(self.shards[shard].row.id, bytes);
     }
 
     pub(super) fn node_usage(&self) -> Vec<NodeUsage> {
-        self.resources
-            .iter()
-            .zip(self.held())
-            .map(|(node, (copies, size))| node.usage(copies, size))
-            .collect()
+        let nodes = self.machines.iter().zip(held(&self.problem, &[]));
+        nodes.map(|((gauges, _), (copies, size))| gauges.usage(copies, size)).collect()
     }
 
     /// Plans and applies steps until there are no more.
     pub(super) fn settle(&mut self, is_late: &dyn Fn() -> bool) -> Outcome {
         let (view, mut outcome) = (self.source.leader_view, Outcome::default());
-        let mut purpose =
-            Purpose::Automatic { levelling: view.levelling, levelling_bytes: view.load_watch.levels_bytes() };
+        let (mut levelling, mut begun) =
+            (view.levelling, Pending { bytes: view.load_watch.levels_bytes(), load: false });
+        let mut resting = BTreeSet::new();
         for _ in 0..MAX_ROUNDS {
             self.update_space();
-            let Solution { steps, assigned, unplaced, .. } = self.solve(purpose);
-            (outcome.unplaced, outcome.is_complete) = (unplaced, steps.is_empty() && assigned.is_empty());
+            let was_load_begun = begun.load;
+            let Solution { steps, assigned, unplaced, pending, .. } = self.solve(levelling, begun, &resting);
+            let is_idle = steps.is_empty() && assigned.is_empty();
+            levelling = steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_resources());
+            begun = pending.unwrap_or(begun);
+            begun.bytes |= steps.iter().any(|step| step.why.is_for_bytes());
+            (outcome.unplaced, outcome.is_complete) =
+                (unplaced, is_idle && resting.is_empty() && !begun.load);
+            resting.extend(steps.iter().map(|step| step.shard));
+            // The cool-downs end while the coordinator has nothing else to do.
+            if is_idle && pending.is_none_or(|pending| !pending.load || was_load_begun) {
+                resting.clear();
+            }
             for (shard, nodes) in assigned {
                 let spec = &mut self.problem.shards[shard];
                 spec.copies = nodes.into_iter().map(|node| Copy { node, in_sync: true }).collect();
@@ -177,19 +195,15 @@ impl<'a> Model<'a> {
             if outcome.is_complete || is_late() {
                 break;
             }
-            purpose = Purpose::Automatic {
-                levelling: steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_load()),
-                levelling_bytes: steps.iter().any(|step| step.why == Why::BalanceBytes),
-            };
         }
         outcome
     }
 
     /// Does what the nodes' next heartbeats would do.
     fn update_space(&mut self) {
-        for (index, (_, size)) in self.held().into_iter().enumerate() {
+        for (index, (_, size)) in held(&self.problem, &[]).into_iter().enumerate() {
             let spec = &mut self.problem.nodes[index];
-            spec.space = self.resources[index].space(size);
+            spec.space = self.machines[index].0.space(size);
             if matches!(spec.usage, NodeUse::Open | NodeUse::Full) {
                 let (node, scope) = (&self.nodes[index], leader_view::Scope::Node);
                 let judgement =
@@ -201,7 +215,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    fn solve(&self, purpose: Purpose) -> Solution {
+    fn solve(&self, levelling: bool, begun: Pending, resting: &BTreeSet<usize>) -> Solution {
         let policy = RebalancePolicy { enabled: true, ..self.source.policy.clone() };
         let names: Vec<NodeId> = self.nodes.iter().map(|node| node.id.clone()).collect();
         let joined_ms =
@@ -214,17 +228,17 @@ impl<'a> Model<'a> {
             return solve_by_orders(&self.problem, &orders);
         }
         let options = PlanOptions {
-            purpose,
-            load: LoadMoves::Watched,
+            purpose: Purpose::Automatic { levelling, levelling_bytes: begun.bytes },
+            load: if begun.load { LoadMoves::Settled } else { LoadMoves::Watched },
             ..PlanOptions::for_operator(self.source.now_ms, &policy)
         };
-        let balancing = options.balancing(&policy);
-        // The coordinator balances bytes only while every primary is up.
-        let has_primaries = self.problem.shards.iter().all(|shard| shard.usage != ShardUse::Unavailable);
-        let bytes = Loads::of_bytes(&self.problem).filter(|_| has_primaries);
-        let on_bytes =
-            balancing.map_or(OnLoad::Nothing, |of| options.on_bytes(&policy, (bytes.as_ref(), None), of));
-        solve_all(&self.problem, balancing, OnLoad::Idle, on_bytes)
+        let machines: Vec<Machine> = self.machines.iter().map(|(_, machine)| *machine).collect();
+        let mut goal = options.goal(self.source.metadata, &policy, (&machines, self.loads.as_ref(), resting));
+        // The coordinator balances memory and disk only while every primary is up.
+        if self.problem.shards.iter().any(|shard| shard.usage == ShardUse::Unavailable) {
+            goal.bytes = Stage::Off;
+        }
+        solve_for(&self.problem, options.balancing(&policy), Some(&goal))
     }
 
     fn apply(&mut self, step: &Step, outcome: &mut Outcome) {
@@ -240,7 +254,8 @@ impl<'a> Model<'a> {
         }
         if matches!(step.action, Action::Move { .. } | Action::Add { .. }) {
             outcome.transfers += 1;
-            outcome.transfer_bytes = outcome.transfer_bytes.saturating_add(spec.bytes);
+            outcome.transfer_bytes = outcome.transfer_bytes.saturating_add(spec.size.stored);
+            *outcome.reasons.entry(step.why).or_default() += 1;
         }
     }
 }

@@ -19,6 +19,8 @@ impl Model<'_> {
         let mut forecast = Forecast::default();
         forecast.base_revision = metadata.revision();
         (forecast.transfers, forecast.transfer_bytes) = (outcome.transfers, outcome.transfer_bytes);
+        forecast.transfer_reasons =
+            outcome.reasons.iter().map(|(why, count)| (why.sentence().to_owned(), *count)).collect();
         (forecast.shards_before, forecast.shards_after) = (self.real_shards as u64, self.shards.len() as u64);
 
         let in_use = (0..self.real_shards).filter(|shard| {

@@ -1,5 +1,7 @@
 //! The types of `POST /v1/rebalance/what-if`, which plans for hypothetical changes of the cluster.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, Revision, ShardId, Thousandths};
@@ -67,6 +69,9 @@ pub struct Forecast {
     pub transfers: u64,
     /// The bytes of their keys and values.
     pub transfer_bytes: u64,
+    /// The number of transfers for each reason. The reasons are the texts of a plan's moves.
+    #[serde(default)]
+    pub transfer_reasons: BTreeMap<String, u64>,
     /// The number of shards now.
     pub shards_before: u64,
     /// The number of shards after the automatic splits.

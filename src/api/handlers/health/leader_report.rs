@@ -17,7 +17,7 @@ use crate::api::peers::Peers;
 use crate::api::peers::leader_wait::LeaderWait;
 use crate::api::response::{self, HandlerResult};
 use crate::health::cluster::LeaderReport;
-use crate::health::{restore, unheard};
+use crate::health::{restore, shedding, unheard};
 use crate::metadata::Metadata;
 
 /// `GET /v1/troubles`. A stale read on a follower returns an empty report.
@@ -38,6 +38,10 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> Option<Leade
     let (storage, collections) =
         (app.coordinator.storage_reports(state), app.coordinator.collection_reports());
     let mut report = LeaderReport::new(state, &leader_view, &drains, (&storage, &collections), app.now());
+    if report.findings.iter().any(shedding::is_about_watermark) {
+        let excesses = stalls::excesses(app, state, &leader_view).await;
+        report.findings.iter_mut().for_each(|finding| shedding::add_prospect(finding, state, &excesses));
+    }
     let (returns, refusals) = (recovery::returns(app, state), recovery::refusals(app));
     report.findings.extend(restore::findings(state, &leader_view, &returns, &refusals));
     report.findings.extend(app.nodes_ahead.finding());

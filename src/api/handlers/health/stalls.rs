@@ -1,6 +1,7 @@
-//! Provides the progress of drains, with the diagnosis of those that are stalled. The health and status endpoints show it.
+//! Provides the progress of drains, with the diagnosis of those that are stalled, and the prospects of full nodes. The health and
+//! status endpoints show them.
 //!
-//! A diagnosis runs the placement planner several times, so the result is cached and shared between requests.
+//! Both need the placement planner, so the results are cached and shared between requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +12,11 @@ use ruvector_cluster_protocol::wire::operator::DrainProgress;
 use tokio::time::Instant;
 
 use crate::api::app::App;
+use crate::api::local::stalls::Cached;
 use crate::health::drains;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
+use crate::placement::{self, Size};
 
 /// A result is cached for this long, or for ten times its computation time if that is longer.
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -29,11 +32,13 @@ pub(crate) async fn drains(
     let (all, inputs, now) = (drains::all(state), (&**state, &**leader_view), app.now());
     let quiet = all.iter().filter(|(node, drain)| drain.is_quiet(inputs, node, now));
     let quiet: Vec<NodeId> = quiet.map(|(node, _)| (*node).clone()).collect();
+    let mut blocked = BTreeMap::new();
     if !quiet.is_empty() {
-        let refreshed = refresh(app.clone(), state.clone(), leader_view.clone(), quiet.clone());
-        tokio::time::timeout(REFRESH_TIMEOUT, refreshed).await.unwrap_or_default();
+        let (state, leader_view, quiet) = (state.clone(), leader_view.clone(), quiet.clone());
+        blocked =
+            cached(app, &app.stalls.blocked, move || drains::diagnose(&state, &leader_view, &quiet, now))
+                .await;
     }
-    let mut blocked = app.stalls.blocked.borrow().clone();
     let progress = all.into_iter().map(|(node, drain)| {
         let blocked = blocked.remove(node).filter(|_| quiet.contains(node)).unwrap_or_default();
         (node.clone(), drain.progress(inputs, node, blocked, now))
@@ -41,19 +46,38 @@ pub(crate) async fn drains(
     progress.collect()
 }
 
-async fn refresh(app: Arc<App>, state: Arc<Metadata>, leader_view: Arc<LeaderView>, quiet: Vec<NodeId>) {
-    let mut fresh_until = app.stalls.fresh_until.clone().lock_owned().await;
-    let (started, now) = (Instant::now(), app.now());
-    if fresh_until.is_some_and(|until| started < until) {
-        return;
-    }
-    let explain = move || drains::diagnose(&state, &leader_view, &quiet, now);
-    // A separate task, so that the computation continues after the request stops waiting.
-    let task = app.node.clone().spawn(async move {
-        if let Ok(blocked) = app.plan(explain).await {
-            app.stalls.blocked.send_replace(blocked);
-            *fresh_until = Some(started + FRESH_FOR.max(started.elapsed() * 10));
+/// Returns how far the nodes that are over a watermark stay above it.
+pub(crate) async fn excesses(
+    app: &Arc<App>,
+    state: &Arc<Metadata>,
+    leader_view: &Arc<LeaderView>,
+) -> BTreeMap<NodeId, Size> {
+    let (state, leader_view) = (state.clone(), leader_view.clone());
+    cached(app, &app.stalls.excesses, move || placement::excesses(&state, &leader_view)).await
+}
+
+/// Returns the cache's value, after `compute` has renewed it if it was old.
+async fn cached<T: Clone + Send + Sync + 'static>(
+    app: &Arc<App>,
+    cache: &Cached<T>,
+    compute: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let refresh = async {
+        let mut fresh_until = cache.fresh_until.clone().lock_owned().await;
+        let started = Instant::now();
+        if fresh_until.is_some_and(|until| started < until) {
+            return;
         }
-    });
-    task.await.unwrap_or_default();
+        let (app, value) = (app.clone(), cache.value.clone());
+        // A separate task, so that the computation continues after the request stops waiting.
+        let task = app.node.clone().spawn(async move {
+            if let Ok(computed) = app.plan(compute).await {
+                value.send_replace(computed);
+                *fresh_until = Some(started + FRESH_FOR.max(started.elapsed() * 10));
+            }
+        });
+        task.await.unwrap_or_default();
+    };
+    tokio::time::timeout(REFRESH_TIMEOUT, refresh).await.unwrap_or_default();
+    cache.value.borrow().clone()
 }

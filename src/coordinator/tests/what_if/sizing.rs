@@ -1,6 +1,6 @@
 //! Checks the examples of docs/operating/sizing.md with the planner.
 
-use ruvector_cluster_protocol::wire::CollectionMemory;
+use ruvector_cluster_protocol::wire::{CollectionDisk, CollectionMemory};
 
 use super::*;
 use crate::text::{bytes, share};
@@ -33,8 +33,9 @@ fn million(nodes: u32, memory_gib: u64) -> World {
     world.settle_within(1_000);
     let view = &mut world.leader_view;
     for (node, last) in &mut view.nodes {
-        Arc::make_mut(view.liveness.report_mut(node, last.incarnation).unwrap()).disk_total_bytes =
-            Some(4 * total_bytes);
+        let report = Arc::make_mut(view.liveness.report_mut(node, last.incarnation).unwrap());
+        report.disk_total_bytes = Some(4 * total_bytes);
+        report.disk_ratios = vec![CollectionDisk::new(docs, Thousandths(DISK_BYTES * 1_000 / SIZE_BYTES))];
         Arc::make_mut(last).disk_free_bytes = Some(4 * total_bytes - points * DISK_BYTES);
     }
     world

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Optional
+from dataclasses import dataclass, field
+from typing import Mapping, Optional
 
 from ..decode import Extra, extra_field
 
@@ -89,3 +89,5 @@ class Forecast:
     #: What the forecast had to assume or leave out.
     warnings: tuple[str, ...]
     extra: Extra = extra_field()
+    #: The number of transfers for each reason. Empty if the leader is too old to report them.
+    transfer_reasons: Mapping[str, int] = field(default_factory=dict, hash=False)

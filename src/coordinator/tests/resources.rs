@@ -1,0 +1,124 @@
+//! Tests how the coordinator relieves nodes that run out of memory, without an operator.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::MemoryReport;
+
+use super::super::{explain, resources};
+use super::{World, id, settled};
+use crate::metadata::Change;
+use crate::placement::{COOL_DOWN_MS, excesses};
+
+const GIB: u64 = 1 << 30;
+
+/// Six nodes in three racks, with 64 shards. Each rack has a node with 32 GiB, and one with `large_gib`.
+struct Machines {
+    world: World,
+    totals: BTreeMap<NodeId, u64>,
+    /// Whether a node's process keeps the memory that it has freed.
+    retains: bool,
+}
+
+impl Machines {
+    /// Each node starts with 32 copies, which with the system take 31 GiB.
+    fn new(large_gib: u64) -> Self {
+        let mut world = settled();
+        world.sizes = (0..64).map(|shard| (ShardId(shard), 30 * GIB / 32)).collect();
+        let totals = world
+            .nodes
+            .keys()
+            .cloned()
+            .zip([32, 32, 32, large_gib, large_gib, large_gib].map(|gib| gib * GIB));
+        Self { totals: totals.collect(), world, retains: false }
+    }
+
+    fn used(&self, node: &NodeId) -> u64 {
+        GIB + self.world.nodes[node].held.iter().map(|shard| self.world.sizes[shard]).sum::<u64>()
+    }
+
+    fn percent(&self, name: &str) -> u64 {
+        self.used(&id(name)) * 100 / self.totals[&id(name)]
+    }
+
+    fn run_s(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            for (node, total) in &self.totals {
+                let before =
+                    self.world.memory.get(node).filter(|_| self.retains).map(|it| it.available_bytes);
+                let mut report =
+                    MemoryReport::new((total - self.used(node)).min(before.unwrap_or(*total)), *total);
+                report.holds_copies = true;
+                self.world.memory.insert(node.clone(), report);
+            }
+            self.world.pass_ms(1_000);
+        }
+    }
+
+    fn reasons(&self) -> Vec<&str> {
+        let decided = self.world.decided.iter();
+        decided
+            .filter_map(|change| if let Change::Migrate(it) = change { Some(&*it.reason) } else { None })
+            .collect()
+    }
+
+    /// Returns the memory that d1 keeps above its watermark.
+    fn excess(&self) -> u64 {
+        excesses(&self.world.metadata, &self.world.leader_view)[&id("d1")].memory
+    }
+}
+
+#[test]
+fn unequal_nodes_end_below_their_watermarks_and_a_new_leader_undoes_nothing() {
+    let mut machines = Machines::new(64);
+    assert_eq!(["d1", "d4"].map(|node| machines.percent(node)), [96, 48]);
+    machines.run_s(COOL_DOWN_MS / 1_000 + 100);
+    let percents = ["d1", "d2", "d3", "d4", "d5", "d6"].map(|node| machines.percent(node));
+    assert!(percents.iter().all(|percent| (58..=72).contains(percent)), "{percents:?}");
+    for reason in ["its node has reached the memory watermark", "memory is unbalanced"] {
+        assert!(machines.reasons().contains(&reason), "{:?}", machines.reasons());
+    }
+    machines.world.assert_whole();
+
+    let world = &mut machines.world;
+    let shard = *world.nodes[&id("d4")].held.first().unwrap();
+    let explained = explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap();
+    let copy = explained.copies.iter().find(|copy| copy.node == id("d4")).unwrap();
+    assert_eq!(copy.code, "resources_first", "{copy:?}");
+
+    world.decided.clear();
+    world.lead();
+    world.reports_no_sizes = true;
+    machines.run_s(3);
+    machines.world.reports_no_sizes = false;
+    machines.run_s(30);
+    assert_eq!(machines.world.decided, []);
+}
+
+/// The capacities differ, so the machines' sizes decide no share, and only shedding moves copies.
+#[test]
+fn node_that_keeps_freed_memory_is_not_emptied() {
+    let mut machines = Machines { retains: true, ..Machines::new(128) };
+    machines.world.weigh("d1", Thousandths(1_001));
+    machines.run_s(120);
+    assert!((65..=80).contains(&machines.percent("d1")), "{}", machines.percent("d1"));
+    machines.world.decided.clear();
+    machines.run_s(60);
+    assert_eq!(machines.reasons(), Vec::<&str>::new());
+}
+
+#[test]
+fn planner_says_what_shedding_achieves_or_how_much_is_missing() {
+    let mut tight = Machines::new(38);
+    tight.run_s(5);
+    assert_eq!(tight.world.decided, []);
+    assert!((2 * GIB..3 * GIB).contains(&tight.excess()), "{}", tight.excess());
+
+    let mut roomy = Machines::new(64);
+    roomy.world.apply(crate::metadata::Command::SetPaused { paused: true });
+    roomy.run_s(5);
+    assert_eq!(roomy.excess(), 0);
+    let world = &roomy.world;
+    let memory = resources(&world.metadata, &world.leader_view, world.now()).nodes[0].memory.unwrap();
+    assert!(memory.used == 31 * GIB && memory.planned + memory.total / 10 <= memory.limit, "{memory:?}");
+}

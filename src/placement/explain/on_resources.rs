@@ -1,0 +1,65 @@
+//! Explains why a shard is not being moved, although one of its nodes uses more than its share of memory, disk or load.
+
+use ruvector_cluster_protocol::ids::Thousandths;
+use ruvector_cluster_protocol::wire::Reason;
+
+use super::Case;
+use crate::load::SUSTAINED_MS;
+use crate::placement::loads::COOL_DOWN_MS;
+use crate::placement::objective::{FLOOR_BYTES, Resource};
+use crate::placement::plan::LoadMoves;
+use crate::placement::problem::NodeIndex;
+
+impl Case<'_> {
+    /// Returns the node's fullest resource among `resources`, as a factor of its share and as a clause.
+    pub(super) fn fullest(&self, node: NodeIndex, resources: &[Resource]) -> Option<(Thousandths, String)> {
+        let objective = self.solved.before.as_ref()?;
+        let counts = |resource: &Resource| *resource == Resource::Load || objective.mean_bytes >= FLOOR_BYTES;
+        let resource =
+            resources.iter().copied().rev().filter(counts).max_by_key(|it| objective.level(node, *it))?;
+        let factor = Thousandths(objective.factor(node, resource));
+        let (verb, what) = match resource {
+            Resource::Memory => ("uses", "memory"),
+            Resource::Disk => ("uses", "disk space"),
+            Resource::Load => ("carries", "load"),
+        };
+        Some((factor, format!("{} {verb} {factor} times its share of the {what}", self.describer.name(node))))
+    }
+
+    /// Explains the waits for the shard's nodes that exceed the start threshold, unless the plan moves the shard.
+    pub(super) fn on_resources(&self) -> impl Iterator<Item = Reason> {
+        let is_balanced = self.steps.is_empty() && self.shares.is_some() && self.solved.balancing.is_some();
+        let wait = move |resources: &[Resource]| {
+            let copies = self.layout.copies[self.shard].iter().filter(|_| is_balanced);
+            let (factor, uses) = copies.filter_map(|copy| self.fullest(copy.node, resources)).max()?;
+            let is_load = resources == [Resource::Load];
+            let (code, rest) = match self.load {
+                _ if factor <= self.describer.policy.start_imbalance => return None,
+                LoadMoves::Watched
+                    if is_load && self.solved.solution.pending.is_none_or(|pending| pending.load) =>
+                {
+                    let after = SUSTAINED_MS / 1_000;
+                    (
+                        "load_watched",
+                        format!(
+                            "load is balanced once the imbalance has lasted for {after} s, and no other copy has to move"
+                        ),
+                    )
+                }
+                _ if self.solved.resting.contains(&self.shard) => {
+                    let ago = COOL_DOWN_MS / 1_000;
+                    (
+                        "load_cool_down",
+                        format!("but this shard moved less than {ago} s ago, and is in its cool-down"),
+                    )
+                }
+                _ if self.solved.solution.steps.is_empty() => {
+                    ("no_gain", "but no move within the placement rules is worth its cost".to_owned())
+                }
+                _ => return None,
+            };
+            Some(Reason { code: code.to_owned(), detail: format!("{uses}; {rest}") })
+        };
+        [wait(&[Resource::Memory, Resource::Disk]), wait(&[Resource::Load])].into_iter().flatten()
+    }
+}

@@ -1,0 +1,329 @@
+//! Rates a placement by how evenly it uses memory, disk and load. Lower is better:
+//!
+//! ```text
+//! sum over nodes of 5 e(memory)^2 + e(disk)^2 + 2 e(load)^2,    e(x) = max(0, x / share - knee)
+//! ```
+//!
+//! Memory counts most, since a node that runs out of it dies. The disk counts least, since it mostly follows the memory.
+//! If no node holds its copies in memory, the disk gets that weight too.
+//!
+//! A node's *share* of a resource is proportional to its capacity or,
+//! while all capacities are equal, to its machine's size. Zones, racks and placement rules limit shares (`shares.rs`). The *knee*
+//! is halfway between 1 and `stop_imbalance`, so that the last step to that threshold still gains more than it costs.
+//!
+//! Invariant: the shares don't depend on where the movable copies are. So moves that lower the sum never form a cycle.
+//!
+//! Amounts are scaled so that each resource's total is below 2^40. Ratios have 24 fractional bits, and the sum has 48.
+
+use super::caps::Caps;
+use super::problem::{Copies, NodeIndex, Problem};
+use super::shares::{Amount, Shares};
+use super::space::Machine;
+
+/// Memory and disk count from this mean of stored bytes per node. Smaller clusters are far from any limit, and copy quickly.
+pub(crate) const FLOOR_BYTES: u64 = 1 << 30;
+
+/// Fractional bits of a ratio.
+const PLACES: u32 = 24;
+const AMOUNT_BITS: u32 = 40;
+
+/// By resource.
+const WEIGHTS: [i128; 3] = [5, 1, 2];
+const WEIGHTS_WITHOUT_MEMORY: [i128; 3] = [0, 6, 2];
+
+/// A resource that is balanced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Resource {
+    Memory,
+    Disk,
+    Load,
+}
+
+impl Resource {
+    pub(crate) const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Load];
+}
+
+const LOAD: usize = Resource::Load as usize;
+
+/// Scaled amounts, by resource.
+pub(crate) type Amounts = [i64; 3];
+
+/// The load of each shard, by index. Every copy has the writes, and the primary also has the reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Loads {
+    pub(crate) reads: Vec<u64>,
+    pub(crate) writes: Vec<u64>,
+    /// The load of one cheap request per second. Load doesn't count while the nodes average less.
+    pub(crate) least: u64,
+}
+
+impl Loads {
+    /// Returns the load of a shard's copy.
+    pub(crate) fn of_copy(&self, shard: usize, leads: bool) -> u64 {
+        self.writes[shard].saturating_add(if leads { self.reads[shard] } else { 0 })
+    }
+}
+
+/// How far a gain distrusts the measurements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// Not at all.
+    None,
+    /// Each load that moves may be off by 5%.
+    Some,
+    /// It may be off by 10%, and the target may be fuller than reported. Balancing starts only with such a gain. It ends only
+    /// when even the smaller doubt leaves none, so noise can't start it again.
+    Much,
+}
+
+/// How much fuller a target may be under [`Doubt::Much`], in thousandths of its share.
+const UNSEEN: Amounts = [20, 20, 50];
+
+/// Converts thousandths to a ratio.
+pub(crate) fn ratio_of(thousandths: u64) -> i64 {
+    (thousandths.min(1 << 30).cast_signed() << PLACES) / 1_000
+}
+
+/// Converts a ratio to the unit of the sum.
+pub(crate) fn as_gain(ratio: i64) -> i128 {
+    i128::from(ratio) << PLACES
+}
+
+/// Whether the node takes part in balancing.
+pub(crate) fn counts(problem: &Problem, node: NodeIndex) -> bool {
+    problem.overall_usage(node).gives() && problem.nodes[node].weight > 0
+}
+
+/// What the nodes use in a placement, and their shares.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Objective {
+    /// By shard: what each copy takes, and the primary's reads.
+    shards: Vec<(Amounts, i64)>,
+    /// By node.
+    used: Vec<Amounts>,
+    shares: Vec<Amounts>,
+    /// 2^62 divided by the share, or 0 if the node or the resource doesn't count.
+    inverses: Vec<Amounts>,
+    /// The number of bits that each resource was scaled down by.
+    shifts: [u32; 3],
+    knee: i64,
+    weights: [i128; 3],
+    /// The mean of the stored bytes of the nodes that count.
+    pub(crate) mean_bytes: u64,
+}
+
+impl Objective {
+    /// Rates `copies`. Returns `None` if fewer than two nodes count, or if no resource is used enough to count. Memory and disk
+    /// count from half of [`FLOOR_BYTES`], so that a cluster near the floor keeps what was balanced above it.
+    pub(crate) fn of(
+        (problem, copies, caps): (&Problem, &[Copies], &[Caps]),
+        machines: &[Machine],
+        loads: Option<&Loads>,
+        stop_thousandths: u64,
+    ) -> Option<Self> {
+        let counted: Vec<NodeIndex> =
+            (0..problem.nodes.len()).filter(|node| counts(problem, *node)).collect();
+        let load = |shard, leads| loads.map_or(0, |loads| loads.of_copy(shard, leads));
+        let (mut stored, mut totals) = (0_u128, [0_u128; 3]);
+        for (shard, (spec, copies)) in problem.shards.iter().zip(copies).enumerate() {
+            let times = |value: u64| u128::from(value) * copies.len() as u128;
+            stored += times(spec.size.stored);
+            totals[0] += times(spec.size.memory);
+            totals[1] += times(spec.size.disk);
+            totals[LOAD] += times(load(shard, false)) + u128::from(load(shard, true) - load(shard, false));
+        }
+        let mean = |total: u128| u64::try_from(total / counted.len().max(1) as u128).unwrap_or(u64::MAX);
+        let has_bytes = mean(stored) >= FLOOR_BYTES / 2;
+        let has_memory = counted.iter().any(|node| machines.get(*node).is_some_and(|it| it.total.memory > 0));
+        let has_load = loads.is_some_and(|loads| mean(totals[LOAD]) >= loads.least.max(1));
+        if counted.len() < 2 || !(has_bytes || has_load) {
+            return None;
+        }
+        let is_on = [has_bytes && has_memory, has_bytes, has_load];
+        let shifts = totals.map(|total| (u128::BITS - total.leading_zeros()).saturating_sub(AMOUNT_BITS));
+        // A shard without copies is in no total, so it may be larger.
+        let scaled = |value: u64, at: usize| match is_on[at] {
+            true => (value >> shifts[at]).min(1 << AMOUNT_BITS).cast_signed(),
+            false => 0,
+        };
+        let shards = problem.shards.iter().enumerate().map(|(shard, spec)| {
+            let (writes, all) = (scaled(load(shard, false), LOAD), scaled(load(shard, true), LOAD));
+            ([scaled(spec.size.memory, 0), scaled(spec.size.disk, 1), writes], all - writes)
+        });
+        let none = vec![[0; 3]; problem.nodes.len()];
+        let mut objective = Self {
+            shards: shards.collect(),
+            used: none.clone(),
+            shares: none.clone(),
+            inverses: none,
+            shifts,
+            weights: if has_memory { WEIGHTS } else { WEIGHTS_WITHOUT_MEMORY },
+            knee: ratio_of(stop_thousandths.midpoint(1_000)),
+            mean_bytes: mean(stored),
+        };
+        objective.share_out((problem, copies, caps), &weights(problem, machines));
+        for node in counted {
+            let inverse = |at: usize| i64::from(is_on[at]) * ((1 << 62) / objective.shares[node][at].max(1));
+            objective.inverses[node] = [0, 1, 2].map(inverse);
+        }
+        Some(objective)
+    }
+
+    /// Sums up what the nodes use, and shares it out. The classes with the fewest nodes go first, and the others fill up.
+    fn share_out(
+        &mut self,
+        (problem, copies, caps): (&Problem, &[Copies], &[Caps]),
+        weights: &[Vec<u64>; 3],
+    ) {
+        let nodes = 0..problem.nodes.len();
+        // By class: the sums over its shards, and over each node's copies. The reads come fourth.
+        let mut classes = vec![([0; 4], vec![[0; 4]; nodes.len()]); caps.len()];
+        for (shard, (copies, (each, reads))) in copies.iter().zip(&self.shards).enumerate() {
+            let (one, held) = &mut classes[problem.class_of(shard)];
+            for (place, copy) in copies.iter().enumerate() {
+                let amounts = [each[0], each[1], each[2], if place == 0 { *reads } else { 0 }];
+                (0..4).for_each(|at| held[copy.node][at] += amounts[at]);
+                (0..4).for_each(|at| one[at] += if place == 0 { amounts[at] } else { 0 });
+            }
+        }
+        let mut order: Vec<usize> = (0..classes.len()).collect();
+        order.sort_by_cached_key(|class| {
+            nodes.clone().filter(|node| problem.usage_in(*class, *node).gives()).count()
+        });
+        for class in order {
+            let (one, held) = &classes[class];
+            for part in (0..4).filter(|part| one[*part] > 0) {
+                let at = part.min(LOAD);
+                let of_node = |node: NodeIndex| Amount {
+                    weight: weights[at][node],
+                    held: held[node][part].unsigned_abs(),
+                    others: self.shares[node][at].unsigned_abs(),
+                };
+                let caps = if part > LOAD { Caps { zone: 1, rack: 1, copies: 1 } } else { caps[class] };
+                let shares = Shares::of_amounts(problem, (class, caps), one[part].unsigned_abs(), of_node);
+                for node in nodes.clone() {
+                    self.shares[node][at] += shares.floor(node).cast_signed();
+                    self.used[node][at] += held[node][part];
+                }
+            }
+        }
+    }
+
+    /// Returns what a copy of the shard takes.
+    pub(crate) fn of_copy(&self, shard: usize, leads: bool) -> Amounts {
+        let ([memory, disk, writes], reads) = self.shards[shard];
+        [memory, disk, if leads { writes + reads } else { writes }]
+    }
+
+    /// Returns what moves with the shard's primary role.
+    pub(crate) fn of_role(&self, shard: usize) -> Amounts {
+        [0, 0, self.shards[shard].1]
+    }
+
+    /// Adds `amounts` to what the node uses, or with a `sign` of -1 subtracts them.
+    pub(crate) fn add(&mut self, node: NodeIndex, amounts: Amounts, sign: i64) {
+        (0..3).for_each(|at| self.used[node][at] += sign * amounts[at]);
+    }
+
+    /// Moves what goes with the shard's primary role.
+    pub(crate) fn hand_over(&mut self, shard: usize, from: NodeIndex, to: NodeIndex) {
+        self.add(from, self.of_role(shard), -1);
+        self.add(to, self.of_role(shard), 1);
+    }
+
+    /// Returns `amount` as a ratio to the node's share.
+    #[inline]
+    pub(crate) fn ratio(&self, node: NodeIndex, resource: Resource, amount: i64) -> i64 {
+        let ratio =
+            (i128::from(amount) * i128::from(self.inverses[node][resource as usize])) >> (62 - PLACES);
+        ratio.clamp(-(1 << 56), 1 << 56) as i64
+    }
+
+    /// Returns what the node uses as a ratio to its share. It is 0 if the node or the resource doesn't count.
+    pub(crate) fn level(&self, node: NodeIndex, resource: Resource) -> i64 {
+        self.ratio(node, resource, self.used[node][resource as usize])
+    }
+
+    /// Returns the level in thousandths.
+    pub(crate) fn factor(&self, node: NodeIndex, resource: Resource) -> u64 {
+        ((i128::from(self.level(node, resource)) * 1_000 + (1 << (PLACES - 1))) >> PLACES) as u64
+    }
+
+    /// Returns what the node uses, and its share, in the resource's unit. Returns `None` if either doesn't count.
+    pub(crate) fn use_of(&self, node: NodeIndex, resource: Resource) -> Option<(u64, u64)> {
+        let at = resource as usize;
+        let unscaled = |amounts: Amounts| {
+            u64::try_from(u128::from(amounts[at].unsigned_abs()) << self.shifts[at]).unwrap_or(u64::MAX)
+        };
+        (self.inverses[node][at] > 0).then(|| (unscaled(self.used[node]), unscaled(self.shares[node])))
+    }
+
+    #[inline]
+    fn term(&self, resource: Resource, level: i64) -> i128 {
+        let excess = i128::from((level - self.knee).max(0));
+        self.weights[resource as usize] * excess * excess
+    }
+
+    /// Returns the node's part of the sum.
+    pub(crate) fn cost(&self, node: NodeIndex) -> i128 {
+        Resource::ALL.into_iter().map(|resource| self.term(resource, self.level(node, resource))).sum()
+    }
+
+    /// Whether there is enough load to count.
+    pub(crate) fn has_load(&self) -> bool {
+        self.inverses.iter().any(|inverses| inverses[LOAD] > 0)
+    }
+
+    pub(crate) fn nodes(&self) -> std::ops::Range<NodeIndex> {
+        0..self.used.len()
+    }
+
+    pub(crate) fn sum(&self) -> i128 {
+        self.nodes().map(|node| self.cost(node)).fold(0, i128::saturating_add)
+    }
+
+    /// Returns how much each resource's part of the sum falls if `given` moves between the nodes, and `returned` the other way.
+    #[inline]
+    pub(crate) fn gains(
+        &self,
+        (from, to): (NodeIndex, NodeIndex),
+        (given, returned): (Amounts, Amounts),
+        doubt: Doubt,
+    ) -> [i128; 3] {
+        Resource::ALL.map(|resource| {
+            let at = resource as usize;
+            let (net, gross) = (given[at] - returned[at], given[at] + returned[at]);
+            let error = if at == LOAD { gross * doubt as i64 / 20 } else { 0 };
+            let falls = |node: NodeIndex, change: i64| {
+                let used = self.used[node][at];
+                let unseen =
+                    if doubt == Doubt::Much && change > 0 { (UNSEEN[at] << PLACES) / 1_000 } else { 0 };
+                let term = |amount| self.term(resource, self.ratio(node, resource, amount) + unseen);
+                term(used) - term(used + change)
+            };
+            if gross == 0 { 0 } else { falls(from, error - net) + falls(to, error + net) }
+        })
+    }
+}
+
+/// Returns each node's weight, by resource. An explicit capacity wins over the machines' sizes. A machine of unknown size counts
+/// as an average one.
+fn weights(problem: &Problem, machines: &[Machine]) -> [Vec<u64>; 3] {
+    let capacities: Vec<u64> = problem.nodes.iter().map(|node| node.weight).collect();
+    // A node that is away for a while counts, so that its absence doesn't change the weights of the others.
+    let stays = |node: &NodeIndex| problem.overall_usage(*node).keeps() && capacities[*node] > 0;
+    let staying: Vec<NodeIndex> = (0..capacities.len()).filter(stays).collect();
+    let are_equal = staying.windows(2).all(|pair| capacities[pair[0]] == capacities[pair[1]]);
+    let by_size = |bytes: fn(&Machine) -> u64| {
+        let size = |node: NodeIndex| machines.get(node).map(|it| bytes(it) >> 20).filter(|mib| *mib > 0);
+        let known: Vec<u64> = staying.iter().filter_map(|node| size(*node)).collect();
+        match known.iter().copied().fold(0, u64::saturating_add).checked_div(known.len() as u64) {
+            Some(mean) if are_equal => (0..capacities.len()).map(|node| size(node).unwrap_or(mean)).collect(),
+            _ => capacities.clone(),
+        }
+    };
+    let disk = |machine: &Machine| {
+        [machine.total.stored, machine.total.disk].into_iter().filter(|total| *total > 0).min().unwrap_or(0)
+    };
+    [by_size(|machine| machine.total.memory), by_size(disk), capacities.clone()]
+}

@@ -1,0 +1,96 @@
+//! Moves copies off the nodes that are over a watermark, whatever that does to shares and counts.
+//!
+//! A node *sheds* until it has its margin below the watermark (`space.rs`), and each target must keep its own margin. So a copy that
+//! was shed never has to move again for the same reason. If no node has that much room, nothing moves.
+
+use std::cmp::Reverse;
+
+use super::layout::Layout;
+use super::objective::{Doubt, counts};
+use super::problem::{NodeIndex, ShardUse, Why};
+use super::relief::{Change, MAX_STEPS, Means, make, may_move};
+use super::solve::{Goal, Stage};
+use super::space::{Size, Space};
+
+/// About how many pairs of a copy and a target a plan tries in vain. It bounds the time in a large cluster that is full.
+const MAX_TRIALS: usize = 1_000_000;
+
+pub(crate) fn shed(layout: &mut Layout<'_>, goal: &Goal<'_>) {
+    let is_limited = |node: &NodeIndex| {
+        goal.machines[*node].for_copies != Space::default() && layout.problem.overall_usage(*node).gives()
+    };
+    let sources: Vec<NodeIndex> = (0..goal.machines.len()).filter(is_limited).collect();
+    if sources.is_empty() || goal.shedding == Stage::Off || !layout.puts_resources_first(goal) {
+        return;
+    }
+    let mut left: Vec<Space> = goal.machines.iter().map(|machine| machine.for_copies).collect();
+    let mut held = vec![Vec::new(); left.len()];
+    for (shard, (spec, copies)) in layout.problem.shards.iter().zip(&layout.copies).enumerate() {
+        for copy in copies.iter().filter(|copy| sources.binary_search(&copy.node).is_ok()) {
+            left[copy.node] = left[copy.node].after_adding(spec.size);
+            if spec.usage == ShardUse::Open && spec.has_primary {
+                held[copy.node].push(shard);
+            }
+        }
+    }
+    let is_due = |node: &NodeIndex| goal.shedding == Stage::Begun || left[*node].least() == Some(0);
+    let mut sources: Vec<NodeIndex> = sources.into_iter().filter(is_due).collect();
+    sources.sort_by_key(|node| {
+        Reverse(left[*node].lacking(Size::default().at_least_1()).parts().into_iter().max())
+    });
+    for from in sources.iter().copied() {
+        let (margin, mut trials) = (goal.machines[from].total.margin(), MAX_TRIALS / sources.len());
+        while layout.for_resources.len() < MAX_STEPS {
+            let excess = left[from].lacking(margin);
+            let Some((shard, to)) = next(layout, goal, (from, &held[from]), excess, &mut trials) else {
+                break;
+            };
+            let why = if excess.memory > 0 { Why::ShedMemory } else { Why::ShedDisk };
+            make(layout, Change { means: Means::Move, shard, from, to, back: None }, Some(why));
+            left[from] = left[from].after_removing(layout.problem.shards[shard].size);
+        }
+    }
+}
+
+/// Returns the copy whose size is nearest to `excess` among those that have a target, and its best target. Shards in
+/// their cool-down come last, since their moves may have to wait.
+fn next(
+    layout: &Layout<'_>,
+    goal: &Goal<'_>,
+    (from, held): (NodeIndex, &[usize]),
+    excess: Size,
+    trials: &mut usize,
+) -> Option<(usize, NodeIndex)> {
+    let objective = layout.objective.as_ref()?;
+    let (part, needed) = excess.parts().into_iter().enumerate().rfind(|(_, needed)| *needed > 0)?;
+    let size = |shard: usize| layout.problem.shards[shard].size;
+    let helps = |shard: &usize| size(*shard).parts()[part] > 0 && !layout.is_touched(*shard);
+    let mut shards: Vec<usize> = held.iter().copied().filter(helps).collect();
+    let smallest = shards.iter().map(|shard| size(*shard)).reduce(Size::least)?;
+    let has_room = |node: &NodeIndex| {
+        counts(layout.problem, *node) && layout.takes(*node) && layout.keeps_margin(goal, *node, smallest)
+    };
+    let targets: Vec<NodeIndex> = (0..layout.problem.nodes.len()).filter(has_room).collect();
+    shards.sort_by_cached_key(|shard| {
+        (
+            goal.resting.contains(shard),
+            size(*shard).parts()[part].abs_diff(needed),
+            layout.leads(*shard, from),
+        )
+    });
+    for shard in shards {
+        let amounts = (objective.of_copy(shard, layout.leads(shard, from)), [0; 3]);
+        let fits = |to: &NodeIndex| {
+            may_move(layout, shard, from, *to) && layout.keeps_margin(goal, *to, size(shard))
+        };
+        let rank = |to: &NodeIndex| {
+            let gain: i128 = objective.gains((from, *to), amounts, Doubt::None).iter().sum();
+            (Reverse(gain), Reverse(layout.space()[*to].least().unwrap_or(u64::MAX)))
+        };
+        if let Some(to) = targets.iter().copied().filter(fits).min_by_key(rank) {
+            return Some((shard, to));
+        }
+        *trials = trials.checked_sub(targets.len().max(1))?;
+    }
+    None
+}

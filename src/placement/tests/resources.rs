@@ -1,0 +1,189 @@
+//! Tests of plans for clusters that store enough for memory, disk and load to come before the counts.
+
+mod fleet;
+
+use proptest::prelude::*;
+use ruvector_cluster_effort::quick_or_full;
+
+use super::super::objective::{Doubt, Loads, Resource};
+use super::super::problem::{NodeUse, ShardUse, Why};
+use super::super::solve::{Balancing, Goal, solve, solve_for};
+use super::super::space::{Machine, Size};
+use super::load::{goal, plan_for, unevenness};
+use super::quality::transfers;
+use super::{carry_out, cases, counts, node, on_disk, problems, settled};
+use fleet::{Fleet, GIB, Scenario};
+
+#[test]
+fn memory_and_load_end_near_the_mean_where_the_largest_shard_allows() {
+    for (scenario, seed) in
+        Scenario::ALL.into_iter().flat_map(|it| (0..quick_or_full(2, 10)).map(move |seed| (it, seed)))
+    {
+        let mut fleet = Fleet::of(scenario, seed);
+        let copied = fleet.settle(0);
+        for (resource, most) in [(Resource::Memory, 1_100), (Resource::Load, 1_200)] {
+            let (peak, bound) = (fleet.peak(resource), fleet.bound(resource));
+            assert!(
+                peak * 1_000 <= most * bound,
+                "{scenario:?}, seed {seed}: {resource:?} is at {peak}, and the bound is {bound}"
+            );
+        }
+        assert_eq!(copied == 0, scenario == Scenario::Plain, "{scenario:?}, seed {seed}");
+    }
+}
+
+/// The load of this cluster stays above the start threshold, and its counts stay unbalanced.
+#[test]
+fn noise_moves_nothing_in_a_cluster_that_cannot_be_balanced() {
+    let mut fleet = Fleet::of(Scenario::Tenants, 9);
+    fleet.settle(30);
+    let steps = fleet.steps;
+    assert!(fleet.peak(Resource::Load) > 1_500);
+    fleet.settle(quick_or_full(20, 300));
+    assert_eq!(fleet.steps, steps);
+}
+
+#[test]
+fn join_copies_little_more_than_the_new_nodes_share() {
+    let copied = |seed: u64| {
+        let mut fleet = Fleet::of(Scenario::Tenants, seed);
+        fleet.settle(0);
+        (0..3).for_each(|zone| fleet.add(zone, 64, 1_000));
+        fleet.settle(0) * 500 / fleet.stored()
+    };
+    let mut percents: Vec<u64> = (0..5).map(copied).collect();
+    percents.sort_unstable();
+    assert!((80..=130).contains(&percents[2]), "{percents:?}");
+}
+
+/// Explicit capacities make the shares equal, so only shedding relieves the small nodes.
+#[test]
+fn node_over_its_watermark_sheds_to_ten_points_below_and_nothing_returns() {
+    let mut fleet = Fleet::new(&[(32, 1_001), (128, 1_000)]);
+    fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);
+    assert_eq!(fleet.percent(0), 96);
+    assert_eq!(fleet.plan().steps[0].why, Why::ShedMemory);
+    assert_eq!(fleet.settle(0), 3 * 3 * (5 * GIB / 2));
+    assert_eq!([0, 1].map(|node| fleet.percent(node)), [73, 30]);
+    assert_eq!(fleet.plan_for_operator().steps, []);
+}
+
+#[test]
+fn nothing_is_shed_to_a_node_that_would_lack_its_margin() {
+    let mut fleet = Fleet::new(&[(32, 1_001), (41, 1_000)]);
+    fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);
+    assert_eq!([0, 1].map(|node| fleet.percent(node)), [96, 75]);
+    assert_eq!(fleet.plan_for_operator().steps, []);
+}
+
+/// Each remaining node must end at 83% of its memory, which is within the margin.
+#[test]
+fn rebuilds_that_use_up_the_margins_are_still_spread_evenly() {
+    let mut fleet = Fleet::new(&[(128, 1_000); 17]);
+    fleet.create(204, |_| (5_950 * GIB / 1_024, 0, 0), &[]);
+    fleet.problem.nodes[..17].iter_mut().for_each(|node| node.usage = NodeUse::Draining);
+    fleet.settle(0);
+    assert_eq!(counts(&fleet.problem)[17..], [18; 34]);
+}
+
+#[test]
+fn idle_collection_does_not_gather_on_one_node() {
+    let mut fleet = Fleet::new(&[(64, 1_000); 4]);
+    fleet.create(8, |_| (GIB, 0, 0), &[]);
+    fleet.create(3, |_| (30 * GIB, 0, 0), &[]);
+    fleet.settle(0);
+    let held = |node| {
+        fleet.problem.shards[..8]
+            .iter()
+            .filter(|spec| spec.copies.iter().any(|copy| copy.node == node))
+            .count()
+    };
+    assert_eq!((0..12).map(held).max(), Some(4));
+}
+
+#[test]
+fn equal_shards_get_the_plans_that_counts_alone_would() {
+    for (shards, nodes) in [(12, 4), (48, 9), (96, 6), (500, 12)] {
+        for change in 0..3 {
+            let mut problem = settled(shards, (0..nodes).map(|place| node(1_000, place % 4)).collect());
+            problem.shards.iter_mut().for_each(|spec| spec.size = on_disk(8 * GIB));
+            match change {
+                0 => problem.nodes.push(node(1_000, 0)),
+                1 => problem.nodes[0].usage = NodeUse::Draining,
+                _ => problem.nodes[1].weight = 2_000,
+            }
+            let goal = Goal { is_complete: true, doubt_of_counts: Doubt::None, ..goal(None) };
+            let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
+            assert_eq!(
+                solution.steps,
+                solve(&problem, Some(Balancing::FULL)).steps,
+                "{shards} shards, change {change}"
+            );
+        }
+    }
+}
+
+/// The counts stay as they are while the data shrinks to half of the floor.
+#[test]
+fn counts_return_only_well_below_the_floor() {
+    let mut problem = settled(12, vec![node(1_000, 0); 4]);
+    let is_large = |spec: &super::ShardSpec| spec.copies.iter().all(|copy| copy.node != 3);
+    let large: Vec<bool> = problem.shards.iter().map(is_large).collect();
+    let resize = |problem: &mut super::Problem, unit: u64| {
+        problem
+            .shards
+            .iter_mut()
+            .zip(&large)
+            .for_each(|(spec, is)| spec.size = on_disk(if *is { 30 * unit } else { unit }));
+    };
+    resize(&mut problem, GIB / 64);
+    for _ in 0..4 {
+        let solution = plan_for(&problem, &goal(None));
+        carry_out(&mut problem, &solution);
+    }
+    assert_ne!(counts(&problem), [9; 4]);
+    let moves =
+        |problem: &super::Problem| transfers(&solve_for(problem, Some(Balancing::FULL), Some(&goal(None))));
+    resize(&mut problem, GIB / 128);
+    assert_eq!(moves(&problem), 0);
+    resize(&mut problem, GIB / 256);
+    assert!(moves(&problem) > 0);
+}
+
+proptest! {
+    #![proptest_config(cases(192))]
+
+    /// `carry_out` checks the placement rules after each step.
+    #[test]
+    fn plans_keep_the_rules_never_raise_the_objective_and_end(
+        mut problem in problems(),
+        draws in prop::collection::vec((0_u64..2_000_000, 0_u64..500_000, 28_u32..36, 1_u64..4), 60),
+        memories in prop::collection::vec(8_u64..512, 14),
+        is_operator in any::<bool>(),
+    ) {
+        for (spec, draw) in problem.shards.iter_mut().zip(&draws) {
+            spec.copies.iter_mut().for_each(|copy| copy.in_sync = true);
+            spec.usage = if problem.nodes[spec.copies[0].node].usage.is_up() { ShardUse::Open } else { ShardUse::Pinned };
+            spec.size = Size { memory: draw.3 << draw.2, ..on_disk((1 << draw.2) + draw.0) };
+        }
+        let of = |part: fn(&(u64, u64, u32, u64)) -> u64| draws.iter().map(part).collect();
+        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000 };
+        let machine = |gib: &u64| Machine { total: Size { memory: gib * GIB, ..Size::default() }, ..Machine::default() };
+        let machines: Vec<Machine> = memories[..problem.nodes.len()].iter().map(machine).collect();
+        let goal = Goal { machines: &machines, is_complete: is_operator, doubt_of_counts: Doubt::None, ..goal(Some(&loads)) };
+        for round in 0.. {
+            prop_assert!(round < 64, "it does not come to rest");
+            let solution = if is_operator { solve_for(&problem, Some(Balancing::FULL), Some(&goal)) } else { plan_for(&problem, &goal) };
+            let is_balancing = |why: Why| !why.is_forced();
+            let is_large = solution.objective.as_ref().is_some_and(|it| it.mean_bytes >= GIB / 2);
+            let before = unevenness(&problem, &goal);
+            carry_out(&mut problem, &solution);
+            if is_large && solution.steps.iter().all(|step| is_balancing(step.why)) {
+                prop_assert!(unevenness(&problem, &goal) <= before, "{:?}", solution.steps);
+            }
+            if solution.steps.is_empty() {
+                break;
+            }
+        }
+    }
+}
