@@ -4,8 +4,8 @@
 //! In each round, every node sends a heartbeat and its reports, and then the leader decides. Rounds are a second apart
 //! while the log grows, and [`IDLE_STEP_MS`] otherwise. Heartbeats come first, so no lease ends during a long step.
 //!
-//! Caveats: a transfer takes a few rounds whatever its size, and a split needs no extra space. An idle round has one sample
-//! of each rate, so the leader's averages smooth noise less than with a heartbeat every second. The nodes don't time
+//! Caveats: a transfer takes a few rounds whatever its size, and a split needs no extra space. An idle round's heartbeat
+//! stands for those of the 10 s that the leader counts it for, and reports their mean. The nodes don't time
 //! their searches, so load is counted in requests.
 
 mod data_node;
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use rand::rngs::StdRng;
 use ruvector_cluster::coordinator::plan_split_steps;
 use ruvector_cluster::leader_view::{LeaderView, Now};
+use ruvector_cluster::load::SHORT_MS;
 use ruvector_cluster::metadata::{Answer, Change, Command, Metadata, Register, Rejection, Settings};
 use ruvector_cluster::unstable::{self, Lane, LogEntry, Op, apply_log_entry, decide};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId, Thousandths};
@@ -66,6 +67,8 @@ pub(crate) struct Simulation {
     /// In the order of `collections`.
     collection_ids: Vec<CollectionId>,
     log_index: u64,
+    /// The number of heartbeats that one of this round stands for.
+    heartbeats: u32,
     /// The time of the last log entry or change of leader.
     active_ms: u64,
 }
@@ -84,6 +87,7 @@ impl Simulation {
             tally: Tally::default(),
             collection_ids: Vec::new(),
             log_index: 0,
+            heartbeats: 1,
             active_ms: 0,
         };
         let settings = Settings {
@@ -191,6 +195,7 @@ impl Simulation {
     pub(crate) fn round(&mut self) -> u64 {
         let step_ms = if self.now_ms - self.active_ms < BUSY_MS { HEARTBEAT_MS } else { IDLE_STEP_MS };
         self.now_ms += step_ms;
+        self.heartbeats = (step_ms.min(SHORT_MS) / HEARTBEAT_MS) as u32;
         for number in 0..self.nodes.len() {
             self.run_node(number);
         }

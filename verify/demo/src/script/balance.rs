@@ -90,7 +90,9 @@ impl Demo<'_> {
                 write::<Plan>(&self.control, Method::POST, "/v1/rebalance", &json!({})).await?.moves.len();
             self.wait_until_settled(6).await?;
             let after = self.measure_load().await?;
-            if after.factor <= BALANCED_FACTOR {
+            // The coordinator balances time, in which a search outweighs many reads.
+            let hotspots: Hotspots = get(&self.control, "/v1/hotspots").await?;
+            if after.factor <= BALANCED_FACTOR || hotspots.nodes.is_empty() {
                 break after;
             }
             ensure!(

@@ -86,10 +86,13 @@ impl Simulation {
     }
 
     fn heartbeat(&mut self, number: usize) -> FullHeartbeat {
-        let Self { metadata, nodes, collections, collection_ids, shards, noise, .. } = self;
+        let Self { metadata, nodes, collections, collection_ids, shards, noise, heartbeats, .. } = self;
         let node = &mut nodes[number];
         let mut noisy = |value: f64, error: f64| match noise.as_mut() {
-            Some(rng) => value * rng.random_range(1.0 - error..1.0 + error),
+            Some(rng) => {
+                value * (0..*heartbeats).map(|_| rng.random_range(1.0 - error..1.0 + error)).sum::<f64>()
+                    / f64::from(*heartbeats)
+            }
             None => value,
         };
         let (mut memory_bytes, mut disk_bytes) = (BASE_MEMORY_BYTES, node.machine.other_files_bytes);
