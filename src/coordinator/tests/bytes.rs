@@ -78,6 +78,8 @@ fn bytes_are_balanced_to_the_stop_threshold() {
         println!("{before} -> {} by {} moves", fullest(&world), asked.len());
         assert!(fullest(&world) <= 1_050, "{before} to {}", fullest(&world));
         assert!(asked[0].reason.contains("bytes"), "{asked:?}");
+        let is_expected = |reason: &str| reason.contains("bytes") || reason == "copies are unbalanced";
+        assert!(asked.iter().all(|asked| is_expected(&asked.reason)), "{asked:?}");
         assert!(asked.len() <= 64, "{} transfers", asked.len());
         world.assert_whole();
         world.decided.clear();

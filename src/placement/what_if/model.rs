@@ -168,15 +168,16 @@ impl<'a> Model<'a> {
     /// Plans and applies steps until there are no more.
     pub(super) fn settle(&mut self, is_late: &dyn Fn() -> bool) -> Outcome {
         let (view, mut outcome) = (self.source.leader_view, Outcome::default());
-        let (mut levelling, mut begun) =
+        let (mut is_balancing, mut begun) =
             (view.levelling, Pending { bytes: view.load_watch.levels_bytes(), load: false });
         let mut resting = BTreeSet::new();
         for _ in 0..MAX_ROUNDS {
             self.update_space();
             let was_load_begun = begun.load;
-            let Solution { steps, assigned, unplaced, pending, .. } = self.solve(levelling, begun, &resting);
+            let Solution { steps, assigned, unplaced, pending, .. } =
+                self.solve(is_balancing, begun, &resting);
             let is_idle = steps.is_empty() && assigned.is_empty();
-            levelling = steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_resources());
+            is_balancing = steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_resources());
             begun = pending.unwrap_or(begun);
             begun.bytes |= steps.iter().any(|step| step.why.is_for_bytes());
             (outcome.unplaced, outcome.is_complete) =
@@ -215,7 +216,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    fn solve(&self, levelling: bool, begun: Pending, resting: &BTreeSet<usize>) -> Solution {
+    fn solve(&self, is_balancing: bool, begun: Pending, resting: &BTreeSet<usize>) -> Solution {
         let policy = RebalancePolicy { enabled: true, ..self.source.policy.clone() };
         let names: Vec<NodeId> = self.nodes.iter().map(|node| node.id.clone()).collect();
         let joined_ms =
@@ -228,7 +229,7 @@ impl<'a> Model<'a> {
             return solve_by_orders(&self.problem, &orders);
         }
         let options = PlanOptions {
-            purpose: Purpose::Automatic { levelling, levelling_bytes: begun.bytes },
+            purpose: Purpose::Automatic { levelling: is_balancing, levelling_bytes: begun.bytes },
             load: if begun.load { LoadMoves::Settled } else { LoadMoves::Watched },
             ..PlanOptions::for_operator(self.source.now_ms, &policy)
         };
