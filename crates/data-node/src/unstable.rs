@@ -54,9 +54,13 @@ pub fn with_collections(agent: Agent, host: Arc<dyn CollectionHost>) -> Agent {
     agent.with_collections(Some(host))
 }
 
-/// Ends the tasks of `shards`. Does nothing, and returns false, while one of them is assigned or being split.
-pub async fn remove_copies<N: NodeStore>(copies: &Copies<N>, shards: &BTreeSet<ShardId>) -> bool {
-    copies.remove(shards).await.is_some()
+/// Ends the tasks of `shards`, and returns their stores, which may still have actions to execute. Does nothing, and returns `None`,
+/// while one of them is assigned or being split.
+pub async fn remove_copies<N: NodeStore>(
+    copies: &Copies<N>,
+    shards: &BTreeSet<ShardId>,
+) -> Option<Vec<Arc<N::Copy>>> {
+    copies.remove(shards).await
 }
 
 /// Makes `node` log the searches that take `threshold_ms` or longer.

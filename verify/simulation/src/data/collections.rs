@@ -62,7 +62,8 @@ impl CollectionHost for Collections {
         for (id, StoredCollection { shards, .. }) in known {
             let is_leaving =
                 !assigned.contains(&id) && (purged.contains(&id) || !self.disk.holds_any(&shards));
-            if is_leaving && remove_copies(&self.shards, &shards).await {
+            if is_leaving && let Some(copies) = remove_copies(&self.shards, &shards).await {
+                copies.iter().for_each(|copy| copy.discard());
                 self.known().remove(&id);
                 self.disk.delete_collection(id);
             }

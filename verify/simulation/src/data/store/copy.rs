@@ -1,6 +1,7 @@
 //! Implements the client library's storage traits on the simulated disk, for one process.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
@@ -11,7 +12,7 @@ use ruvector_cluster_data_node::copies::{
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::cutting::has_key;
 use ruvector_cluster_data_node::replica::memory::MemoryStore;
-use ruvector_cluster_data_node::replica::store::{StoreAction, StoreError, StoreState};
+use ruvector_cluster_data_node::replica::store::{StoreAction, StoreError, StoreResult, StoreState};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::unstable::{CutRule, PartitionStore, Partitioning};
 use ruvector_cluster_protocol::hashing::{Cuts, PartitionHash, Separator};
@@ -36,6 +37,7 @@ pub(crate) struct DiskCopy {
     life: Life,
     shard: ShardId,
     cuts_of_new_copy: Mutex<Cuts>,
+    is_discarded: AtomicBool,
 }
 
 impl OpenDisk {
@@ -55,7 +57,13 @@ impl NodeStore for OpenDisk {
     }
 
     async fn open(&self, shard: ShardId) -> Result<DiskCopy, HostError> {
-        Ok(DiskCopy { disk: self.disk.clone(), life: self.life, shard, cuts_of_new_copy: Mutex::default() })
+        Ok(DiskCopy {
+            disk: self.disk.clone(),
+            life: self.life,
+            shard,
+            cuts_of_new_copy: Mutex::default(),
+            is_discarded: AtomicBool::new(false),
+        })
     }
 
     fn generation(&self) -> u64 {
@@ -131,6 +139,15 @@ impl PartitionStore<DiskCopy> for OpenDisk {
 }
 
 impl DiskCopy {
+    /// Fails the actions in flight and all later ones, so that none brings back a copy of a deleted collection.
+    pub(crate) fn discard(&self) {
+        self.is_discarded.store(true, Ordering::Relaxed);
+    }
+
+    fn is_discarded(&self) -> bool {
+        self.is_discarded.load(Ordering::Relaxed)
+    }
+
     /// Returns the last write of `key`, or `None` if there is no readable copy, or a cut has given the key to another shard.
     pub(crate) async fn read(&self, key: &Key) -> Option<Write> {
         // Split the read's latency between before and after the moment of the read.
@@ -153,15 +170,18 @@ impl CopyStore for DiskCopy {
     /// Executes as many actions as share one sync.
     async fn carry_out(&self, mut actions: Vec<StoreAction>) -> Carried {
         let left = actions.split_off(group_of(&actions));
-        if !self.disk.begin(self.life, self.shard, &actions) {
+        if !self.is_discarded() && !self.disk.begin(self.life, self.shard, &actions) {
             actions.extend(left);
             return Carried { results: Vec::new(), left: actions };
         }
-        if let Some(slot) = self.disk.state().copies.get_mut(&self.shard) {
+        if let Some(slot) = self.disk.state().copies.get_mut(&self.shard).filter(|_| !self.is_discarded()) {
             slot.cuts_of_new_copy =
                 self.cuts_of_new_copy.lock().unwrap_or_else(PoisonError::into_inner).clone();
         }
         tokio::time::sleep(self.disk.sync_time()).await;
+        if self.is_discarded() {
+            return Carried { results: vec![StoreResult::Failed; actions.len()], left };
+        }
         match self.disk.finish(self.life, self.shard) {
             Some(results) => Carried { results, left },
             // The process has ended, so the call never returns.
@@ -188,5 +208,26 @@ impl CopyStore for DiskCopy {
 
     fn set_cuts_of_new_copy(&self, cuts: Cuts) {
         *self.cuts_of_new_copy.lock().unwrap_or_else(PoisonError::into_inner) = cuts;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ruvector_cluster_witness::SharedRng;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn purge_fails_the_actions_in_flight_and_later_ones() {
+        let disk = DataDisk::new(SharedRng::new(1));
+        let copy = OpenDisk::new(disk.clone()).open(ShardId(3)).await.unwrap();
+        let purge = async {
+            copy.discard();
+            disk.state().copies.clear();
+        };
+        let (in_flight, ()) = tokio::join!(biased; copy.carry_out(vec![StoreAction::Create]), purge);
+        assert_eq!(in_flight.results, [StoreResult::Failed]);
+        assert_eq!(copy.carry_out(vec![StoreAction::Create]).await.results, [StoreResult::Failed]);
+        assert_eq!(disk.shards(), []);
     }
 }
