@@ -146,6 +146,11 @@ impl Force<'_, '_> {
 
     /// Chooses a target among the nodes that the plan avoids.
     fn last_resort(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
+        self.retried_or(&self.layout.problem.last_resort, leaving)
+    }
+
+    /// Chooses a target among `impaired`, and the nodes whose only flaw is that transfers of this shard to them have failed.
+    fn retried_or(&self, impaired: &[NodeIndex], leaving: Option<NodeIndex>) -> Option<NodeIndex> {
         let (layout, shard) = (&*self.layout, self.shard);
         let may_replace = |from: NodeIndex, to: NodeIndex| {
             layout.may_inherit(shard, from, to)
@@ -162,12 +167,7 @@ impl Force<'_, '_> {
         };
         let failed =
             layout.problem.failed_targets.range((shard, 0)..(shard + 1, 0)).map(|((_, node), _)| *node);
-        let avoided = layout
-            .problem
-            .last_resort
-            .iter()
-            .copied()
-            .chain(failed.filter(|node| layout.accepts(shard, *node)));
+        let avoided = impaired.iter().copied().chain(failed.filter(|node| layout.accepts(shard, *node)));
         let failures = |node: NodeIndex| layout.problem.failed_targets.get(&(shard, node));
         avoided.filter(fits).min_by_key(|node| (failures(*node), load(layout, *node), *node))
     }
@@ -366,7 +366,10 @@ impl Force<'_, '_> {
                     self.candidates.best_target(self.layout, self.shard, Some(*from), Counting::Staying);
                 target.map(|to| (*from, to))
             };
-            let Some((from, to)) = crowd.iter().find_map(to) else {
+            // A working copy is better than a wider spread with an impaired one.
+            let retried = |from: &NodeIndex| Some((*from, self.retried_or(&[], Some(*from))?));
+            let Some((from, to)) = crowd.iter().find_map(to).or_else(|| crowd.iter().find_map(retried))
+            else {
                 return Some(self.why_not(crowd.first().copied()));
             };
             self.relocate(from, to);

@@ -258,3 +258,17 @@ fn node_takes_a_copy_after_its_idle_copy_is_removed() {
     carry_out(&mut problem, &second);
     assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
 }
+
+#[test]
+fn copies_are_spread_to_a_failed_target_only_if_there_is_no_other() {
+    let mut problem = super::fresh(1, [0, 0, 1, 2, 2].map(|rack| node(1_000, rack)).to_vec());
+    let copies = [0, 1, 2].map(|node| Copy { node, in_sync: true }).into_iter().collect();
+    problem.shards[0] = ShardSpec { usage: ShardUse::Open, has_primary: true, copies, ..super::unassigned() };
+    let moves =
+        |problem: &Problem| solve(problem, None).steps.iter().map(|step| step.action).collect::<Vec<_>>();
+    problem.failed_targets.insert((0, 3), 2);
+    assert_eq!(moves(&problem), [Action::Move { from: 1, to: 4 }]);
+
+    (problem.nodes[4].usage, problem.last_resort) = (NodeUse::Full, vec![4]);
+    assert_eq!(moves(&problem), [Action::Move { from: 1, to: 3 }]);
+}
