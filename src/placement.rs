@@ -59,6 +59,7 @@ mod shares;
 mod shed;
 mod solve;
 mod space;
+mod steer;
 mod steps;
 mod what_if;
 

@@ -33,7 +33,7 @@ pub(crate) fn safety(layout: &Layout<'_>, shard: usize) -> usize {
     working.checked_sub(layout.problem.factor(shard)).map_or(working, |surplus| COMPLETE + surplus)
 }
 
-/// Restores the rules, starting with the shards that are most at risk.
+/// Restores the rules, starting with the shards that are most at risk. Among those, large ones go first, while there is room.
 pub(crate) fn force(layout: &mut Layout<'_>) -> Unplaced {
     let wrong = (0..layout.problem.shards.len()).filter(|shard| is_wrong(layout, *shard)).collect();
     force_these(layout, wrong)
@@ -42,7 +42,10 @@ pub(crate) fn force(layout: &mut Layout<'_>) -> Unplaced {
 /// Like `force`, for the given shards only.
 pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Unplaced {
     let mut unplaced = Vec::new();
-    shards.sort_by_cached_key(|shard| (safety(layout, *shard), layout.scope_of(*shard), *shard));
+    shards.sort_by_cached_key(|shard| {
+        let magnitude = layout.problem.shards[*shard].size.magnitude();
+        (safety(layout, *shard), std::cmp::Reverse(magnitude), layout.scope_of(*shard), *shard)
+    });
     let (specs, outer) = (&layout.problem.shards, layout.scope);
     for run in shards.chunk_by(|one, next| specs[*one].collection == specs[*next].collection) {
         layout.scope = layout.scope_of(run[0]);

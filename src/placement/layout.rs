@@ -74,6 +74,7 @@ pub(crate) struct Layout<'a> {
     /// Set by [`Layout::measure`].
     pub(crate) objective: Option<Objective>,
     guard: Option<Guard>,
+    bulky_bytes: Option<u64>,
     /// Set while first copies are balanced, so that no other shard is changed.
     pub(crate) only_new_move: bool,
     /// Rises with every change.
@@ -99,6 +100,7 @@ impl<'a> Layout<'a> {
             space: problem.nodes.iter().map(|node| node.space).collect(),
             objective: None,
             guard: None,
+            bulky_bytes: None,
             only_new_move: false,
             changes: 0,
             is_touched: vec![false; problem.shards.len()],

@@ -1,12 +1,11 @@
-//! Collects the shards' load from the leader's averages (`load.rs`), and the shards that have moved too recently to be balanced.
+//! Collects the shards' load from the leader's averages (`load.rs`), and what has moved recently.
 
-use std::collections::BTreeSet;
-
-use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::Phase;
 
 use super::build::{Built, place_of};
 use super::objective::Loads;
+use super::problem::Why;
+use super::solve::Recent;
 use crate::leader_view::LeaderView;
 use crate::load::READ_US;
 use crate::metadata::Metadata;
@@ -58,10 +57,19 @@ impl LoadUnit {
     }
 }
 
-/// Returns the indexes of the shards whose last migration ended less than [`COOL_DOWN_MS`] ago.
-pub(super) fn resting(metadata: &Metadata, shards: &[ShardId], now_ms: u64) -> BTreeSet<usize> {
-    let done = metadata.migrations().filter(|row| row.phase == Phase::Done);
-    let recent =
-        done.filter(|row| now_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS));
-    recent.filter_map(|row| place_of(shards, row.shard)).collect()
+/// Collects the migrations that are in flight, or were done less than [`COOL_DOWN_MS`] ago.
+pub(super) fn recent(metadata: &Metadata, built: &Built, now_ms: u64) -> Recent {
+    let mut recent = Recent::default();
+    for row in metadata.migrations() {
+        let rests = row.phase == Phase::Done
+            && now_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS);
+        if !rests && row.phase.is_ended() {
+            continue;
+        }
+        let Some(shard) = place_of(&built.shards, row.shard) else { continue };
+        recent.resting.extend(rests.then_some(shard));
+        let target = row.to.as_ref().filter(|_| row.reason == Why::Balance.sentence());
+        recent.arrivals.extend(target.and_then(|to| Some((shard, built.nodes.binary_search(to).ok()?))));
+    }
+    recent
 }

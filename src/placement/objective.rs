@@ -244,6 +244,11 @@ impl Objective {
         self.ratio(node, resource, self.used[node][resource as usize])
     }
 
+    /// Returns the higher of the node's levels of memory and disk.
+    pub(crate) fn level_of_bytes(&self, node: NodeIndex) -> i64 {
+        self.level(node, Resource::Memory).max(self.level(node, Resource::Disk))
+    }
+
     /// Returns the level in thousandths.
     pub(crate) fn factor(&self, node: NodeIndex, resource: Resource) -> u64 {
         ((i128::from(self.level(node, resource)) * 1_000 + (1 << (PLACES - 1))) >> PLACES) as u64
@@ -280,6 +285,22 @@ impl Objective {
 
     pub(crate) fn sum(&self) -> i128 {
         self.nodes().map(|node| self.cost(node)).fold(0, i128::saturating_add)
+    }
+
+    /// Returns how much the squared distances of both nodes from their shares fall if `amount` moves between them.
+    #[inline]
+    pub(crate) fn approach(
+        &self,
+        (from, to): (NodeIndex, NodeIndex),
+        resource: Resource,
+        amount: i64,
+    ) -> i128 {
+        let square = |node: NodeIndex, change: i64| {
+            let level = self.ratio(node, resource, self.used[node][resource as usize] + change);
+            let distance = i128::from(level - (1 << PLACES));
+            distance * distance
+        };
+        square(from, 0) + square(to, 0) - square(from, -amount) - square(to, amount)
     }
 
     /// Returns how much each resource's part of the sum falls if `given` moves between the nodes, and `returned` the other way.

@@ -10,10 +10,10 @@ use super::build::{Built, Source};
 use super::describe::Describer;
 use super::hashed::Orders;
 use super::layout::Layout;
-use super::loads::{LoadUnit, resting};
+use super::loads::{LoadUnit, recent};
 use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective};
 use super::problem::{Action, Problem, Step, Tolerance, Why};
-use super::solve::{Balancing, Goal, Solution, Stage, solve_by_orders, solve_for};
+use super::solve::{Balancing, Goal, Recent, Solution, Stage, solve_by_orders, solve_for};
 use super::space::Machine;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
@@ -96,7 +96,7 @@ impl PlanOptions {
         &self,
         metadata: &Metadata,
         policy: &RebalancePolicy,
-        (machines, loads, resting): (&'a [Machine], Option<&'a Loads>, &'a BTreeSet<usize>),
+        (machines, loads, recent): (&'a [Machine], Option<&'a Loads>, &'a Recent),
     ) -> Goal<'a> {
         let bytes = match (self.purpose, self.load) {
             (_, LoadMoves::All) | (Purpose::Automatic { levelling_bytes: true, .. }, _) => Stage::Begun,
@@ -107,7 +107,7 @@ impl PlanOptions {
         Goal {
             machines,
             loads,
-            resting,
+            recent,
             start: policy.start_imbalance.0.max(1_000),
             stop: policy.stop_imbalance.min(policy.start_imbalance).0.max(1_000),
             hot_factor: policy.hot_factor.0,
@@ -215,11 +215,11 @@ impl Solved {
             Orders::of(&built.problem, &built.nodes, &joined_ms, &built.shards, options.strategy)
         });
         let loads = LoadUnit::of(metadata, leader_view).loads(&built, leader_view);
-        let resting = match options.load {
-            LoadMoves::Watched | LoadMoves::Settled => resting(metadata, &built.shards, options.now_ms),
-            LoadMoves::All => BTreeSet::new(),
+        let recent = match options.load {
+            LoadMoves::Watched | LoadMoves::Settled => recent(metadata, &built, options.now_ms),
+            LoadMoves::All => Recent::default(),
         };
-        let mut goal = options.goal(metadata, policy, (&built.machines, loads.as_ref(), &resting));
+        let mut goal = options.goal(metadata, policy, (&built.machines, loads.as_ref(), &recent));
         // An unknown size could be anything. A node over its watermark can't wait for that.
         if !built.are_sizes_known {
             goal.bytes = Stage::Off;
@@ -231,7 +231,15 @@ impl Solved {
         let is_large = |objective: &Objective| objective.mean_bytes >= FLOOR_BYTES / 2;
         let puts_resources_first =
             goal.may_unbalance_counts && solution.objective.as_ref().is_some_and(is_large);
-        Self { built, solution, balancing, loads, resting, puts_resources_first, before: None }
+        Self {
+            built,
+            solution,
+            balancing,
+            loads,
+            resting: recent.resting,
+            puts_resources_first,
+            before: None,
+        }
     }
 
     /// Adds what the nodes use once the migrations in flight have ended.

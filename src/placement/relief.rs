@@ -35,14 +35,20 @@ const DETOURS_PER_NODE: usize = 12;
 const MAX_DETOURS: usize = 256;
 
 /// A transfer must gain its bytes over the source's share, divided by this.
-const TRANSFER_PART: i128 = 25;
+const TRANSFER_PART: i128 = 20;
 /// A step must also gain its load over the source's share, divided by this.
 const LOAD_PART: i128 = 200;
 /// And it must gain 2^-30, which exceeds the errors of rounding.
-const LEAST_GAIN: i128 = 1 << 18;
+pub(crate) const LEAST_GAIN: i128 = 1 << 18;
 /// Where the disks don't count, steps have fixed costs instead: 2^-13, and 2^-10.
 const SMALL_HAND_OVER_COST: i128 = 1 << 35;
 const SMALL_TRANSFER_COST: i128 = 1 << 38;
+
+/// A transfer gains at most this much of the load that it moves, which is the objective's slope at 1.125 times a share. A node whose
+/// one hot shard keeps it far above that would otherwise give all its other copies away, for little.
+const MAX_LOAD_GAIN_PERCENT: i128 = 40;
+/// A transfer for load waits for handovers that will gain its worth, divided by this.
+const AWAITED_PART: i128 = 8;
 
 /// A hot shard moves before its neighbours only if that gains more than this many times as much, since it disturbs more requests.
 const HOT_WORTH: i128 = 4;
@@ -55,9 +61,10 @@ pub(crate) struct Search<'s> {
     /// Only nodes above this many thousandths of their share are relieved.
     pub(crate) above: u64,
     pub(crate) doubt: Doubt,
-    /// If set, the search only chooses the transfers that the plan needs anyway. It redirects fresh copies, and moves others to
-    /// the nodes that are marked here.
-    pub(crate) receivers: Option<&'s [bool]>,
+    /// False if it makes only handovers.
+    pub(crate) may_transfer: bool,
+    /// Whether it also tries the shards that only a later plan may change.
+    pub(crate) looks_ahead: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +117,7 @@ impl<'l, 'a> Relief<'l, 'a> {
         let (mut held, mut load) = (vec![(Vec::new(), false); problem.nodes.len()], 0);
         for (shard, (spec, copies)) in problem.shards.iter().zip(&layout.copies).enumerate() {
             load += i128::from(objective.of_copy(shard, true)[Resource::Load as usize]);
-            let rests = search.receivers.is_none() && goal.resting.contains(&shard);
-            if spec.usage == ShardUse::Open && spec.has_primary && !rests {
+            if spec.usage == ShardUse::Open && spec.has_primary {
                 copies.iter().for_each(|copy| held[copy.node].0.push(shard));
             }
         }
@@ -127,11 +133,19 @@ impl<'l, 'a> Relief<'l, 'a> {
         })
     }
 
+    /// Returns the number of the plan's steps for resources.
+    pub(crate) fn steps(&self) -> usize {
+        self.layout.for_resources.len()
+    }
+
     /// Makes changes until there are no more.
     pub(crate) fn run(&mut self, search: Search<'_>) {
+        self.detours_left = MAX_DETOURS;
         let mut is_closed = vec![false; self.held.len()];
-        let mut steps = self.layout.for_resources.len();
-        while let Some(changes) = self.next(search, &mut is_closed) {
+        let mut steps = self.steps();
+        while steps < MAX_STEPS
+            && let Some(changes) = self.next(search, &mut is_closed)
+        {
             steps += changes.iter().map(|rated| 1 + usize::from(rated.change.back.is_some())).sum::<usize>();
             if steps > MAX_STEPS {
                 return;
@@ -142,7 +156,7 @@ impl<'l, 'a> Relief<'l, 'a> {
                     Resource::Disk => Why::BalanceBytes,
                     Resource::Load => Why::BalanceLoad,
                 };
-                make(self.layout, change, Some(why).filter(|_| search.receivers.is_none()));
+                make(self.layout, change, why);
             }
             // The change may have made room for a node that had none.
             if is_closed.len() <= MAX_CLOSED {
@@ -153,6 +167,7 @@ impl<'l, 'a> Relief<'l, 'a> {
 
     /// Returns whether there is a change.
     pub(crate) fn finds(&mut self, search: Search<'_>) -> bool {
+        self.detours_left = MAX_DETOURS;
         self.next(search, &mut vec![false; self.held.len()]).is_some()
     }
 
@@ -164,11 +179,28 @@ impl<'l, 'a> Relief<'l, 'a> {
         sources.sort_unstable();
         sources.truncate(MAX_CLOSED.saturating_sub(is_closed.iter().filter(|is| **is).count()));
         sources.into_iter().find_map(|(_, from)| {
-            let direct = self.best_from(from, search, (0, None));
-            let changes = direct.map(|rated| vec![rated]).or_else(|| self.detour(from, search));
+            let changes =
+                self.relieve(from, search).filter(|changes| !self.awaits_hand_over(from, changes, search));
             is_closed[from] = changes.is_none();
             changes
         })
+    }
+
+    fn relieve(&mut self, from: NodeIndex, search: Search<'_>) -> Option<Vec<Rated>> {
+        self.best_from(from, search, (0, None)).map(|rated| vec![rated]).or_else(|| self.detour(from, search))
+    }
+
+    /// Whether `changes` transfer a copy for load, although handovers will gain a good part of that after their cool-down.
+    fn awaits_hand_over(&mut self, from: NodeIndex, changes: &[Rated], search: Search<'_>) -> bool {
+        let is_for_load =
+            |rated: &Rated| rated.change.means == Means::Move && rated.resource == Resource::Load;
+        let worth = |changes: &[Rated]| changes.iter().map(|rated| rated.worth).sum::<i128>();
+        let may_wait =
+            !search.looks_ahead && !self.goal.is_complete && self.layout.puts_resources_first(self.goal);
+        let later = Search { may_transfer: false, looks_ahead: true, ..search };
+        may_wait
+            && changes.iter().any(is_for_load)
+            && self.relieve(from, later).is_some_and(|later| worth(&later) * AWAITED_PART > worth(changes))
     }
 
     /// Returns a change that makes room on another node, and then the handover to that node.
@@ -209,7 +241,7 @@ impl<'l, 'a> Relief<'l, 'a> {
             this.sample(node, search).into_iter().filter(|shard| Some(*shard) != kept).collect::<Vec<usize>>()
         };
         let own = sample(self, from);
-        for means in [Means::HandOver, Means::Move].into_iter().skip(usize::from(!search.hands_over())) {
+        for means in search.means() {
             let targets = self.targets(from, &own, means, search);
             let alone = targets
                 .iter()
@@ -218,10 +250,10 @@ impl<'l, 'a> Relief<'l, 'a> {
                 return Some(best);
             }
             let mut exchanges = Vec::new();
-            for (to, given) in targets.iter().filter(|_| search.receivers.is_none()) {
+            for (to, given) in &targets {
                 // Few of the target's shards have a copy here, so a sample of them would miss those.
                 let theirs = if means == Means::Move { sample(self, *to) } else { own.clone() };
-                let returned = self.candidates((*to, from), &theirs, means, search);
+                let returned = self.candidates((*to, from), &theirs, means);
                 exchanges.extend(self.best((from, *to), means, (given, Some(&returned)), search, least));
             }
             if let Some(best) = best_of(exchanges.into_iter()) {
@@ -245,11 +277,10 @@ impl<'l, 'a> Relief<'l, 'a> {
                 )
             });
         }
+        let resting = &self.goal.recent.resting;
         let is_free = |shard: &usize| {
-            !layout.is_touched(*shard)
-                || (search.receivers.is_some()
-                    && layout.stands_on(*shard, node)
-                    && layout.is_fresh(*shard, node))
+            let is_waiting = layout.is_touched(*shard) || resting.contains(shard);
+            !is_waiting || (search.looks_ahead && layout.stands_on(*shard, node))
         };
         let (largest, rest) = held.split_at(held.len().min(MAX_COPIES / 3));
         let groups =
@@ -278,7 +309,7 @@ impl<'l, 'a> Relief<'l, 'a> {
         let resource = worst.filter(|_| means == Means::Move).unwrap_or(Resource::Load);
         nodes.sort_by_cached_key(|node| (objective.level(*node, resource), *node));
         nodes.dedup();
-        let with_given = nodes.into_iter().map(|to| (to, self.candidates((from, to), own, means, search)));
+        let with_given = nodes.into_iter().map(|to| (to, self.candidates((from, to), own, means)));
         with_given.filter(|(_, given)| !given.is_empty()).take(MAX_TARGETS).collect()
     }
 
@@ -288,19 +319,17 @@ impl<'l, 'a> Relief<'l, 'a> {
         (from, to): (NodeIndex, NodeIndex),
         shards: &[usize],
         means: Means,
-        search: Search<'_>,
     ) -> Vec<Candidate> {
         let layout = &*self.layout;
         let candidate = |shard: usize| {
             let objective = layout.objective.as_ref()?;
-            let (leads, is_fresh) = (layout.leads(shard, from), layout.is_fresh(shard, from));
+            let leads = layout.leads(shard, from);
             let amounts = match means {
                 Means::HandOver => {
                     let copy = layout.copies[shard].iter().find(|copy| leads && copy.node == to);
                     copy.filter(|copy| layout.may_lead(shard, copy)).map(|_| objective.of_role(shard))?
                 }
                 Means::Move => {
-                    let is_wanted = is_fresh || search.receivers.is_none_or(|receives| receives[to]);
                     // A copy that would overfill the target as much is too costly to move. Its neighbours move instead.
                     let level = |node| {
                         objective.ratio(
@@ -310,7 +339,7 @@ impl<'l, 'a> Relief<'l, 'a> {
                         )
                     };
                     let is_giant = level(to) >= level(from).max(ratio_of(self.goal.start));
-                    (is_wanted && !is_giant && may_move(layout, shard, from, to))
+                    (!is_giant && may_move(layout, shard, from, to))
                         .then(|| objective.of_copy(shard, leads))?
                 }
             };
@@ -322,7 +351,7 @@ impl<'l, 'a> Relief<'l, 'a> {
                 (None, Means::HandOver) => SMALL_HAND_OVER_COST,
                 (None, Means::Move) => SMALL_TRANSFER_COST,
             };
-            Some((shard, amounts, least + if is_fresh { 0 } else { cost }))
+            Some((shard, amounts, least + cost))
         };
         shards.iter().copied().filter_map(candidate).collect()
     }
@@ -337,41 +366,62 @@ impl<'l, 'a> Relief<'l, 'a> {
         least: i128,
     ) -> Option<Rated> {
         let objective = self.layout.objective.as_ref()?;
+        let is_costly = means == Means::Move && self.layout.puts_resources_first(self.goal);
         let mut best: Option<Rated> = None;
         for (shard, amounts, cost) in given.iter().copied() {
             let is_hot = i128::from(objective.of_copy(shard, true)[Resource::Load as usize]) > self.hot_from;
             for (back, other, its_cost) in returned.unwrap_or(&[(0, [0; 3], 0)]).iter().copied() {
-                let gains = objective.gains((from, to), (amounts, other), search.doubt);
+                let mut gains = objective.gains((from, to), (amounts, other), search.doubt);
+                if is_costly {
+                    let load = Resource::Load as usize;
+                    let moved = objective.ratio(from, Resource::Load, (amounts[load] - other[load]).abs());
+                    gains[load] = gains[load].min(as_gain(moved) * MAX_LOAD_GAIN_PERCENT / 100);
+                }
                 let wanted: i128 = search.resources.iter().map(|resource| gains[*resource as usize]).sum();
                 let worth = wanted.min(gains.iter().sum()) - cost - its_cost;
                 let rank = if is_hot { worth / HOT_WORTH } else { worth };
                 let change = Change { means, shard, from, to, back: returned.map(|_| back) };
-                if worth > least && best.is_none_or(|best| rank > best.rank) && self.allows(change) {
+                if worth > least
+                    && best.is_none_or(|best| rank > best.rank)
+                    && change.is_allowed(self.layout, self.goal, &self.limits)
+                {
                     let most =
                         search.resources.iter().copied().max_by_key(|resource| gains[*resource as usize]);
-                    best = most.map(|resource| Rated { change, worth, rank, resource });
+                    // The handover of a detour gains nothing by itself.
+                    let resource = most.filter(|_| means == Means::Move).unwrap_or(Resource::Load);
+                    best = Some(Rated { change, worth, rank, resource });
                 }
             }
         }
         best
     }
+}
 
-    fn allows(&self, change: Change) -> bool {
-        let layout = &*self.layout;
+impl Change {
+    /// Whether both nodes keep their margins, and the counts stay within `limits`.
+    pub(crate) fn is_allowed(self, layout: &Layout<'_>, goal: &Goal<'_>, limits: &CountLimits) -> bool {
         let size = |shard: usize| layout.problem.shards[shard].size;
-        let (given, returned) = (size(change.shard), change.back.map(size).unwrap_or_default());
-        let has_margins = layout.keeps_margin(self.goal, change.to, given.beyond(returned))
-            && layout.keeps_margin(self.goal, change.from, returned.beyond(given));
-        (change.means == Means::HandOver || has_margins) && self.limits.allow(layout, change)
+        let (given, returned) = (size(self.shard), self.back.map(size).unwrap_or_default());
+        let has_margins = layout.keeps_margin(goal, self.to, given.beyond(returned))
+            && layout.keeps_margin(goal, self.from, returned.beyond(given));
+        (self.means == Means::HandOver || has_margins) && limits.allow(layout, self)
     }
 }
 
 impl Search<'_> {
     fn hands_over(&self) -> bool {
-        self.receivers.is_none() && self.resources.contains(&Resource::Load)
+        self.resources.contains(&Resource::Load)
     }
 
-    pub(crate) fn has_source(&self, objective: &Objective) -> bool {
+    /// Returns what it may use, the cheaper first.
+    fn means(&self) -> impl Iterator<Item = Means> + use<> {
+        self.hands_over()
+            .then_some(Means::HandOver)
+            .into_iter()
+            .chain(self.may_transfer.then_some(Means::Move))
+    }
+
+    fn has_source(&self, objective: &Objective) -> bool {
         objective.nodes().any(|node| self.is_above(objective, node))
     }
 
@@ -394,7 +444,7 @@ pub(crate) fn may_move(layout: &Layout<'_>, shard: usize, from: NodeIndex, to: N
 
 /// Applies a change, and records `why` for its steps. An exchange is later recognized as two adjacent steps in opposite
 /// directions. So after a single step, an exchange between the same nodes starts with the half that has the same direction.
-pub(crate) fn make(layout: &mut Layout<'_>, change: Change, why: Option<Why>) {
+pub(crate) fn make(layout: &mut Layout<'_>, change: Change, why: Why) {
     let Change { means, shard, from, to, back } = change;
     let (there, back) = (Some((shard, from, to)), back.map(|shard| (shard, to, from)));
     let is_misleading = layout.went_alone == Some((to, from));
@@ -404,6 +454,6 @@ pub(crate) fn make(layout: &mut Layout<'_>, change: Change, why: Option<Why>) {
             Means::HandOver => layout.promote(shard, to),
             Means::Move => layout.relocate(shard, from, to),
         }
-        layout.for_resources.extend(why.map(|why| (shard, why)));
+        layout.for_resources.push((shard, why));
     }
 }

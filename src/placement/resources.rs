@@ -72,8 +72,8 @@ pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMa
     let (policy, now_ms) = (metadata.policy(), metadata.log_time_ms());
     let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
     let mut layout = Layout::new(&built.problem);
-    let (options, resting) = (PlanOptions::for_operator(now_ms, policy), Default::default());
-    let goal = options.goal(metadata, policy, (&built.machines, None, &resting));
+    let (options, recent) = (PlanOptions::for_operator(now_ms, policy), Default::default());
+    let goal = options.goal(metadata, policy, (&built.machines, None, &recent));
     if policy.strategy == Strategy::Balanced {
         layout.measure(&goal);
         shed(&mut layout, &Goal { shedding: Stage::Watched, ..goal });

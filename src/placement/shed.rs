@@ -46,7 +46,7 @@ pub(crate) fn shed(layout: &mut Layout<'_>, goal: &Goal<'_>) {
                 break;
             };
             let why = if excess.memory > 0 { Why::ShedMemory } else { Why::ShedDisk };
-            make(layout, Change { means: Means::Move, shard, from, to, back: None }, Some(why));
+            make(layout, Change { means: Means::Move, shard, from, to, back: None }, why);
             left[from] = left[from].after_removing(layout.problem.shards[shard].size);
         }
     }
@@ -73,7 +73,7 @@ fn next(
     let targets: Vec<NodeIndex> = (0..layout.problem.nodes.len()).filter(has_room).collect();
     shards.sort_by_cached_key(|shard| {
         (
-            goal.resting.contains(shard),
+            goal.recent.resting.contains(shard),
             size(*shard).parts()[part].abs_diff(needed),
             layout.leads(*shard, from),
         )

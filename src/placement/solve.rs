@@ -1,7 +1,7 @@
 //! Runs the phases of the planner in order:
 //!
 //! 1. Repair the shards that have the wrong number of copies, or violate a placement rule (`placement.rs`).
-//! 2. Balance the number of copies per node.
+//! 2. Balance the number of copies per node. Then choose the transfers so far by size (`steer.rs`).
 //! 3. Balance the number of primaries per node.
 //! 4. Move copies off the nodes that are over a watermark (`shed.rs`), and balance memory, disk and load (`relief.rs`).
 //!
@@ -24,11 +24,12 @@ use super::hashed::{self, Orders};
 use super::layout::{Layout, Scope, Unit};
 use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective, Resource};
 use super::primaries::{self, balance_primaries};
-use super::problem::{Blocked, Problem, Step, Tolerance};
+use super::problem::{Action, Blocked, NodeIndex, Problem, Step, Tolerance, Why};
 use super::relief::{Relief, Search};
 use super::shares::Shares;
 use super::shed::shed;
 use super::space::{Machine, Space};
+use super::steer::{Repaired, steer};
 use super::steps::{settle_primaries, steps};
 
 /// Maximum rounds of repair and balancing. A copy that had no space may fit once balancing has moved others away.
@@ -76,14 +77,32 @@ pub(crate) enum Stage {
     Begun,
 }
 
+/// What earlier plans have done within the cool-down.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Recent {
+    /// The shards that have moved. Their resources are not balanced now.
+    pub(crate) resting: BTreeSet<usize>,
+    /// The shard and the target of each move for counts, including those in flight.
+    pub(crate) arrivals: Vec<(usize, NodeIndex)>,
+}
+
+impl Recent {
+    /// Adds a step that has been made.
+    pub(crate) fn add(&mut self, step: &Step) {
+        self.resting.insert(step.shard);
+        if let (Why::Balance, Action::Move { to, .. }) = (step.why, step.action) {
+            self.arrivals.push((step.shard, to));
+        }
+    }
+}
+
 /// What a plan does about memory, disk and load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Goal<'a> {
     /// By node.
     pub(crate) machines: &'a [Machine],
     pub(crate) loads: Option<&'a Loads>,
-    /// The shards that have moved recently, and are not balanced now.
-    pub(crate) resting: &'a BTreeSet<usize>,
+    pub(crate) recent: &'a Recent,
     /// The thresholds, in thousandths of a node's share.
     pub(crate) start: u64,
     pub(crate) stop: u64,
@@ -229,59 +248,29 @@ struct Placed<'a> {
     is_begun: Vec<bool>,
 }
 
-/// Repairs the shards, and balances the numbers of copies. Both choose their transfers by count. If that overfills a node, a later
-/// plan would need further transfers, so a second attempt lets the objective choose.
+/// Repairs the shards, and balances the numbers of copies.
 fn place_copies<'a>(
     problem: &'a Problem,
     balancing: Option<Balancing>,
     goal: Option<&Goal<'_>>,
 ) -> Placed<'a> {
-    let attempt = |steered: Option<(&Goal<'_>, Search<'_>)>| {
-        let mut layout = Layout::new(problem);
-        let mut unplaced = forced::force(&mut layout);
-        balance_first_copies(&mut layout, &mut unplaced);
-        goal.into_iter().for_each(|goal| layout.measure(goal));
-        if let Some((goal, search)) = steered {
-            Relief::of(&mut layout, goal, search).iter_mut().for_each(|relief| relief.run(search));
-        }
-        let mut is_begun = vec![false; layout.scopes().count()];
-        if let Some(balancing) = balancing {
-            in_each_scope(&mut layout, Unit::Copies, |layout| {
-                let is_begun = &mut is_begun[layout.scope.index()];
-                let balancing = if *is_begun { Balancing::continued(balancing.stop) } else { balancing };
-                *is_begun |= balance(layout, balancing.in_scope(layout), &mut unplaced);
-            });
-        }
-        Placed { layout, unplaced, is_begun }
-    };
-    let first = attempt(None);
-    let layout = &first.layout;
-    let goal = goal.filter(|goal| {
-        goal.bytes != Stage::Off && layout.puts_resources_first(goal) && cancel::transfers(layout) > 0
-    });
-    let Some((goal, objective)) = goal.zip(layout.objective.as_ref()) else { return first };
-    let (before, after) = (layout.count_before(), layout.count());
-    // A repair alone is no reason to move other copies.
-    let is_balancing = first.is_begun.contains(&true);
-    let receivers: Vec<bool> =
-        before.iter().zip(after).map(|(before, after)| is_balancing && after > before).collect();
-    let search = Search {
-        resources: &Resource::ALL,
-        above: goal.stop,
-        doubt: Doubt::Some,
-        receivers: Some(&receivers),
-    };
-    if !search.has_source(objective) {
-        return first;
+    let mut layout = Layout::new(problem);
+    let mut unplaced = forced::force(&mut layout);
+    balance_first_copies(&mut layout, &mut unplaced);
+    goal.into_iter().for_each(|goal| layout.measure(goal));
+    let repaired = goal.filter(|goal| goal.bytes != Stage::Off).and_then(|goal| Repaired::of(&layout, goal));
+    let mut is_begun = vec![false; layout.scopes().count()];
+    if let Some(balancing) = balancing {
+        in_each_scope(&mut layout, Unit::Copies, |layout| {
+            let is_begun = &mut is_begun[layout.scope.index()];
+            let balancing = if *is_begun { Balancing::continued(balancing.stop) } else { balancing };
+            *is_begun |= balance(layout, balancing.in_scope(layout), &mut unplaced);
+        });
     }
-    let second = attempt(Some((goal, search)));
-    // Equal shards can be placed in many equally good ways, of which the first has the fewest transfers.
-    let is_better =
-        second.layout.objective.as_ref().is_some_and(|other| other.sum() < objective.sum() / 10 * 9);
-    // Further transfers pay only if they spare a later plan.
-    let is_cheap = Search { above: goal.start, ..search }.has_source(objective)
-        || cancel::transfers(&second.layout) <= cancel::transfers(layout);
-    if is_better && is_cheap && second.unplaced.len() <= first.unplaced.len() { second } else { first }
+    if let Some((goal, repaired)) = goal.zip(repaired) {
+        steer(&mut layout, goal, repaired);
+    }
+    Placed { layout, unplaced, is_begun }
 }
 
 /// Runs `pass` for each collection if there are several, and then for the totals. Repeats that while the totals change, since a
@@ -333,9 +322,16 @@ fn balance_resources(layout: &mut Layout<'_>, goal: &Goal<'_>) -> Option<Pending
         return None;
     }
     let has_bytes = layout.objective.as_ref().is_some_and(|objective| objective.mean_bytes >= FLOOR_BYTES);
-    let all = Search { resources: &Resource::ALL, above: goal.stop, doubt: Doubt::Some, receivers: None };
+    let all = Search {
+        resources: &Resource::ALL,
+        above: goal.stop,
+        doubt: Doubt::Some,
+        may_transfer: true,
+        looks_ahead: false,
+    };
     let begins = |resources| Search { resources, above: goal.start, doubt: Doubt::Much, ..all };
     let widest = if [goal.bytes, goal.load].contains(&Stage::Begun) { all } else { begins(all.resources) };
+    let are_transfers_costly = layout.puts_resources_first(goal);
     let Some(mut relief) = Relief::of(layout, goal, widest) else { return Some(Pending::default()) };
     let load = goal.load == Stage::Watched && relief.finds(begins(&[Resource::Load]));
     let balances_bytes = has_bytes
@@ -343,12 +339,21 @@ fn balance_resources(layout: &mut Layout<'_>, goal: &Goal<'_>) -> Option<Pending
     let (first, end) =
         (if balances_bytes { 0 } else { BYTES.len() }, BYTES.len() + usize::from(goal.load == Stage::Begun));
     let search = Search { resources: &Resource::ALL[first..end], ..all };
-    relief.run(search);
+    let searches = if are_transfers_costly && goal.load == Stage::Begun {
+        // Load gets transfers only once the handovers of all nodes are used up, and not for the last few percent.
+        vec![
+            Search { resources: &BYTES[first..], ..all },
+            Search { resources: &[Resource::Load], may_transfer: false, ..all },
+            Search { above: goal.stop.midpoint(goal.start), ..search },
+        ]
+    } else {
+        vec![search]
+    };
+    searches.iter().for_each(|search| relief.run(*search));
     // Balancing has not ended if it only waits for a cool-down.
-    let later = Goal { resting: &BTreeSet::new(), ..*goal };
-    let continues = !layout.for_resources.is_empty()
-        || (!goal.resting.is_empty()
-            && Relief::of(layout, &later, search).is_some_and(|mut it| it.finds(search)));
+    let continues = relief.steps() > 0
+        || (!goal.recent.resting.is_empty()
+            && searches.into_iter().any(|search| relief.finds(Search { looks_ahead: true, ..search })));
     Some(Pending {
         bytes: balances_bytes && continues,
         load: load || (goal.load == Stage::Begun && continues),

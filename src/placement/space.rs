@@ -41,6 +41,11 @@ impl Size {
         self.with(self, |size, _| size.max(1))
     }
 
+    /// Returns a number that rises by one whenever the size doubles. It is 0 up to 1 GiB.
+    pub(crate) fn magnitude(self) -> u32 {
+        u64::BITS - (self.disk.max(self.memory) >> 30).leading_zeros()
+    }
+
     /// Returns the margin of a node with these totals.
     pub(crate) fn margin(self) -> Self {
         self.with(self, |total, _| total / MARGIN_PART)

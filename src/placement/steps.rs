@@ -124,6 +124,14 @@ pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
     }
 }
 
+/// Whether [`settle_primaries`] would leave the role with the first of the copies `after`.
+pub(crate) fn is_settled(problem: &Problem, shard: usize, after: &[Copy]) -> bool {
+    let Some(primary) = problem.shards[shard].copies.first() else { return true };
+    let change = Change::of(problem, shard, after);
+    change.removed.contains(&primary.node)
+        || change.target_of(primary.node).unwrap_or(primary.node) == after[0].node
+}
+
 /// Chooses the primary when the old one is removed without replacement: a copy that was already in sync, preferably the layout's
 /// current choice.
 fn successor_of_removed(layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {

@@ -3,17 +3,31 @@
 //! Above the floor, resources come first: a move or handover for counts must not raise the objective, and its target must keep its
 //! margin. Counts may then stay unbalanced for good. So each pass gives up after a number of refusals that is proportional to its
 //! copies, instead of trying each copy on each node in every plan.
+//!
+//! Counts say little about *bulky* copies: those of at least 1% of a node's mean bytes, unless all of those are about equal. Evening
+//! out their numbers would copy much and gain nothing. So they move for counts only to *fill* a node, such as a new one.
 
 use std::cell::Cell;
 
 use super::{Layout, Unit};
-use crate::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, counts};
-use crate::placement::problem::NodeIndex;
+use crate::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, counts, ratio_of};
+use crate::placement::problem::{NodeIndex, Problem};
 use crate::placement::solve::Goal;
 use crate::placement::space::{Machine, Size, Space};
+use crate::placement::steps::is_settled;
 
 /// The refusals that a pass may have beyond one for each copy.
 const EXTRA_REFUSALS: u64 = 256;
+
+/// A node is filled if its memory and disk are below this many thousandths of its shares.
+const FILLED_BELOW: u64 = 750;
+
+/// Returns the stored bytes from which a copy is bulky, or `None` if none is.
+fn bulky_bytes(problem: &Problem, mean_bytes: u64) -> Option<u64> {
+    let large = problem.shards.iter().map(|spec| spec.size.stored).filter(|bytes| *bytes >= mean_bytes / 100);
+    let (least, most) = large.fold((u64::MAX, 0), |(least, most), bytes| (least.min(bytes), most.max(bytes)));
+    (most.saturating_sub(least) > least / 4).then_some(least)
+}
 
 /// The conditions for a step that balances counts.
 #[derive(Debug)]
@@ -21,6 +35,7 @@ pub(super) struct Guard {
     doubt: Doubt,
     /// By node.
     margins: Vec<Size>,
+    may_fill: Vec<bool>,
     refusals_left: Cell<u64>,
 }
 
@@ -33,11 +48,33 @@ impl Layout<'_> {
     /// Starts to keep track of the objective.
     pub(crate) fn measure(&mut self, goal: &Goal<'_>) {
         self.objective = self.rate(goal.machines, goal.loads, goal.stop);
-        self.guard = self.is_above(goal, FLOOR_BYTES / 2).then(|| Guard {
+        let Some(objective) = self.objective.as_ref().filter(|_| self.is_above(goal, FLOOR_BYTES / 2)) else {
+            return;
+        };
+        self.bulky_bytes = bulky_bytes(self.problem, objective.mean_bytes);
+        let mut may_fill: Vec<bool> =
+            objective.nodes().map(|node| objective.level_of_bytes(node) < ratio_of(FILLED_BELOW)).collect();
+        self.being_filled(goal).for_each(|node| may_fill[node] = true);
+        self.guard = Some(Guard {
             doubt: goal.doubt_of_counts,
             margins: goal.machines.iter().map(|machine| machine.total.margin()).collect(),
+            may_fill,
             refusals_left: Cell::new(0),
         });
+    }
+
+    pub(crate) fn is_bulky(&self, shard: usize) -> bool {
+        self.bulky_bytes.is_some_and(|bytes| self.problem.shards[shard].size.stored >= bytes)
+    }
+
+    /// Returns the nodes that earlier plans have begun to fill. They are filled up to their shares.
+    pub(crate) fn being_filled(&self, goal: &Goal<'_>) -> impl Iterator<Item = NodeIndex> {
+        goal.recent.arrivals.iter().filter(|(shard, _)| self.is_bulky(*shard)).map(|(_, node)| *node)
+    }
+
+    /// Whether the balancing of counts may move bulky copies to the node.
+    pub(crate) fn may_fill(&self, node: NodeIndex) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.may_fill[node])
     }
 
     fn is_above(&self, goal: &Goal<'_>, mean_bytes: u64) -> bool {
@@ -67,6 +104,17 @@ impl Layout<'_> {
         self.guard.as_ref().is_some_and(|guard| guard.refusals_left.get() == 0)
     }
 
+    /// Whether the objective rates this move as the plan will make it. If the plan changes the shard twice, its steps may pair the
+    /// sources and targets differently, and so take the primary's load to another node.
+    pub(crate) fn rates_truly(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
+        if !self.is_touched(shard) || self.objective.as_ref().is_none_or(|it| it.of_role(shard) == [0; 3]) {
+            return true;
+        }
+        let mut after = self.copies[shard].clone();
+        after.iter_mut().filter(|copy| copy.node == from).for_each(|copy| copy.node = to);
+        is_settled(self.problem, shard, &after)
+    }
+
     /// Whether the balancing of counts may pass the shard's copy, or its primary role, between these nodes.
     pub(crate) fn spares_resources(&self, unit: Unit, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
         let (Some(guard), Some(objective)) = (&self.guard, &self.objective) else { return true };
@@ -83,8 +131,11 @@ impl Layout<'_> {
         // Rebuilds may use up the margins, and such nodes still even out. No copy that was shed returns this way.
         let has_room =
             has_margin(to, self.space[to]) || !has_margin(from, self.space[from].after_removing(size));
+        let is_wasted = self.is_bulky(shard) && !self.is_fresh(shard, from) && !guard.may_fill[to];
+        let is_harmless =
+            gain >= 0 && (unit == Unit::Primaries || (!is_wasted && self.rates_truly(shard, from, to)));
         // An operator wants a node without capacity to be empty.
-        let is_spared = has_room && (gain >= 0 || !counts(self.problem, from));
+        let is_spared = has_room && (is_harmless || !counts(self.problem, from));
         guard.refusals_left.set(guard.refusals_left.get().saturating_sub(u64::from(!is_spared)));
         is_spared
     }

@@ -12,7 +12,7 @@ use super::super::objective::{Doubt, Loads, Resource};
 use super::super::plan::{PlanOptions, chosen};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
 use super::super::relief::MAX_STEPS;
-use super::super::solve::{Balancing, Goal, Solution, Stage, solve, solve_for};
+use super::super::solve::{Balancing, Goal, Recent, Solution, Stage, solve, solve_for};
 use super::{carry_out, cases, counts, node, primaries, problems, settled};
 
 pub(super) const START: u64 = 1_100;
@@ -20,11 +20,11 @@ pub(super) const STOP: u64 = 1_050;
 
 /// Returns the goal of a coordinator that has begun to balance everything.
 pub(super) fn goal(loads: Option<&Loads>) -> Goal<'_> {
-    static NONE: BTreeSet<usize> = BTreeSet::new();
+    static NONE: Recent = Recent { resting: BTreeSet::new(), arrivals: Vec::new() };
     Goal {
         machines: &[],
         loads,
-        resting: &NONE,
+        recent: &NONE,
         start: START,
         stop: STOP,
         hot_factor: 2_000,
@@ -210,7 +210,8 @@ fn shard_in_cool_down_is_left_alone_and_capacity_counts() {
     let resting: BTreeSet<usize> =
         (0..96).filter(|shard| problem.shards[*shard].copies[0].node == 0).collect();
     resting.iter().for_each(|shard| loads.reads[*shard] = 400_000);
-    let solution = plan_for(&problem, &Goal { resting: &resting, ..goal(Some(&loads)) });
+    let recent = Recent { resting: resting.clone(), ..Recent::default() };
+    let solution = plan_for(&problem, &Goal { recent: &recent, ..goal(Some(&loads)) });
     assert!(solution.steps.iter().all(|step| !resting.contains(&step.shard)));
     spread(&mut problem, &loads);
     assert!(hottest(&problem, &loads) <= START, "{}", hottest(&problem, &loads));
@@ -284,7 +285,8 @@ proptest! {
         let of = |part: fn(&(u64, u64, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
         let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000 };
         let resting: BTreeSet<usize> = (0..draws.len()).filter(|shard| draws[*shard].2 == 0).collect();
-        let goal = Goal { resting: &resting, ..goal(Some(&loads)) };
+        let recent = Recent { resting: resting.clone(), ..Recent::default() };
+        let goal = Goal { recent: &recent, ..goal(Some(&loads)) };
         let (was_missed, mut before) = (are_counts_missed(&problem), unevenness(&problem, &goal));
         let held = counts(&problem);
         for round in 0.. {

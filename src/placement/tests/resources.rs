@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
 
 use super::super::objective::{Doubt, Loads, Resource};
-use super::super::problem::{NodeUse, ShardUse, Why};
-use super::super::solve::{Balancing, Goal, solve, solve_for};
+use super::super::problem::{Action, NodeUse, ShardUse, Step, Why};
+use super::super::solve::{Balancing, Goal, Recent, solve, solve_for};
 use super::super::space::{Machine, Size};
 use super::load::{goal, plan_for, unevenness};
 use super::quality::transfers;
@@ -45,15 +45,62 @@ fn noise_moves_nothing_in_a_cluster_that_cannot_be_balanced() {
 
 #[test]
 fn join_copies_little_more_than_the_new_nodes_share() {
-    let copied = |seed: u64| {
-        let mut fleet = Fleet::of(Scenario::Tenants, seed);
+    for (scenario, zones) in [(Scenario::Tenants, 3), (Scenario::Tenants, 1), (Scenario::Teams, 3)] {
+        let copied = |seed: u64| {
+            let mut fleet = Fleet::of(scenario, seed);
+            fleet.settle(0);
+            (0..zones).for_each(|zone| fleet.add(zone, 64, 1_000));
+            fleet.settle(0) * 1_500 / (fleet.stored() * zones as u64)
+        };
+        let mut percents: Vec<u64> = (0..5).map(copied).collect();
+        percents.sort_unstable();
+        assert!((90..=115).contains(&percents[2]), "{scenario:?} in {zones} zones: {percents:?}");
+    }
+}
+
+#[test]
+fn join_moves_no_bulky_copy_between_the_old_nodes_for_counts() {
+    for seed in 0..quick_or_full(2, 6) {
+        let mut fleet = Fleet::of(Scenario::Teams, seed);
         fleet.settle(0);
-        (0..3).for_each(|zone| fleet.add(zone, 64, 1_000));
-        fleet.settle(0) * 500 / fleet.stored()
-    };
-    let mut percents: Vec<u64> = (0..5).map(copied).collect();
-    percents.sort_unstable();
-    assert!((80..=130).contains(&percents[2]), "{percents:?}");
+        fleet.add(0, 64, 1_000);
+        let steps = fleet.plan_for_operator().steps;
+        let is_bulky = |shard: usize| fleet.problem.shards[shard].size.stored >= fleet.stored() / 1_300;
+        let moves: Vec<_> =
+            steps.iter().filter(|step| step.why == Why::Balance && is_bulky(step.shard)).collect();
+        assert!(
+            moves.len() > 1 && moves.iter().all(|step| matches!(step.action, Action::Move { to: 12, .. })),
+            "seed {seed}: {moves:?}"
+        );
+    }
+}
+
+/// Once the small copies are spread evenly, the large one fits nowhere.
+#[test]
+fn drain_places_a_large_copy_before_small_ones_take_its_room() {
+    let mut fleet = Fleet::new(&[(64, 1_000)]);
+    fleet.create(10, |_| (2 * GIB, 0, 0), &[]);
+    fleet.create(1, |_| (24 * GIB, 0, 0), &[]);
+    (0..2).for_each(|_| fleet.add(0, 32, 1_000));
+    fleet.problem.nodes[0].usage = NodeUse::Draining;
+    let solution = fleet.plan();
+    assert_eq!((transfers(&solution), solution.unplaced), (11, vec![]));
+}
+
+/// The shards that node 0 leads have twice the reads. Moving its replicas would relieve it of their writes.
+#[test]
+fn transfer_for_load_waits_for_a_handover_in_its_cool_down() {
+    let mut problem = settled(48, vec![node(1_000, 0); 6]);
+    problem.shards.iter_mut().for_each(|spec| spec.size = on_disk(GIB));
+    let is_busy = |shard: &usize| problem.shards[*shard].copies[0].node == 0;
+    let reads = (0..48).map(|shard| if is_busy(&shard) { 200_000 } else { 100_000 }).collect();
+    let loads = Loads { reads, writes: vec![20_000; 48], least: 1_000 };
+    let recent = Recent { resting: (0..48).filter(is_busy).collect(), ..Recent::default() };
+    let waiting = plan_for(&problem, &Goal { recent: &recent, ..goal(Some(&loads)) });
+    assert_eq!((transfers(&waiting), waiting.pending.map(|pending| pending.load)), (0, Some(true)));
+
+    let steps = plan_for(&problem, &goal(Some(&loads))).steps;
+    assert!(matches!(steps[0].action, Action::Promote { from: 0, .. }), "{steps:?}");
 }
 
 /// Explicit capacities make the shares equal, so only shedding relieves the small nodes.
@@ -171,7 +218,9 @@ proptest! {
         let machine = |gib: &u64| Machine { total: Size { memory: gib * GIB, ..Size::default() }, ..Machine::default() };
         let machines: Vec<Machine> = memories[..problem.nodes.len()].iter().map(machine).collect();
         let goal = Goal { machines: &machines, is_complete: is_operator, doubt_of_counts: Doubt::None, ..goal(Some(&loads)) };
+        let mut recent = Recent::default();
         for round in 0.. {
+            let goal = Goal { recent: &recent, ..goal };
             prop_assert!(round < 64, "it does not come to rest");
             let solution = if is_operator { solve_for(&problem, Some(Balancing::FULL), Some(&goal)) } else { plan_for(&problem, &goal) };
             let is_balancing = |why: Why| !why.is_forced();
@@ -181,7 +230,11 @@ proptest! {
             if is_large && solution.steps.iter().all(|step| is_balancing(step.why)) {
                 prop_assert!(unevenness(&problem, &goal) <= before, "{:?}", solution.steps);
             }
-            if solution.steps.is_empty() {
+            let is_mislabelled = |step: &&Step| matches!(step.action, Action::Promote { .. }) && step.why.is_for_bytes();
+            prop_assert_eq!(solution.steps.iter().find(is_mislabelled), None);
+            solution.steps.iter().filter(|_| !is_operator).for_each(|step| recent.add(step));
+            recent.resting.clear();
+            if solution.steps.is_empty() && std::mem::take(&mut recent).arrivals.is_empty() {
                 break;
             }
         }

@@ -1,6 +1,6 @@
 //! The hypothetical cluster of a what-if plan: the planner's problem, which the plan's steps are applied to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeUsage, RebalancePolicy};
@@ -20,7 +20,7 @@ use crate::placement::problem::{
     Access, Action, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardUse, Step, Why,
 };
 use crate::placement::resources::held;
-use crate::placement::solve::{Pending, Solution, Stage, solve_by_orders, solve_for};
+use crate::placement::solve::{Pending, Recent, Solution, Stage, solve_by_orders, solve_for};
 use crate::placement::space::Machine;
 
 /// Most plans need about ten rounds, since each stage of balancing waits for the one before, and a shard moves once in a round.
@@ -170,22 +170,22 @@ impl<'a> Model<'a> {
         let (view, mut outcome) = (self.source.leader_view, Outcome::default());
         let (mut is_balancing, mut begun) =
             (view.levelling, Pending { bytes: view.load_watch.levels_bytes(), load: false });
-        let mut resting = BTreeSet::new();
+        let mut recent = Recent::default();
         for _ in 0..MAX_ROUNDS {
             self.update_space();
             let was_load_begun = begun.load;
             let Solution { steps, assigned, unplaced, pending, .. } =
-                self.solve(is_balancing, begun, &resting);
+                self.solve(is_balancing, begun, &recent);
             let is_idle = steps.is_empty() && assigned.is_empty();
             is_balancing = steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_resources());
             begun = pending.unwrap_or(begun);
             begun.bytes |= steps.iter().any(|step| step.why.is_for_bytes());
             (outcome.unplaced, outcome.is_complete) =
-                (unplaced, is_idle && resting.is_empty() && !begun.load);
-            resting.extend(steps.iter().map(|step| step.shard));
+                (unplaced, is_idle && recent.resting.is_empty() && !begun.load);
+            steps.iter().for_each(|step| recent.add(step));
             // The cool-downs end while the coordinator has nothing else to do.
             if is_idle && pending.is_none_or(|pending| !pending.load || was_load_begun) {
-                resting.clear();
+                recent = Recent::default();
             }
             for (shard, nodes) in assigned {
                 let spec = &mut self.problem.shards[shard];
@@ -216,7 +216,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    fn solve(&self, is_balancing: bool, begun: Pending, resting: &BTreeSet<usize>) -> Solution {
+    fn solve(&self, is_balancing: bool, begun: Pending, recent: &Recent) -> Solution {
         let policy = RebalancePolicy { enabled: true, ..self.source.policy.clone() };
         let names: Vec<NodeId> = self.nodes.iter().map(|node| node.id.clone()).collect();
         let joined_ms =
@@ -234,7 +234,7 @@ impl<'a> Model<'a> {
             ..PlanOptions::for_operator(self.source.now_ms, &policy)
         };
         let machines: Vec<Machine> = self.machines.iter().map(|(_, machine)| *machine).collect();
-        let mut goal = options.goal(self.source.metadata, &policy, (&machines, self.loads.as_ref(), resting));
+        let mut goal = options.goal(self.source.metadata, &policy, (&machines, self.loads.as_ref(), recent));
         // The coordinator balances memory and disk only while every primary is up.
         if self.problem.shards.iter().any(|shard| shard.usage == ShardUse::Unavailable) {
             goal.bytes = Stage::Off;

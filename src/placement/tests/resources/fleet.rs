@@ -1,12 +1,10 @@
 //! A cluster in three zones whose nodes have memory, and a coordinator for it that has no clock.
 
-use std::collections::BTreeSet;
-
 use super::super::super::layout::Layout;
 use super::super::super::objective::{Doubt, Loads, Resource};
 use super::super::super::problem::{Access, Action, Class, NodeUse, Problem, ShardSpec, Tolerance};
 use super::super::super::resources::held;
-use super::super::super::solve::{Balancing, Goal, Solution, Stage, solve, solve_for};
+use super::super::super::solve::{Balancing, Goal, Recent, Solution, Stage, solve, solve_for};
 use super::super::super::space::{Machine, Size, Space};
 use super::super::load::{START, STOP, goal};
 use super::super::{carry_out, fresh, node, unassigned};
@@ -163,10 +161,10 @@ impl Fleet {
     }
 
     pub(super) fn plan(&mut self) -> Solution {
-        self.plan_with(&self.loads.clone(), &BTreeSet::new())
+        self.plan_with(&self.loads.clone(), &Recent::default())
     }
 
-    fn plan_with(&mut self, loads: &Loads, resting: &BTreeSet<usize>) -> Solution {
+    fn plan_with(&mut self, loads: &Loads, recent: &Recent) -> Solution {
         self.report();
         let [start, stop] = [START, STOP].map(|upto_thousandths| Tolerance { upto_thousandths });
         let [_, bytes, load] =
@@ -178,7 +176,7 @@ impl Fleet {
         };
         let goal = Goal {
             machines: &self.machines,
-            resting,
+            recent,
             doubt_of_counts,
             shedding: bytes,
             bytes,
@@ -201,14 +199,14 @@ impl Fleet {
 
     /// Plans until nothing is left to do, and at least `noisy` times with loads that are up to 5% off. Returns the bytes copied.
     pub(super) fn settle(&mut self, noisy: usize) -> u64 {
-        let (mut copied, mut resting) = (0, BTreeSet::new());
+        let (mut copied, mut recent) = (0, Recent::default());
         for round in 0.. {
             assert!(round < noisy + 200, "it does not come to rest");
             let mut loads = self.loads.clone();
             for load in loads.reads.iter_mut().chain(&mut loads.writes).filter(|_| round < noisy) {
                 *load = (*load as f64 * (0.95 + 0.1 * self.uniform())) as u64;
             }
-            let solution = self.plan_with(&loads, &resting);
+            let solution = self.plan_with(&loads, &recent);
             let has = |test: fn(super::Why) -> bool| solution.steps.iter().any(|step| test(step.why));
             self.begun[0] = has(|why| !why.is_forced() && !why.is_for_resources());
             if let Some(pending) = solution.pending {
@@ -216,14 +214,14 @@ impl Fleet {
             }
             self.begun[1] |= has(super::Why::is_for_bytes);
             for step in &solution.steps {
-                resting.insert(step.shard);
+                recent.add(step);
                 copied += u64::from(matches!(step.action, Action::Move { .. }))
                     * self.problem.shards[step.shard].size.stored;
             }
             self.steps += solution.steps.len();
             carry_out(&mut self.problem, &solution);
             // The cool-down ends once the planner has nothing to do without those shards.
-            let is_idle = solution.steps.is_empty() && std::mem::take(&mut resting).is_empty();
+            let is_idle = solution.steps.is_empty() && std::mem::take(&mut recent).resting.is_empty();
             if is_idle && self.begun == [false; 3] && round >= noisy {
                 break;
             }
