@@ -78,3 +78,16 @@ fn three_nodes_can_be_extrapolated_to_the_billion() {
     let predicted = forecast(&million(3, 128), json!({"grow": 1_000, "add_nodes": added}));
     assert_eq!((predicted.fits, predicted.shards_after), (Some(true), 192));
 }
+
+#[test]
+fn disk_use_is_inferred_if_the_nodes_report_no_ratio() {
+    let mut world = million(3, 128);
+    let disk = |world: &World| forecast(world, json!({"grow": 50})).nodes[0].after.unwrap().disk;
+    let reported = disk(&world);
+    let view = &mut world.leader_view;
+    for (node, last) in &view.nodes {
+        Arc::make_mut(view.liveness.report_mut(node, last.incarnation).unwrap()).disk_ratios.clear();
+    }
+    assert_eq!(disk(&world), reported);
+    assert!(reported > Some(Thousandths(350)), "the keys and values alone take 28%");
+}
