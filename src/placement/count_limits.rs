@@ -6,7 +6,6 @@
 use super::balance::Targets;
 use super::bound::Marks;
 use super::layout::{Layout, Unit};
-use super::objective::Resource;
 use super::problem::NodeIndex;
 use super::relief::{Change, Means};
 use super::solve::Goal;
@@ -24,14 +23,7 @@ impl CountLimits {
         let (shares, nodes, upto) =
             (layout.shares(Unit::Copies), 0..layout.problem.nodes.len(), goal.counts_upto);
         if let Some(objective) = layout.objective.as_ref().filter(|_| layout.puts_resources_first(goal)) {
-            let share =
-                |node, resource| objective.use_of(node, resource).map_or(0, |(_, share)| u128::from(share));
-            let totals = [Resource::Memory, Resource::Disk].map(|resource| {
-                (resource, nodes.clone().map(|node| share(node, resource)).sum::<u128>().max(1))
-            });
-            let part =
-                |node| totals.map(|(resource, total)| (share(node, resource) * 1_000_000 / total) as u64);
-            return Self::Loose(nodes.map(part).map(|[memory, disk]| memory.max(disk)).collect());
+            return Self::Loose(objective.parts());
         }
         let marks = Targets::of(layout, &shares, upto).marks.into_iter().enumerate();
         // If a node that can't take copies went below its share, its share would fall and all others would rise.
@@ -57,7 +49,7 @@ impl CountLimits {
         match self {
             Self::Loose(parts) => by_collection.into_iter().all(|(shard, (copies, _))| {
                 let target = if copies > 0 { to } else { from };
-                copies == 0 || layout.is_below_loose_cap(shard, target, parts[target])
+                copies == 0 || layout.against_loose_cap(layout.scope_of(shard), target, parts[target]).is_lt()
             }),
             Self::Balanced { copies, primaries, upto } => {
                 may_shift(copies, layout.count(), (from, to), net.0)

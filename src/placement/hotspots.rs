@@ -49,10 +49,26 @@ pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now
         Solved::of(metadata, leader_view, policy, &options, None).measured(policy);
     let mut details = HotspotDetails::default();
     let Some((loads, nodes)) = loads.zip(before.filter(Objective::has_load)) else { return details };
+    let no_move = match solution.pending {
+        Some(pending) if !pending.load => NO_MOVE,
+        Some(_) if solution.steps.is_empty() => {
+            "balancing continues when the shards that moved last have ended their cool-down"
+        }
+        _ => "other moves come first",
+    };
     let steps = solution.steps.into_iter().filter(|step| step.why.is_for_resources()).collect();
     let waits = waits(metadata, leader_view, now);
-    let view =
-        View { metadata, leader_view, built: &built, loads: &loads, nodes: &nodes, steps, resting, waits };
+    let view = View {
+        metadata,
+        leader_view,
+        built: &built,
+        loads: &loads,
+        nodes: &nodes,
+        steps,
+        resting,
+        waits,
+        no_move,
+    };
     // The field `load` is always in requests.
     let requests = LoadUnit::Requests.loads(&built, leader_view).unwrap_or_else(|| loads.clone());
     (details.shards, details.nodes) = (view.shards(&requests), view.nodes(&requests));
@@ -69,8 +85,8 @@ pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView
     };
     let nodes = Layout::new(&built.problem).rate(&built.machines, Some(loads), policy.stop_imbalance.0);
     let Some(nodes) = &nodes.filter(Objective::has_load) else { return Vec::new() };
-    let (steps, resting, waits) = Default::default();
-    let view = View { metadata, leader_view, built, loads, nodes, steps, resting, waits };
+    let (steps, resting, waits, no_move) = Default::default();
+    let view = View { metadata, leader_view, built, loads, nodes, steps, resting, waits, no_move };
     let least = view.largest_share().max(loads.least - 1);
     let hot = (0..built.shards.len()).filter(|place| loads.of_copy(*place, true) > least);
     let hot = hot.map(|place| built.shards[place]);
@@ -100,6 +116,8 @@ struct View<'a> {
     steps: Vec<Step>,
     resting: BTreeSet<usize>,
     waits: String,
+    /// Why the plan has no step for an overloaded node.
+    no_move: &'static str,
 }
 
 impl View<'_> {
@@ -206,7 +224,7 @@ impl View<'_> {
         if self.resting.contains(&place) {
             return format!("it moved less than {} s ago, and is in its cool-down", COOL_DOWN_MS / 1_000);
         }
-        format!("{name} carries {carries} times its share, and {}", NO_MOVE)
+        format!("{name} carries {carries} times its share, and {}", self.no_move)
     }
 
     fn of_node(&self, node: NodeIndex) -> String {
@@ -228,7 +246,7 @@ impl View<'_> {
                 self.built.shards[place],
                 self.overload_advice(self.built.shards[place])
             ),
-            None => NO_MOVE.to_owned(),
+            None => self.no_move.to_owned(),
         }
     }
 

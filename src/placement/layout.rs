@@ -360,11 +360,22 @@ impl<'a> Layout<'a> {
 
     /// Whether all copies and primaries are where they were before the plan.
     pub(crate) fn is_as_before(&self) -> bool {
-        let is_unchanged = |shard: &usize| self.copies[*shard] == self.problem.shards[*shard].copies;
-        self.dropped.is_empty() && self.touched().iter().all(is_unchanged)
+        self.dropped.is_empty() && self.touched().iter().all(|shard| self.is_in_place(*shard))
     }
 
-    /// Whether the shard was changed.
+    /// Changes that were undone may leave the replicas in another order.
+    fn is_in_place(&self, shard: usize) -> bool {
+        let (now, before) = (&self.copies[shard], &self.problem.shards[shard].copies);
+        (now.len(), now.first()) == (before.len(), before.first())
+            && now.iter().all(|copy| before.contains(copy))
+    }
+
+    /// Whether the plan may have a step for the shard.
+    pub(crate) fn is_changed(&self, shard: usize) -> bool {
+        self.is_touched[shard] && !(self.is_in_place(shard) && self.problem.shards[shard].idle.is_empty())
+    }
+
+    /// Whether the shard was changed, even if that was undone.
     pub(crate) fn is_touched(&self, shard: usize) -> bool {
         self.is_touched[shard]
     }

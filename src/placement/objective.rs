@@ -274,6 +274,15 @@ impl Objective {
         Resource::ALL.into_iter().map(|resource| self.term(resource, self.level(node, resource))).sum()
     }
 
+    /// Returns each node's share of all memory or of all disks, whichever is larger, in millionths.
+    pub(crate) fn parts(&self) -> Vec<u64> {
+        let share = |node, resource| self.use_of(node, resource).map_or(0, |(_, share)| u128::from(share));
+        let total = |resource| self.nodes().map(|node| share(node, resource)).sum::<u128>().max(1);
+        let totals = [Resource::Memory, Resource::Disk].map(|resource| (resource, total(resource)));
+        let part = |node| totals.map(|(resource, total)| (share(node, resource) * 1_000_000 / total) as u64);
+        self.nodes().map(part).map(|[memory, disk]| memory.max(disk)).collect()
+    }
+
     /// Whether there is enough load to count.
     pub(crate) fn has_load(&self) -> bool {
         self.inverses.iter().any(|inverses| inverses[LOAD] > 0)
@@ -287,14 +296,25 @@ impl Objective {
         self.nodes().map(|node| self.cost(node)).fold(0, i128::saturating_add)
     }
 
+    /// Returns the benefit of a change for `steer.rs`, and how much the sum falls. The benefit also counts the distances from the
+    /// shares that the sum ignores, and mostly the disk's, which the sum weighs least. Load counts little, since handovers can
+    /// balance it.
+    pub(crate) fn benefit(
+        &self,
+        nodes: (NodeIndex, NodeIndex),
+        (given, returned): (Amounts, Amounts),
+    ) -> (i128, i128) {
+        let [memory, disk, load] = self.gains(nodes, (given, returned), Doubt::None);
+        let nearer = |it: Resource| self.approach(nodes, it, given[it as usize] - returned[it as usize]);
+        (
+            memory + disk + load / 4 + nearer(Resource::Memory) + 3 * nearer(Resource::Disk),
+            memory + disk + load,
+        )
+    }
+
     /// Returns how much the squared distances of both nodes from their shares fall if `amount` moves between them.
     #[inline]
-    pub(crate) fn approach(
-        &self,
-        (from, to): (NodeIndex, NodeIndex),
-        resource: Resource,
-        amount: i64,
-    ) -> i128 {
+    fn approach(&self, (from, to): (NodeIndex, NodeIndex), resource: Resource, amount: i64) -> i128 {
         let square = |node: NodeIndex, change: i64| {
             let level = self.ratio(node, resource, self.used[node][resource as usize] + change);
             let distance = i128::from(level - (1 << PLACES));

@@ -215,10 +215,10 @@ impl Solved {
             Orders::of(&built.problem, &built.nodes, &joined_ms, &built.shards, options.strategy)
         });
         let loads = LoadUnit::of(metadata, leader_view).loads(&built, leader_view);
-        let recent = match options.load {
-            LoadMoves::Watched | LoadMoves::Settled => recent(metadata, &built, options.now_ms),
-            LoadMoves::All => Recent::default(),
-        };
+        let mut recent = recent(metadata, &built, options.now_ms);
+        if options.load == LoadMoves::All {
+            recent.resting.clear();
+        }
         let mut goal = options.goal(metadata, policy, (&built.machines, loads.as_ref(), &recent));
         // An unknown size could be anything. A node over its watermark can't wait for that.
         if !built.are_sizes_known {

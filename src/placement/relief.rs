@@ -279,7 +279,7 @@ impl<'l, 'a> Relief<'l, 'a> {
         }
         let resting = &self.goal.recent.resting;
         let is_free = |shard: &usize| {
-            let is_waiting = layout.is_touched(*shard) || resting.contains(shard);
+            let is_waiting = layout.is_changed(*shard) || resting.contains(shard);
             !is_waiting || (search.looks_ahead && layout.stands_on(*shard, node))
         };
         let (largest, rest) = held.split_at(held.len().min(MAX_COPIES / 3));

@@ -64,7 +64,7 @@ fn next(
     let objective = layout.objective.as_ref()?;
     let (part, needed) = excess.parts().into_iter().enumerate().rfind(|(_, needed)| *needed > 0)?;
     let size = |shard: usize| layout.problem.shards[shard].size;
-    let helps = |shard: &usize| size(*shard).parts()[part] > 0 && !layout.is_touched(*shard);
+    let helps = |shard: &usize| size(*shard).parts()[part] > 0 && !layout.is_changed(*shard);
     let mut shards: Vec<usize> = held.iter().copied().filter(helps).collect();
     let smallest = shards.iter().map(|shard| size(*shard)).reduce(Size::least)?;
     let has_room = |node: &NodeIndex| {

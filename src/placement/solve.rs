@@ -197,7 +197,7 @@ fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: boo
     while balancer.is_uneven() {
         let imbalance = balancer.too_many + balancer.too_few;
         chain::balance_by_chains(&mut balancer, if may_chain { u32::MAX } else { 1 });
-        if balancer.too_many + balancer.too_few >= imbalance {
+        if balancer.too_many + balancer.too_few >= imbalance || balancer.layout.has_given_up() {
             break;
         }
     }

@@ -9,7 +9,7 @@
 //! - The copy of a repair gets another target.
 //! - A bulky copy (`layout/resources.rs`) goes to a *receiver*, which is a node that is being filled, or stays after all.
 //!
-//! Invariant: a receiver keeps the copies that it had, and filling it never raises the objective. So plans don't undo each other.
+//! Invariant: filling never raises the objective, and its benefit exceeds its cost. So plans don't undo each other.
 //!
 //! Caveat: the work is bounded. A large plan is improved only in part, and later plans, which have fewer transfers, do the rest.
 
@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 
 use super::count_limits::CountLimits;
 use super::layout::Layout;
-use super::objective::{Amounts, Doubt, Objective, Resource, as_gain, counts, ratio_of};
+use super::objective::{Amounts, Objective, counts, ratio_of};
 use super::problem::{NodeIndex, ShardUse};
 use super::relief::{Change, LEAST_GAIN, Means, may_move};
 use super::solve::Goal;
@@ -27,9 +27,6 @@ const MAX_TRIALS: usize = 200_000;
 /// The most copies of a node that are candidates at a time, and the most targets for them.
 const MAX_COPIES: usize = 48;
 const MAX_TARGETS: usize = 12;
-
-/// What a transfer of a node's mean bytes costs, in thousandths. Filling then ends when a receiver is about 4% below its sources.
-const TRANSFER_COST: u64 = 350;
 
 /// The state of a plan after its repairs, and before it balances.
 pub(crate) struct Repaired {
@@ -95,7 +92,11 @@ pub(crate) fn steer(layout: &mut Layout<'_>, goal: &Goal<'_>, repaired: Repaired
     shards.dedup();
     let mut held = vec![Vec::new(); nodes.len()];
     for shard in shards {
-        let holders = layout.copies[shard].iter().map(|copy| copy.node);
+        // A stale copy is refilled in place, since it may lack little.
+        let holders = layout.copies[shard]
+            .iter()
+            .map(|copy| copy.node)
+            .filter(|node| !problem.shards[shard].idle.contains(node));
         holders
             .filter(|node| has_receiver || layout.is_fresh(shard, *node))
             .for_each(|node| held[node].push(shard));
@@ -158,7 +159,7 @@ impl Steering<'_, '_> {
             for back in [None].into_iter().chain(returned.into_iter().map(Some)) {
                 let (_, other, its_cost) = back.unwrap_or_default();
                 for (shard, amounts, cost) in given.iter().copied() {
-                    let (benefit, gain) = rate(objective, (from, to), (amounts, other));
+                    let (benefit, gain) = objective.benefit((from, to), (amounts, other));
                     let worth = benefit - cost - its_cost;
                     let change =
                         Change { means: Means::Move, shard, from, to, back: back.map(|(back, ..)| back) };
@@ -207,21 +208,8 @@ impl Steering<'_, '_> {
         };
         let candidate = |shard: usize| {
             let amounts = objective.of_copy(shard, layout.leads(shard, from));
-            let transfers = i128::from(layout.is_fresh(shard, to)) - i128::from(layout.is_fresh(shard, from));
-            let bytes = i128::from(layout.problem.shards[shard].size.stored);
-            let cost = bytes * as_gain(ratio_of(TRANSFER_COST)) / i128::from(objective.mean_bytes.max(1));
-            (shard, amounts, transfers * cost)
+            (shard, amounts, layout.added_cost(shard, from, to))
         };
         shards.iter().copied().filter(may_go).map(candidate).collect()
     }
-}
-
-/// Returns the benefit of a change, and its gain in the objective. The benefit also counts distances from the shares that the
-/// objective ignores, and mostly the disk's, which the objective weighs least. Load counts little, since handovers can balance it.
-fn rate(objective: &Objective, nodes: (NodeIndex, NodeIndex), amounts: (Amounts, Amounts)) -> (i128, i128) {
-    let [memory, disk, load] = objective.gains(nodes, amounts, Doubt::None);
-    let nearer = |resource: Resource| {
-        objective.approach(nodes, resource, amounts.0[resource as usize] - amounts.1[resource as usize])
-    };
-    (memory + disk + load / 4 + nearer(Resource::Memory) + 3 * nearer(Resource::Disk), memory + disk + load)
 }

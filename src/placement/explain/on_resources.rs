@@ -53,10 +53,16 @@ impl Case<'_> {
                         format!("but this shard moved less than {ago} s ago, and is in its cool-down"),
                     )
                 }
-                _ if self.solved.solution.steps.is_empty() => {
-                    ("no_gain", "but no move within the placement rules is worth its cost".to_owned())
+                _ if !self.solved.solution.steps.is_empty() => return None,
+                _ if self
+                    .solved
+                    .solution
+                    .pending
+                    .is_some_and(|it| if is_load { it.load } else { it.bytes }) =>
+                {
+                    ("load_cool_down", "but balancing waits for the cool-down of other shards".to_owned())
                 }
-                _ => return None,
+                _ => ("no_gain", "but no move within the placement rules is worth its cost".to_owned()),
             };
             Some(Reason { code: code.to_owned(), detail: format!("{uses}; {rest}") })
         };

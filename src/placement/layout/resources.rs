@@ -5,12 +5,16 @@
 //! copies, instead of trying each copy on each node in every plan.
 //!
 //! Counts say little about *bulky* copies: those of at least 1% of a node's mean bytes, unless all of those are about equal. Evening
-//! out their numbers would copy much and gain nothing. So they move for counts only to *fill* a node, such as a new one.
+//! out their numbers would copy much and gain nothing. So they move for counts only to *fill* a node that is as far
+//! below its shares as the start threshold is above, and only if that is worth the transfer.
+//!
+//! The exception is a node above a collection's loose cap (`count_limits.rs`), as after a placement rule was lifted. Its excess
+//! leaves whatever the objective says, and the cap keeps it from returning.
 
 use std::cell::Cell;
 
 use super::{Layout, Unit};
-use crate::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, counts, ratio_of};
+use crate::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, as_gain, counts, ratio_of};
 use crate::placement::problem::{NodeIndex, Problem};
 use crate::placement::solve::Goal;
 use crate::placement::space::{Machine, Size, Space};
@@ -19,8 +23,8 @@ use crate::placement::steps::is_settled;
 /// The refusals that a pass may have beyond one for each copy.
 const EXTRA_REFUSALS: u64 = 256;
 
-/// A node is filled if its memory and disk are below this many thousandths of its shares.
-const FILLED_BELOW: u64 = 750;
+/// What a transfer of a node's mean bytes costs, in thousandths. Filling then ends when a node is about 4% below its sources.
+const TRANSFER_COST: u64 = 350;
 
 /// Returns the stored bytes from which a copy is bulky, or `None` if none is.
 fn bulky_bytes(problem: &Problem, mean_bytes: u64) -> Option<u64> {
@@ -36,6 +40,7 @@ pub(super) struct Guard {
     /// By node.
     margins: Vec<Size>,
     may_fill: Vec<bool>,
+    parts: Vec<u64>,
     refusals_left: Cell<u64>,
 }
 
@@ -52,13 +57,15 @@ impl Layout<'_> {
             return;
         };
         self.bulky_bytes = bulky_bytes(self.problem, objective.mean_bytes);
+        let underfull = ratio_of(1_000_000 / goal.start);
         let mut may_fill: Vec<bool> =
-            objective.nodes().map(|node| objective.level_of_bytes(node) < ratio_of(FILLED_BELOW)).collect();
+            objective.nodes().map(|node| objective.level_of_bytes(node) < underfull).collect();
         self.being_filled(goal).for_each(|node| may_fill[node] = true);
         self.guard = Some(Guard {
             doubt: goal.doubt_of_counts,
             margins: goal.machines.iter().map(|machine| machine.total.margin()).collect(),
             may_fill,
+            parts: objective.parts(),
             refusals_left: Cell::new(0),
         });
     }
@@ -104,6 +111,15 @@ impl Layout<'_> {
         self.guard.as_ref().is_some_and(|guard| guard.refusals_left.get() == 0)
     }
 
+    /// Returns by how much this move raises the cost of the plan's transfers, in the unit of [`Objective::benefit`].
+    pub(crate) fn added_cost(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> i128 {
+        let transfers = i128::from(self.is_fresh(shard, to)) - i128::from(self.is_fresh(shard, from));
+        let bytes = transfers * i128::from(self.problem.shards[shard].size.stored);
+        self.objective
+            .as_ref()
+            .map_or(0, |it| bytes * as_gain(ratio_of(TRANSFER_COST)) / i128::from(it.mean_bytes.max(1)))
+    }
+
     /// Whether the objective rates this move as the plan will make it. If the plan changes the shard twice, its steps may pair the
     /// sources and targets differently, and so take the primary's load to another node.
     pub(crate) fn rates_truly(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
@@ -124,18 +140,25 @@ impl Layout<'_> {
             }
             Unit::Primaries => (objective.of_role(shard), Size::default()),
         };
-        let gain: i128 = objective.gains((from, to), (amounts, [0; 3]), guard.doubt).iter().sum();
+        let (nodes, amounts) = ((from, to), (amounts, [0; 3]));
         let has_margin = |node: NodeIndex, space: Space| {
             guard.margins.get(node).is_none_or(|margin| space.fits_with(size, *margin))
         };
         // Rebuilds may use up the margins, and such nodes still even out. No copy that was shed returns this way.
         let has_room =
             has_margin(to, self.space[to]) || !has_margin(from, self.space[from].after_removing(size));
-        let is_wasted = self.is_bulky(shard) && !self.is_fresh(shard, from) && !guard.may_fill[to];
-        let is_harmless =
-            gain >= 0 && (unit == Unit::Primaries || (!is_wasted && self.rates_truly(shard, from, to)));
+        let fills = || {
+            (guard.may_fill[to] || self.is_fresh(shard, from))
+                && objective.benefit(nodes, amounts).0 > self.added_cost(shard, from, to)
+        };
+        let may_transfer = || (!self.is_bulky(shard) || fills()) && self.rates_truly(shard, from, to);
+        let is_harmless = (unit == Unit::Primaries || may_transfer())
+            && objective.gains(nodes, amounts, guard.doubt).iter().sum::<i128>() >= 0;
+        let against_cap =
+            |node: NodeIndex| self.against_loose_cap(self.scope_of(shard), node, guard.parts[node]);
+        let has_gathered = || unit == Unit::Copies && against_cap(from).is_gt() && against_cap(to).is_lt();
         // An operator wants a node without capacity to be empty.
-        let is_spared = has_room && (is_harmless || !counts(self.problem, from));
+        let is_spared = has_room && (is_harmless || has_gathered() || !counts(self.problem, from));
         guard.refusals_left.set(guard.refusals_left.get().saturating_sub(u64::from(!is_spared)));
         is_spared
     }

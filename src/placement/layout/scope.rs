@@ -13,6 +13,8 @@
 //! Caveat: each move of a chain must spare its collection by itself. So the pass misses a chain in which a node takes one copy of a
 //! collection and gives another.
 
+use std::cmp::Ordering;
+
 use super::Layout;
 use crate::placement::problem::{NodeIndex, NodeUse, Problem, ShardUse};
 use crate::placement::shares::{Group, Shares};
@@ -326,13 +328,14 @@ impl Layout<'_> {
         own == self.scope || (held[from] > shares.floor(from) && held[to] < shares.ceil(to))
     }
 
-    /// Whether the node has less than twice its rounded-up share of the shard's collection. That share is at least
-    /// `part_millionths` of the collection's copies.
-    pub(crate) fn is_below_loose_cap(&self, shard: usize, node: NodeIndex, part_millionths: u64) -> bool {
-        let (own, tally) = (self.scope_of(shard), &self.tallies[self.scope_of(shard).index()]);
-        let copies = (tally.shards.len() * self.caps(shard).copies) as u64;
+    /// Compares the node's copies of a collection with twice its rounded-up share. That share is at least `part_millionths` of the
+    /// collection's copies. The totals have no such cap.
+    pub(crate) fn against_loose_cap(&self, scope: Scope, node: NodeIndex, part_millionths: u64) -> Ordering {
+        let tally = &self.tallies[scope.index()];
+        let Some(first) = tally.shards.first() else { return Ordering::Less };
+        let copies = (tally.shards.len() * self.caps(*first).copies) as u64;
         let share = tally.copies.shares.ceil(node).max((copies * part_millionths).div_ceil(1_000_000));
-        own == Scope::Totals || tally.copies.held[node] < 2 * share
+        tally.copies.held[node].cmp(&(2 * share))
     }
 
     /// Whether the shard's collection stays within `upto_thousandths` of its shares if this many of its copies and primaries go

@@ -75,6 +75,59 @@ fn join_moves_no_bulky_copy_between_the_old_nodes_for_counts() {
     }
 }
 
+/// A few shards of very different sizes leave many nodes far below their shares, which could fill each other in turn.
+#[test]
+fn join_comes_to_rest_beside_giant_shards() {
+    for seed in 0..u64::from(cases(quick_or_full(20, 300)).cases) {
+        let mut fleet = Fleet::lumpy(seed);
+        fleet.settle(0);
+        fleet.add(0, 256, 1_000);
+        fleet.settle(0);
+        assert!(fleet.plan().pending.is_some(), "seed {seed}: an empty plan did not look at the resources");
+    }
+}
+
+/// No other node gets near the start threshold.
+#[test]
+fn node_whose_capacity_rises_is_filled() {
+    let mut fleet = Fleet::new(&[(256, 1_000); 10]);
+    fleet.create(300, |it| (((1.0 + 2.0 * it.uniform()) * 1e9) as u64, 0, 0), &[]);
+    fleet.settle(0);
+    let before = fleet.percent(0);
+    fleet.problem.nodes[0].weight = 1_300;
+    fleet.settle(0);
+    assert!(fleet.percent(0) * 100 >= before * 115, "from {before}% to {}%", fleet.percent(0));
+}
+
+#[test]
+fn collection_spreads_once_its_rule_is_lifted() {
+    let mut fleet = Fleet::new(&[(256, 1_000); 4]);
+    fleet.create(12, |_| (2 * GIB, 0, 0), &[1, 2, 3, 5, 6, 7, 9, 10, 11]);
+    fleet.create(72, |_| (GIB, 0, 0), &[0, 4, 8]);
+    fleet.create(200, |_| (GIB * 5 / 4, 0, 0), &[]);
+    fleet.problem.classes.iter_mut().for_each(|class| class.access.clear());
+    for _ in 0..5 {
+        let solution = fleet.plan_for_operator();
+        carry_out(&mut fleet.problem, &solution);
+    }
+    let copies = fleet.problem.shards[..12].iter().flat_map(|spec| &spec.copies);
+    let held = copies.filter(|copy| copy.node == 0).count();
+    assert!(held <= 6, "{held}");
+}
+
+#[test]
+fn stale_copy_is_refilled_in_place() {
+    let mut fleet = Fleet::of(Scenario::Tenants, 1);
+    fleet.settle(0);
+    for shard in 0..48 {
+        let before = fleet.problem.shards[shard].clone();
+        let to = fleet.problem.shards[shard].copies.pop().unwrap().node;
+        fleet.problem.shards[shard].idle.push(to);
+        assert_eq!(fleet.plan().steps[0], Step { shard, action: Action::Add { to }, why: Why::Readmit });
+        fleet.problem.shards[shard] = before;
+    }
+}
+
 /// Once the small copies are spread evenly, the large one fits nowhere.
 #[test]
 fn drain_places_a_large_copy_before_small_ones_take_its_room() {

@@ -105,7 +105,23 @@ impl Fleet {
         fleet
     }
 
-    fn uniform(&mut self) -> f64 {
+    /// Builds a few small collections of log-normal shards. With an odd seed, the nodes share one rack.
+    pub(super) fn lumpy(seed: u64) -> Self {
+        let mut fleet = Self::new(&vec![(256, 1_000); 2 + (seed / 2 % 4) as usize]);
+        fleet.seed = seed;
+        fleet.problem.nodes.iter_mut().filter(|_| seed % 2 == 1).for_each(|node| node.rack = 0);
+        let rate = (seed % 3) as f64 * 1e5;
+        for _ in 0..=(4.0 * fleet.uniform()) as usize {
+            let shards = 2 + (12.0 * fleet.uniform()) as usize;
+            let draw = |it: &mut Self| {
+                [3e9, rate, rate / 5.0].map(|median| (median * it.log_normal(1.0)) as u64).into()
+            };
+            fleet.create(shards, draw, &[]);
+        }
+        fleet
+    }
+
+    pub(super) fn uniform(&mut self) -> f64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         ((mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb) >> 11) as f64 / (1_u64 << 53) as f64
