@@ -72,7 +72,7 @@ pub use loads::COOL_DOWN_MS;
 pub use objection::objection;
 pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
-pub(crate) use resources::{excesses, resources};
+pub(crate) use resources::{Excess, excesses, resources};
 pub(crate) use space::Size;
 pub(crate) use what_if::what_if;
 

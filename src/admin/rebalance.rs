@@ -155,7 +155,10 @@ pub(super) fn view(plan: &Plan, outcome: &str) -> View {
     let mut below = vec![match plan.moves.len() {
         0 => "There is nothing to move.".to_owned(),
         count => {
-            format!("{}, {total} to copy; imbalance {before} -> {after}. {outcome}.", counted(count, "move"))
+            format!(
+                "{}, {total} to copy; imbalance in the numbers of copies {before} -> {after}. {outcome}.",
+                counted(count, "move")
+            )
         }
     }];
     below.extend(

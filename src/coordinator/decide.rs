@@ -176,7 +176,7 @@ fn planned_changes(
 }
 
 /// Whether a new leader still lacks sizes or loads that may have outweighed the counts. Balancing would then undo its predecessor's.
-fn is_measuring(leader_view: &LeaderView) -> bool {
+pub(super) fn is_measuring(leader_view: &LeaderView) -> bool {
     let reports = || leader_view.nodes.values();
     let is_large = || {
         let bytes = reports().map(|last| last.size_bytes()).fold(0, u64::saturating_add);
@@ -434,7 +434,8 @@ impl<'a> Free<'a> {
     /// Reserves a slot for each party and the space for the copy, if all are available.
     fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
         let to = step.to.as_ref().filter(|_| step.bytes > 0);
-        let has_space = to.is_none_or(|to| self.room.fits(to, step.shard, step.bytes));
+        let has_space =
+            to.is_none_or(|to| self.room.is_known(to) && self.room.fits(to, step.shard, step.bytes));
         let is_taken = has_space && self.slots.try_take(parties, turn);
         if let Some(to) = to.filter(|_| is_taken) {
             self.room.reserve(to, step.shard, step.bytes);

@@ -124,6 +124,12 @@ impl Case<'_> {
         if let Some(first) = self.explained.next.first().filter(|_| !self.starts()) {
             self.holds(first, &mut waits);
         }
+        let Planned { plan, forced, .. } = &self.explained.planned;
+        let is_balanced =
+            self.explained.next.first().is_some_and(|first| !plan.moves[..*forced].contains(first));
+        if is_balanced && super::decide::is_measuring(self.view) {
+            waits.push(reason("measuring", "a new leader measures sizes and load before it balances"));
+        }
         waits.extend(self.explained.waits.iter().cloned());
         waits
     }
@@ -214,6 +220,12 @@ impl Case<'_> {
                 bytes_needed(first.bytes)
             );
             waits.push(reason("room_first", detail));
+        }
+        if let Some(to) = first.to.as_ref().filter(|to| first.bytes > 0 && !room.is_known(to)) {
+            waits.push(reason(
+                "report_awaited",
+                format!("{to} has yet to report its free space in a heartbeat"),
+            ));
         }
         let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
         let slots = Slots::wanted(self.metadata, self.view, self.now);

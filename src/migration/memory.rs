@@ -1,5 +1,5 @@
-//! Ends a move whose target is running out of memory. The planner can't rule that out: it may plan before a
-//! new node's first heartbeat, and a copy may take more memory than was estimated.
+//! Ends a move whose target is running out of memory. The planner can't rule that out: the target's usage may grow
+//! meanwhile, and a copy may take more memory than was estimated.
 
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 

@@ -320,7 +320,8 @@ impl<'a> Describer<'a> {
             Crowd::Zone => (self.zone(node), layout.caps(shard).zone),
         };
         let copies = counted(most as u64, "copy", "copies");
-        format!("{place} is at its limit of {copies}, on {}", self.names(&there))
+        let is_at_its = if place.starts_with("the nodes ") { "are at their" } else { "is at its" };
+        format!("{place} {is_at_its} limit of {copies}, on {}", self.names(&there))
     }
 
     /// Describes the first `most` shards that still violate a rule.

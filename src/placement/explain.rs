@@ -262,6 +262,7 @@ impl<'a> Case<'a> {
             }
         }
         waits.extend(self.rebuild_waits());
+        waits.extend(self.on_watermarks());
         waits.extend(self.on_resources());
         waits
     }

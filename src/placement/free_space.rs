@@ -234,7 +234,12 @@ impl<'a> Room<'a> {
         self.metadata.node(node).is_none_or(|row| self.space(row).fits(self.size_of(shard, bytes)))
     }
 
-    /// Reserves those for a transfer.
+    /// Whether the node has sent this leader a heartbeat. Until then, anything seems to fit.
+    pub(crate) fn is_known(&self, node: &NodeId) -> bool {
+        self.leader_view.nodes.contains_key(node)
+    }
+
+    /// Reserves the disk space and the memory for a transfer.
     pub(crate) fn reserve(&mut self, node: &'a NodeId, shard: ShardId, bytes: u64) {
         self.add_coming(node, self.size_of(shard, bytes));
     }

@@ -17,6 +17,7 @@ use super::loads::{COOL_DOWN_MS, LoadUnit};
 use super::objective::{Loads, Objective, Resource};
 use super::plan::{LoadMoves, PlanOptions, Purpose, Solved};
 use super::problem::{Action, NodeIndex, Step};
+use super::solve::Recent;
 use crate::leader_view::{LeaderView, Now};
 use crate::load::SUSTAINED_MS;
 use crate::metadata::{Metadata, MigrationRow};
@@ -45,7 +46,7 @@ pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now
         load: LoadMoves::Settled,
         ..PlanOptions::for_operator(now.wall_ms.max(metadata.log_time_ms()), policy)
     };
-    let Solved { built, solution, loads, resting, before, .. } =
+    let Solved { built, solution, loads, recent: Recent { resting, .. }, before, .. } =
         Solved::of(metadata, leader_view, policy, &options, None).measured(policy);
     let mut details = HotspotDetails::default();
     let Some((loads, nodes)) = loads.zip(before.filter(Objective::has_load)) else { return details };

@@ -1,5 +1,6 @@
 //! Collects the shards' load from the leader's averages (`load.rs`), and what has moved recently.
 
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Phase;
 
 use super::build::{Built, place_of};
@@ -68,8 +69,12 @@ pub(super) fn recent(metadata: &Metadata, built: &Built, now_ms: u64) -> Recent 
         }
         let Some(shard) = place_of(&built.shards, row.shard) else { continue };
         recent.resting.extend(rests.then_some(shard));
-        let target = row.to.as_ref().filter(|_| row.reason == Why::Balance.sentence());
-        recent.arrivals.extend(target.and_then(|to| Some((shard, built.nodes.binary_search(to).ok()?))));
+        let party = |node: &Option<NodeId>, why: Why| {
+            let node = node.as_ref().filter(|_| row.reason == why.sentence())?;
+            Some((shard, built.nodes.binary_search(node).ok()?))
+        };
+        recent.arrivals.extend(party(&row.to, Why::Balance));
+        recent.shed.extend(party(&row.from, Why::ShedDisk));
     }
     recent
 }

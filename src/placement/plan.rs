@@ -189,8 +189,7 @@ pub(super) struct Solved {
     pub(super) balancing: Option<Balancing>,
     /// None while no shard has any load.
     pub(super) loads: Option<Loads>,
-    /// The shards in their cool-down.
-    pub(super) resting: BTreeSet<usize>,
+    pub(super) recent: Recent,
     /// Whether counts yield to resources.
     pub(super) puts_resources_first: bool,
     /// What the nodes use before the plan. Set by [`Solved::measured`].
@@ -231,15 +230,7 @@ impl Solved {
         let is_large = |objective: &Objective| objective.mean_bytes >= FLOOR_BYTES / 2;
         let puts_resources_first =
             goal.may_unbalance_counts && solution.objective.as_ref().is_some_and(is_large);
-        Self {
-            built,
-            solution,
-            balancing,
-            loads,
-            resting: recent.resting,
-            puts_resources_first,
-            before: None,
-        }
+        Self { built, solution, balancing, loads, recent, puts_resources_first, before: None }
     }
 
     /// Adds what the nodes use once the migrations in flight have ended.

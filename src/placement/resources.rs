@@ -14,7 +14,7 @@ use super::objective::Resource;
 use super::plan::{PlanOptions, Solved};
 use super::problem::{Action, Problem, Step};
 use super::relief::MAX_STEPS;
-use super::shed::shed;
+use super::shed::{obstacle, shed};
 use super::solve::{Goal, Stage};
 use super::space::Size;
 use crate::leader_view::LeaderView;
@@ -66,9 +66,17 @@ pub(crate) fn resources(metadata: &Metadata, leader_view: &LeaderView, options: 
     resources
 }
 
+/// How far a node stays above its watermarks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Excess {
+    pub(crate) size: Size,
+    /// Why it sheds no more. `None` in a cluster that doesn't shed.
+    pub(crate) obstacle: Option<&'static str>,
+}
+
 /// Returns how far each node that is over a watermark stays above it once it has shed what it can. It omits a node whose turn
 /// comes in a later plan. This builds the planner's problem, but balances nothing.
-pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMap<NodeId, Size> {
+pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMap<NodeId, Excess> {
     let (policy, now_ms) = (metadata.policy(), metadata.log_time_ms());
     let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
     let mut layout = Layout::new(&built.problem);
@@ -78,15 +86,19 @@ pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMa
         layout.measure(&goal);
         shed(&mut layout, &Goal { shedding: Stage::Watched, ..goal });
     }
-    let mut held = vec![Size::default(); built.nodes.len()];
-    for (spec, copies) in built.problem.shards.iter().zip(&layout.copies) {
-        copies.iter().for_each(|copy| held[copy.node] = held[copy.node].plus(spec.size));
+    let mut held = vec![Vec::new(); built.nodes.len()];
+    for (shard, copies) in layout.copies.iter().enumerate() {
+        copies.iter().for_each(|copy| held[copy.node].push(shard));
     }
     let room = Room::of_reports(metadata, leader_view, policy);
-    let excess = |(row, held): (&NodeRow, Size)| {
-        let excess = Gauges::of(&room, row).space(held).lacking(Size::default().at_least_1());
-        (excess == Size::default() || layout.for_resources.len() < MAX_STEPS)
-            .then(|| (row.id.clone(), excess))
+    let excess = |(node, row): (usize, &NodeRow)| {
+        let sizes = held[node].iter().map(|shard| built.problem.shards[*shard].size);
+        let left = Gauges::of(&room, row).space(sizes.fold(Size::default(), Size::plus));
+        let size = left.lacking(Size::default().at_least_1());
+        let sheds = layout.puts_resources_first(&goal) && built.problem.overall_usage(node).gives();
+        let obstacle = sheds.then(|| obstacle(&layout, &built.machines[node], node, &held[node]));
+        (size == Size::default() || layout.for_resources.len() < MAX_STEPS)
+            .then(|| (row.id.clone(), Excess { size, obstacle }))
     };
-    metadata.nodes().zip(held).filter(|(row, _)| room.is_full(row)).filter_map(excess).collect()
+    metadata.nodes().enumerate().filter(|(_, row)| room.is_full(row)).filter_map(excess).collect()
 }

@@ -2,15 +2,18 @@
 //!
 //! A node *sheds* until it has its margin below the watermark (`space.rs`), and each target must keep its own margin. So a copy that
 //! was shed never has to move again for the same reason. If no node has that much room, nothing moves.
+//!
+//! A file system may free space late, and a node that shed until its report falls would end empty. So a disk that has shed two margins
+//! within the cool-down waits. With the default watermark, that is all that even a full disk needs.
 
 use std::cmp::Reverse;
 
-use super::layout::Layout;
+use super::layout::{Counting, Layout};
 use super::objective::{Doubt, counts};
 use super::problem::{NodeIndex, ShardUse, Why};
 use super::relief::{Change, MAX_STEPS, Means, make, may_move};
 use super::solve::{Goal, Stage};
-use super::space::{Size, Space};
+use super::space::{Machine, Size, Space};
 
 /// About how many pairs of a copy and a target a plan tries in vain. It bounds the time in a large cluster that is full.
 const MAX_TRIALS: usize = 1_000_000;
@@ -33,14 +36,25 @@ pub(crate) fn shed(layout: &mut Layout<'_>, goal: &Goal<'_>) {
             }
         }
     }
+    let mut shed_bytes = vec![0_u64; left.len()];
+    for (shard, node) in goal.recent.shed.iter().copied() {
+        shed_bytes[node] = shed_bytes[node].saturating_add(layout.problem.shards[shard].size.disk);
+        if shed_bytes[node] >= 2 * goal.machines[node].total.margin().disk {
+            left[node].disk = None;
+        }
+    }
     let is_due = |node: &NodeIndex| goal.shedding == Stage::Begun || left[*node].least() == Some(0);
     let mut sources: Vec<NodeIndex> = sources.into_iter().filter(is_due).collect();
     sources.sort_by_key(|node| {
         Reverse(left[*node].lacking(Size::default().at_least_1()).parts().into_iter().max())
     });
-    for from in sources.iter().copied() {
-        let (margin, mut trials) = (goal.machines[from].total.margin(), MAX_TRIALS / sources.len());
-        while layout.for_resources.len() < MAX_STEPS {
+    // Room may be scarce, so all nodes get below their watermarks before any gets its margin.
+    let turns = [false, true]
+        .into_iter()
+        .flat_map(|wants_margin| sources.iter().map(move |from| (*from, wants_margin)));
+    for (from, wants_margin) in turns {
+        let (margin, mut trials) = (goal.machines[from].total.margin(), MAX_TRIALS / 2 / sources.len());
+        while layout.for_resources.len() < MAX_STEPS && (wants_margin || left[from].least() == Some(0)) {
             let excess = left[from].lacking(margin);
             let Some((shard, to)) = next(layout, goal, (from, &held[from]), excess, &mut trials) else {
                 break;
@@ -93,4 +107,27 @@ fn next(
         *trials = trials.checked_sub(targets.len().max(1))?;
     }
     None
+}
+
+/// Says why a node that is over a watermark, and has copies of `shards`, sheds none of them.
+pub(crate) fn obstacle(
+    layout: &Layout<'_>,
+    machine: &Machine,
+    node: NodeIndex,
+    shards: &[usize],
+) -> &'static str {
+    let problem = layout.problem;
+    let held = shards.iter().map(|shard| problem.shards[*shard].size).fold(Size::default(), Size::plus);
+    let is_allowed = |shard: usize, to: NodeIndex| {
+        problem.usage(shard, to).gives()
+            && !layout.has(shard, to)
+            && layout.is_spread(shard, to, Some(node), Counting::All)
+    };
+    if shards.is_empty() || machine.for_copies.after_adding(held).least() != Some(0) {
+        "the estimates for the copies don't explain that usage"
+    } else if shards.iter().any(|shard| (0..problem.nodes.len()).any(|to| is_allowed(*shard, to))) {
+        "no node that may take a copy would stay 10 points below its own watermarks"
+    } else {
+        "each other node has those shards already, or a zone, rack or placement rule keeps them off it"
+    }
 }

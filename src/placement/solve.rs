@@ -84,10 +84,12 @@ pub(crate) struct Recent {
     pub(crate) resting: BTreeSet<usize>,
     /// The shard and the target of each move for counts, including those in flight.
     pub(crate) arrivals: Vec<(usize, NodeIndex)>,
+    /// Likewise, the shard and the source of each move off a full disk.
+    pub(crate) shed: Vec<(usize, NodeIndex)>,
 }
 
 impl Recent {
-    /// Adds a step that has been made.
+    /// Adds a step that has been made, and whose space was freed at once.
     pub(crate) fn add(&mut self, step: &Step) {
         self.resting.insert(step.shard);
         if let (Why::Balance, Action::Move { to, .. }) = (step.why, step.action) {
@@ -220,6 +222,7 @@ pub(crate) fn solve_for(
     settle_primaries(&mut layout);
     forced::leave_maintenance(&mut layout);
     balance_first_primaries(&mut layout);
+    goal.into_iter().for_each(|goal| shed(&mut layout, goal));
     // Moved copies take their primary roles along, so those are balanced once the copies have stopped moving.
     let early = goal.filter(|goal| layout.puts_resources_first(goal) && !goal.is_complete);
     let mut pending = early.and_then(|goal| balance_resources(&mut layout, goal));
@@ -315,9 +318,8 @@ fn measure(layout: &mut Layout<'_>, balancing: Balancing, is_begun: &[bool]) -> 
     (measures, of_totals.max(of_collections))
 }
 
-/// Sheds, and balances resources if they may be balanced now.
+/// Balances resources if they may be balanced now.
 fn balance_resources(layout: &mut Layout<'_>, goal: &Goal<'_>) -> Option<Pending> {
-    shed(layout, goal);
     if !goal.is_complete && !layout.is_as_before() {
         return None;
     }

@@ -8,13 +8,13 @@ use ruvector_cluster_protocol::wire::operator::BlockedShard;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::placement::Size;
+use crate::placement::Excess;
 
 /// The last diagnoses of stalled drains, and of nodes that are over a watermark.
 #[derive(Default)]
 pub(crate) struct Stalls {
     pub(crate) blocked: Cached<BTreeMap<NodeId, Vec<BlockedShard>>>,
-    pub(crate) excesses: Cached<BTreeMap<NodeId, Size>>,
+    pub(crate) excesses: Cached<BTreeMap<NodeId, Excess>>,
 }
 
 /// The result of a costly computation.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::MemoryReport;
 
+use super::super::decide::{migrations, plan_options};
 use super::super::{explain, resources};
 use super::{World, id, settled};
 use crate::metadata::Change;
-use crate::placement::{COOL_DOWN_MS, excesses};
+use crate::placement::{COOL_DOWN_MS, excesses, planned};
 
 const GIB: u64 = 1 << 30;
 
@@ -62,9 +63,21 @@ impl Machines {
             .collect()
     }
 
+    /// Returns what `explain` says about the watermark for a shard of d1.
+    fn watermark_wait(&self) -> String {
+        let world = &self.world;
+        let shard = *world.nodes[&id("d1")].held.first().unwrap();
+        let waits = explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap().waits;
+        waits
+            .into_iter()
+            .find(|wait| wait.code == "over_watermark" && wait.detail.starts_with("d1"))
+            .unwrap()
+            .detail
+    }
+
     /// Returns the memory that d1 keeps above its watermark.
     fn excess(&self) -> u64 {
-        excesses(&self.world.metadata, &self.world.leader_view)[&id("d1")].memory
+        excesses(&self.world.metadata, &self.world.leader_view)[&id("d1")].size.memory
     }
 }
 
@@ -105,6 +118,10 @@ fn node_that_keeps_freed_memory_is_not_emptied() {
     machines.world.decided.clear();
     machines.run_s(60);
     assert_eq!(machines.reasons(), Vec::<&str>::new());
+    assert_eq!(
+        machines.watermark_wait(),
+        "d1 is over its memory watermark, but the estimates for the copies don't explain that usage"
+    );
 }
 
 #[test]
@@ -113,6 +130,7 @@ fn planner_says_what_shedding_achieves_or_how_much_is_missing() {
     tight.run_s(5);
     assert_eq!(tight.world.decided, []);
     assert!((2 * GIB..3 * GIB).contains(&tight.excess()), "{}", tight.excess());
+    assert!(tight.watermark_wait().ends_with("would stay 10 points below its own watermarks"));
 
     let mut roomy = Machines::new(64);
     roomy.world.apply(crate::metadata::Command::SetPaused { paused: true });
@@ -121,4 +139,22 @@ fn planner_says_what_shedding_achieves_or_how_much_is_missing() {
     let world = &roomy.world;
     let memory = resources(&world.metadata, &world.leader_view, world.now()).nodes[0].memory.unwrap();
     assert!(memory.used == 31 * GIB && memory.planned + memory.total / 10 <= memory.limit, "{memory:?}");
+}
+
+#[test]
+fn no_copy_moves_to_a_node_before_it_has_reported_its_free_space() {
+    let mut machines = Machines::new(32);
+    machines.run_s(15);
+    let world = &mut machines.world;
+    world.apply(crate::metadata::Command::SetPaused { paused: true });
+    world.join("d7", "r1");
+    world.pass_ms(2_000);
+    let starts = |world: &World| {
+        let (state, view) = (&world.metadata, &world.leader_view);
+        let planned = planned(state, view, state.policy(), &plan_options(state, view, world.now()));
+        migrations(state, view, &planned, world.now()).len()
+    };
+    assert!(starts(world) > 0);
+    world.leader_view.nodes.remove(&id("d7"));
+    assert_eq!(starts(world), 0);
 }

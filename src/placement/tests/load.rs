@@ -20,7 +20,7 @@ pub(super) const STOP: u64 = 1_050;
 
 /// Returns the goal of a coordinator that has begun to balance everything.
 pub(super) fn goal(loads: Option<&Loads>) -> Goal<'_> {
-    static NONE: Recent = Recent { resting: BTreeSet::new(), arrivals: Vec::new() };
+    static NONE: Recent = Recent { resting: BTreeSet::new(), arrivals: Vec::new(), shed: Vec::new() };
     Goal {
         machines: &[],
         loads,

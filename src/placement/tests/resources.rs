@@ -8,7 +8,7 @@ use ruvector_cluster_effort::quick_or_full;
 use super::super::objective::{Doubt, Loads, Resource};
 use super::super::problem::{Action, NodeUse, ShardUse, Step, Why};
 use super::super::solve::{Balancing, Goal, Recent, solve, solve_for};
-use super::super::space::{Machine, Size};
+use super::super::space::{Machine, Size, Space};
 use super::load::{goal, plan_for, unevenness};
 use super::quality::transfers;
 use super::{carry_out, cases, counts, node, on_disk, problems, settled};
@@ -174,6 +174,37 @@ fn nothing_is_shed_to_a_node_that_would_lack_its_margin() {
     fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);
     assert_eq!([0, 1].map(|node| fleet.percent(node)), [96, 75]);
     assert_eq!(fleet.plan_for_operator().steps, []);
+}
+
+/// The new node has room for four copies.
+#[test]
+fn scarce_room_first_brings_all_nodes_below_their_watermarks() {
+    let mut fleet = Fleet::new(&[(64, 1_000); 4]);
+    fleet.create(96, |_| (12 * GIB / 5, 0, 0), &[]);
+    fleet.add(0, 14, 1);
+    fleet.settle(0);
+    assert_eq!([0, 1, 2, 3].map(|node| fleet.percent(node)), [87; 4]);
+}
+
+/// Node 0 keeps reporting 92% of its 100 GiB.
+#[test]
+fn disk_that_frees_space_late_is_not_emptied() {
+    let mut problem = settled(48, vec![node(1_000, 0); 6]);
+    problem.shards.iter_mut().for_each(|spec| spec.size = on_disk(2 * GIB));
+    problem.nodes[0].usage = NodeUse::Full;
+    let mut machines =
+        [Machine { total: Size { disk: 100 * GIB, ..Size::default() }, ..Machine::default() }; 6];
+    let mut recent = Recent::default();
+    for _ in 0..6 {
+        let disk = (counts(&problem)[0].cast_signed() - 1) * 2 * GIB.cast_signed();
+        machines[0].for_copies = Space { disk: Some(disk), ..Space::default() };
+        let solution = plan_for(&problem, &Goal { machines: &machines, recent: &recent, ..goal(None) });
+        recent.shed.extend(
+            solution.steps.iter().filter(|step| step.why == Why::ShedDisk).map(|step| (step.shard, 0)),
+        );
+        carry_out(&mut problem, &solution);
+    }
+    assert_eq!(counts(&problem)[0], 12);
 }
 
 /// Each remaining node must end at 83% of its memory, which is within the margin.

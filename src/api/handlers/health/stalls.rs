@@ -16,7 +16,7 @@ use crate::api::local::stalls::Cached;
 use crate::health::drains;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
-use crate::placement::{self, Size};
+use crate::placement::{self, Excess};
 
 /// A result is cached for this long, or for ten times its computation time if that is longer.
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ pub(crate) async fn excesses(
     app: &Arc<App>,
     state: &Arc<Metadata>,
     leader_view: &Arc<LeaderView>,
-) -> BTreeMap<NodeId, Size> {
+) -> BTreeMap<NodeId, Excess> {
     let (state, leader_view) = (state.clone(), leader_view.clone());
     cached(app, &app.stalls.excesses, move || placement::excesses(&state, &leader_view)).await
 }
