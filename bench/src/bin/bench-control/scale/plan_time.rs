@@ -75,7 +75,13 @@ impl<'a> Testbed<'a> {
     async fn register(&self, n: usize) -> Result<()> {
         let (addr, rack) = (format!("127.1.{}.{}:7100", n / 256, n % 256), format!("r{}", n % RACKS));
         let body = json!({"addr": addr, "store_id": format!("s{n}"), "rack": rack});
-        self.client.call(Method::PUT, &self.url(&format!("/nodes/d{n}")), Some(&body)).await.map(drop)
+        self.client.call(Method::PUT, &self.url(&format!("/nodes/d{n}")), Some(&body)).await?;
+        // The first placement waits until each node has said that it brings no copies along.
+        let body = json!({"incarnation": 1, "installed_revision": 0, "shards": []});
+        self.client
+            .call(Method::POST, &self.url(&format!("/nodes/d{n}/heartbeat")), Some(&body))
+            .await
+            .map(drop)
     }
 
     /// Reports the first in-sync set of each shard that the node leads. Returns the node's copies.
