@@ -263,6 +263,13 @@ fn place_copies<'a>(
     goal.into_iter().for_each(|goal| layout.measure(goal));
     let repaired = goal.filter(|goal| goal.bytes != Stage::Off).and_then(|goal| Repaired::of(&layout, goal));
     let mut is_begun = vec![false; layout.scopes().count()];
+    // The counts would take the room that a node over its watermark needs.
+    if let Some(goal) = goal.filter(|goal| goal.shedding != Stage::Off && layout.touched().is_empty()) {
+        shed(&mut layout, &Goal { shedding: Stage::Watched, ..*goal });
+        if !layout.for_resources.is_empty() {
+            return Placed { layout, unplaced, is_begun };
+        }
+    }
     if let Some(balancing) = balancing {
         in_each_scope(&mut layout, Unit::Copies, |layout| {
             let is_begun = &mut is_begun[layout.scope.index()];

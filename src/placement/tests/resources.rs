@@ -181,9 +181,10 @@ fn nothing_is_shed_to_a_node_that_would_lack_its_margin() {
 fn scarce_room_first_brings_all_nodes_below_their_watermarks() {
     let mut fleet = Fleet::new(&[(64, 1_000); 4]);
     fleet.create(96, |_| (12 * GIB / 5, 0, 0), &[]);
-    fleet.add(0, 14, 1);
+    fleet.add(0, 14, 1_000);
     fleet.settle(0);
-    assert_eq!([0, 1, 2, 3].map(|node| fleet.percent(node)), [87; 4]);
+    let percents = [0, 1, 2, 3, 12].map(|node| fleet.percent(node));
+    assert!(percents.iter().all(|percent| *percent < 90), "{percents:?}");
 }
 
 /// Node 0 keeps reporting 92% of its 100 GiB.

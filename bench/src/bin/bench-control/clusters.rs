@@ -202,7 +202,10 @@ async fn cluster_field(client: &Client, cluster: &Cluster, field: &str) -> Resul
 pub(crate) async fn register(client: &Client, cluster: &Cluster, nodes: usize) -> Result<()> {
     let register_one = async |n: usize| {
         let body = json!({"addr": format!("10.0.{}.{}:7100", n / 256, n % 256), "store_id": format!("s{n}")});
-        client.call(Method::PUT, &format!("{}/v1/nodes/d{n}", cluster.urls[0]), Some(&body)).await
+        client.call(Method::PUT, &format!("{}/v1/nodes/d{n}", cluster.urls[0]), Some(&body)).await?;
+        // The first placement waits until each node has said that it brings no copies along.
+        let body = json!({"incarnation": 1, "installed_revision": 0, "shards": []});
+        client.call(Method::POST, &format!("{}/v1/nodes/d{n}/heartbeat", cluster.urls[0]), Some(&body)).await
     };
     let responses: Vec<Result<Value>> =
         futures::stream::iter(0..nodes).map(register_one).buffer_unordered(32).collect().await;
