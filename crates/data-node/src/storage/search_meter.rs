@@ -10,6 +10,13 @@ use ruvector_cluster_protocol::wire::SearchTime;
 
 use crate::store::ShardStore;
 
+/// Reading a thread's CPU time twice takes up to 2 µs, which is 1% of a search of this length.
+const SHORT_NS: u64 = 200_000;
+/// After this many searches in a heartbeat interval that are short on average, only one in [`SAMPLED`] is timed.
+const ALL_TIMED: u64 = 32;
+/// A prime, so that the sample seldom falls into step with a client's pattern.
+const SAMPLED: u64 = 7;
+
 /// The searches of a copy since the last heartbeat.
 #[derive(Default)]
 pub(crate) struct SearchMeter {
@@ -17,15 +24,24 @@ pub(crate) struct SearchMeter {
     total_ns: AtomicU64,
     /// The boot clock time of that heartbeat.
     since_ms: AtomicU64,
+    /// Numbers the searches for the sample. Never reset.
+    started: AtomicU64,
 }
 
 impl SearchMeter {
     /// Runs a search of a database of type `S`, and records its time.
     pub(crate) fn measure<S: ShardStore, T>(&self, search: impl FnOnce() -> T) -> T {
         let clock = if S::SEARCHES_ON_CALLING_THREAD { ClockId::ThreadCPUTime } else { ClockId::Monotonic };
-        let started_ns = now_ns(clock);
+        self.record(|| now_ns(clock), search)
+    }
+
+    fn record<T>(&self, now_ns: impl Fn() -> u64, search: impl FnOnce() -> T) -> T {
+        let count = self.count.load(Ordering::Relaxed);
+        let is_short = count >= ALL_TIMED && self.total_ns.load(Ordering::Relaxed) / count < SHORT_NS;
+        let weight = if is_short { SAMPLED } else { 1 };
+        let started_ns = self.started.fetch_add(1, Ordering::Relaxed).is_multiple_of(weight).then(&now_ns);
         let found = search();
-        self.add(now_ns(clock).saturating_sub(started_ns));
+        self.add(started_ns.map_or(0, |started_ns| weight * now_ns().saturating_sub(started_ns)));
         found
     }
 
@@ -54,7 +70,23 @@ fn now_ns(clock: ClockId) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    #[test]
+    fn only_a_sample_of_many_short_searches_is_timed() {
+        for (took_ns, timed) in [(50_000, 132), (1_000_000, 732)] {
+            let (meter, now_ns, readings) = (SearchMeter::default(), Cell::new(0), Cell::new(0));
+            let read = || {
+                readings.set(readings.get() + 1);
+                now_ns.get()
+            };
+            (0..732).for_each(|_| meter.record(read, || now_ns.set(now_ns.get() + took_ns)));
+            assert_eq!(readings.get(), 2 * timed);
+            assert_eq!(meter.take(ShardId(0), 1_000).unwrap().us_per_s, 732 * took_ns / 1_000);
+        }
+    }
 
     #[test]
     fn each_search_is_reported_once_and_an_idle_copy_is_left_out() {
