@@ -16,7 +16,7 @@ use ruvector_cluster_faults::stalls::Stall;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{FullShardMap, MapShard, Plan};
 use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::lasting::{GRACE, serves_batches};
@@ -47,6 +47,10 @@ impl Faults {
         kind: Kind,
     ) -> Result<()> {
         self.wait_for_splits(cluster).await;
+        // Balancing that still waits for a cool-down would choose other shards once the in-sync sets change.
+        if kind == Kind::DisksSlow && wait_for_baseline(cluster).await.is_some() {
+            rebalance(cluster, json!({})).await?;
+        }
         let Some(baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
         let known_reasons = health_reasons(cluster).await.map_err(|why| anyhow!(why))?;
         let duration = self.duration_in(STALL_MS);
@@ -127,9 +131,9 @@ async fn slow_all_disks(
     baseline: &Baseline,
     duration: Duration,
 ) -> Result<Vec<String>> {
-    // Balancing may still be undoing the effects of an earlier fault.
+    // One plan may not have finished the balancing.
     let mut watched = baseline.shards().clone();
-    for planned in plan(cluster).await?.moves {
+    for planned in rebalance(cluster, json!({ "dry_run": true })).await?.moves {
         watched.remove(&planned.shard);
     }
     let nodes = cluster.data_nodes()?.names();
@@ -144,9 +148,11 @@ async fn slow_all_disks(
     Ok(nodes)
 }
 
-async fn plan(cluster: &Cluster) -> Result<Plan> {
-    let request = ApiRequest::write(Method::POST, "/v1/rebalance", Some(json!({ "dry_run": true })));
-    let response = cluster.retry_until(&request, RECOVERY_TIMEOUT, |response| response.status == 200).await;
+async fn rebalance(cluster: &Cluster, body: Value) -> Result<Plan> {
+    let request = ApiRequest::write(Method::POST, "/v1/rebalance", Some(body));
+    let response = cluster
+        .retry_until(&request, RECOVERY_TIMEOUT, |response| matches!(response.status, 200 | 202))
+        .await;
     Ok(serde_json::from_value(response.map_err(|why| anyhow!(why))?.body)?)
 }
 
