@@ -6,10 +6,20 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::super::batches::drop_stale_changes;
+use super::super::brought;
 use super::super::decide::{Lane, decide};
 use super::settled;
 use super::world::{World, id};
 use crate::metadata::{Answer, Change, Command, NewMigration, Op};
+
+/// Adds d7, which reports its free space and that it brings no copies. Plans nothing.
+fn join(world: &mut World) {
+    world.join("d7", "r1");
+    world.tick_in(&[]);
+    for command in brought::due(&world.metadata, &world.leader_view) {
+        world.apply(Op::Brought(command));
+    }
+}
 
 /// Makes a background decision now.
 fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Op) {
@@ -35,7 +45,7 @@ fn only_stale_moves_of_a_slow_plan_are_dropped() {
     world.set_policy(|policy| {
         (policy.max_in_per_node, policy.max_out_per_node, policy.max_migrations) = (8, 8, 8);
     });
-    world.join("d7", "r1");
+    join(&mut world);
     let (base, command) = planned(&mut world);
     let planned_moves = shards(&command);
     assert_eq!(planned_moves.len(), 8);
@@ -79,7 +89,7 @@ fn only_stale_moves_of_a_slow_plan_are_dropped() {
 #[test]
 fn entirely_stale_plan_is_not_proposed() {
     let mut world = settled();
-    world.join("d7", "r1");
+    join(&mut world);
     let (base, command) = planned(&mut world);
     world.run_ms(60_000);
     assert!(world.copies()[6] > 0);
@@ -97,7 +107,7 @@ fn urgent_round(world: &mut World) {
 #[test]
 fn pause_or_policy_change_drops_older_moves() {
     let mut world = settled();
-    world.join("d7", "r1");
+    join(&mut world);
     let (base, command) = planned(&mut world);
     assert!(drop_stale_changes(command.clone(), base, &world.metadata).is_some());
     world.apply(Command::SetPaused { paused: true });
