@@ -56,8 +56,10 @@ pub(crate) fn routes(node: DataNode<Rows>) -> Router {
     };
     let monitoring =
         Router::new().route("/metrics", get(metrics)).route("/readyz", get(ready)).with_state(node.clone());
-    let classify = |operation: &str| {
-        if matches!(operation, "query" | "scroll") { Operation::Read } else { Operation::Other }
+    let classify = |operation: &str| match operation {
+        "query" => Operation::Search,
+        "scroll" => Operation::Read,
+        _ => Operation::Other,
     };
     http::router(node, operations, classify, monitoring, OPENAPI)
 }

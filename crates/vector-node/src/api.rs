@@ -180,7 +180,8 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
 
 fn classify(operation: &str) -> Operation {
     match operation {
-        "search" | "search/batch" | "get" | "count" | "scroll" => Operation::Read,
+        "search" | "search/batch" => Operation::Search,
+        "get" | "count" | "scroll" => Operation::Read,
         "delete" | "update" => Operation::Selection,
         _ => Operation::Other,
     }

@@ -25,14 +25,16 @@ const MAX_NAMED: usize = 16;
 /// Maximum length of a listed field name.
 const MAX_NAME_BYTES: usize = 128;
 
-/// What a client's route does.
+/// What a client's route does. That decides its role, its limits and its metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Reads rows, although its method is `POST`.
     Read,
+    /// A read that searches or queries an index.
+    Search,
     /// Changes the rows that its body selects. Like a read, it keeps its parsed body until the response.
     Selection,
-    /// Anything else. Its method decides which role it needs.
+    /// Anything else. Its method decides whether it reads or writes.
     Other,
 }
 
@@ -72,8 +74,12 @@ pub(super) async fn receive<S: ShardStore>(
     request: Request,
     next: Next,
 ) -> Response {
-    let mut meter = metering::start(&receiver.node, &request);
-    let response = admit_and_run(&receiver, request, next, meter.as_mut()).await.into_response();
+    let operation = match collections::operation_of(request.uri().path()) {
+        Some(READ | STATES) => Operation::Read,
+        name => name.map_or(Operation::Other, receiver.classify),
+    };
+    let mut meter = metering::start(&receiver.node, &request, operation);
+    let response = admit_and_run(&receiver, request, operation, next, meter.as_mut()).await.into_response();
     if let Some(meter) = meter {
         metering::finish(meter, &response);
     }
@@ -83,21 +89,18 @@ pub(super) async fn receive<S: ShardStore>(
 async fn admit_and_run<S: ShardStore>(
     receiver: &Receiver<S>,
     request: Request,
+    operation: Operation,
     next: Next,
     meter: Option<&mut RequestMeter<'_, S>>,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path();
-    let Receiver { node, classify, queries, forwarded_queries } = receiver;
+    let Receiver { node, queries, forwarded_queries, .. } = receiver;
     let name = collections::operation_of(path);
-    let operation = match name {
-        Some(READ | STATES) => Operation::Read,
-        name => name.map_or(Operation::Other, classify),
-    };
     let received = match path {
         // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
-        _ if operation == Operation::Read => {
+        _ if matches!(operation, Operation::Read | Operation::Search) => {
             node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?
         }
         // Like the map, it is open to a token that is limited to other collections.

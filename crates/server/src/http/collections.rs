@@ -33,9 +33,14 @@ pub(super) struct CollectionPath {
 
 /// Returns the part of a client's path that follows the version and the collection, such as `search/batch`.
 pub fn operation_of(path: &str) -> Option<&str> {
+    Some(split_path(path)?.1)
+}
+
+/// Returns the collection that a client's path names, and its [operation](operation_of).
+pub(super) fn split_path(path: &str) -> Option<(&str, &str)> {
     match path.strip_prefix("/v1/collections/") {
-        Some(rest) => Some(rest.split_once('/')?.1),
-        None => path.strip_prefix("/v1/"),
+        Some(rest) => rest.split_once('/'),
+        None => Some((DEFAULT_COLLECTION, path.strip_prefix("/v1/")?)),
     }
 }
 
