@@ -2,60 +2,126 @@
 //!
 //! Invariant: a program opens only files of its own version, even after a power failure during a change of version.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Creates `dir`, and empties it unless `version` has written it. An undeclared version is empty, and has no file.
+use ruvector_cluster_data_node::unstable::disk::{self, File, Mode};
+
+/// Creates `dir`, and empties it unless `version` has written it.
 pub(super) fn prepare(dir: &Path, version: &str) -> io::Result<()> {
-    let path = version_file(dir);
-    let stored = allowing(ErrorKind::NotFound, fs::read(&path))?;
-    if stored.as_deref() != (!version.is_empty()).then_some(version.as_bytes()) {
-        if !is_empty(dir) {
-            tracing::info!(dir = %dir.display(), version, "rebuilding an index, since the program's index version has changed");
-        }
-        let parent = File::open(dir.parent().unwrap_or(dir))?;
-        // An empty file matches no version, so an interrupted deletion is repeated.
-        let mut file = File::create(&path)?;
-        file.sync_all()?;
-        parent.sync_all()?;
-        allowing(ErrorKind::NotFound, fs::remove_dir_all(dir))?;
-        parent.sync_all()?;
-        if version.is_empty() {
-            fs::remove_file(&path)?;
-        } else {
-            file.write_all(version.as_bytes())?;
-            file.sync_all()?;
-        }
+    set_version(dir, version)?;
+    // Its parent is missing only if the copy was deleted, and must not return then. `disk::create_dir` would create it.
+    match std::fs::create_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        result => result,
     }
-    // Its parent is missing only if the copy was deleted, and must not return then.
-    allowing(ErrorKind::AlreadyExists, fs::create_dir(dir)).map(drop)
+}
+
+/// Removes `dir` unless `version` has written it, and records the version. An undeclared version is empty, and has no file.
+fn set_version(dir: &Path, version: &str) -> io::Result<()> {
+    let path = version_file(dir);
+    let stored = disk::if_present(disk::read(&path))?;
+    if stored.as_deref() == (!version.is_empty()).then_some(version.as_bytes()) {
+        return Ok(());
+    }
+    if !is_empty(dir) {
+        tracing::info!(dir = %dir.display(), version, "rebuilding an index, since the program's index version has changed");
+    }
+    // An empty file matches no version, so an interrupted deletion is repeated.
+    let file = File::open(&path, Mode::Truncate)?;
+    file.sync_all()?;
+    disk::sync_parent(&path)?;
+    disk::remove(dir)?;
+    disk::sync_parent(dir)?;
+    if version.is_empty() {
+        return disk::remove(&path);
+    }
+    file.write_at(version.as_bytes(), 0)?;
+    file.sync_all()
 }
 
 pub(super) fn is_empty(dir: &Path) -> bool {
-    !fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some())
+    disk::list(dir).unwrap_or_default().is_empty()
 }
 
 /// Removes what is left of a deleted copy's index.
 pub(super) fn remove(dir: &Path) {
-    fs::remove_dir_all(dir).ok();
-    fs::remove_file(version_file(dir)).ok();
+    disk::remove(dir).ok();
+    disk::remove(&version_file(dir)).ok();
 }
 
 fn version_file(dir: &Path) -> PathBuf {
     dir.with_extension("index-version")
 }
 
-fn allowing<T>(kind: ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == kind => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use ruvector_cluster_data_node::unstable::disk::sim::{Image, Loss, SimDisk, assert_syncs_are_needed};
+
     use super::*;
+
+    const DIR: &str = "database-1.index";
+    const FILES: [&str; 3] = ["a", "b", "c"];
+
+    /// Writes an index durably, as a program does. Its files have the version in their names.
+    fn write_index(dir: &Path, version: &str) {
+        disk::create_dir(dir).and_then(|()| disk::sync_parent(dir)).unwrap();
+        for name in index_of(version) {
+            let path = dir.join(name);
+            File::open(&path, Mode::Create).and_then(|_| disk::sync_parent(&path)).unwrap();
+        }
+    }
+
+    fn index_of(version: &str) -> Vec<PathBuf> {
+        FILES.iter().map(|name| format!("{name}{version}").into()).collect()
+    }
+
+    /// Returns the files that a program of `version` finds after a power failure.
+    fn found_after(image: &Image, loss: Loss, version: &str) -> Vec<PathBuf> {
+        let restarted = SimDisk::with_image(image.after_power_failure(loss));
+        let dir = restarted.path(DIR);
+        set_version(&dir, version).unwrap();
+        let files = disk::list(&dir).unwrap_or_default();
+        files.iter().map(|file| file.path.strip_prefix(&dir).unwrap().to_owned()).collect()
+    }
+
+    fn power_failures_during_a_change_of_version() {
+        for (old, new) in [("1", "2"), ("", "1"), ("1", "")] {
+            let simulated = SimDisk::new();
+            let dir = simulated.path(DIR);
+            set_version(&dir, old).unwrap();
+            write_index(&dir, old);
+            simulated.record();
+            set_version(&dir, new).unwrap();
+            for image in simulated.take_history() {
+                for (loss, version) in Loss::kinds(64).flat_map(|loss| [(loss, old), (loss, new)]) {
+                    let found = found_after(&image, loss, version);
+                    assert!(
+                        found.is_empty() || found == index_of(version),
+                        "{version:?}, {loss:?}: {found:?}"
+                    );
+                }
+            }
+            write_index(&dir, new);
+            assert_eq!(found_after(&simulated.image(), Loss::All, new), index_of(new), "a needless rebuild");
+        }
+    }
+
+    #[test]
+    fn index_is_whole_or_empty_after_a_power_failure_and_each_sync_is_needed() {
+        assert_syncs_are_needed("crates/sidecar/src", &[power_failures_during_a_change_of_version]);
+    }
+
+    #[test]
+    fn directory_of_a_deleted_copy_is_not_created_again() {
+        let parent = tempfile::tempdir().unwrap();
+        let copy = parent.path().join("7");
+        for version in ["", "1"] {
+            assert!(prepare(&copy.join(DIR), version).is_err() && !copy.exists(), "{version:?}");
+        }
+    }
 
     #[test]
     fn only_a_change_of_version_empties_the_directory() {
