@@ -145,13 +145,18 @@ fn cause(limits: &SplitLimits<'_>, shards: &[&ShardRow], hot: &[ShardId]) -> Str
 
 #[cfg(test)]
 mod tests {
-    use super::findings;
+    use super::{Healthy, findings};
     use crate::coordinator::tests::world::World;
 
     #[test]
     fn futile_splits_are_reported_as_blocked() {
         let world = World::after_futile_splits();
-        let found = findings(&world.metadata, &world.leader_view, world.now());
-        assert_eq!(Vec::from_iter(found.map(|finding| finding.code)), ["splits_blocked"]);
+        let found = Vec::from_iter(findings(&world.metadata, &world.leader_view, world.now()));
+        let [finding] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((finding.code.as_str(), finding.status), ("splits_blocked", Healthy));
+        let (cause, shards) = finding.detail.split_once(", but not splitting: ").unwrap();
+        assert!(cause.starts_with("over "), "{cause}");
+        assert_eq!(shards, "shard 8 of docs; the last 5 splits moved almost no keys");
+        assert_eq!(finding.remedy, "ruvector-cluster shards split 8");
     }
 }

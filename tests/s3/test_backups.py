@@ -185,7 +185,7 @@ class VectorNodes(Backups):
     def setUpClass(cls) -> None:
         cls.start_cluster(VectorCluster())
         points = [{"id": key, "vector": [1, 0, 0], "metadata": value} for key, value in ROWS.items()]
-        wait_for("the points to be written", lambda: cls.api.call("POST", "vectors", {"points": points}))
+        cls.api.call_with_retries("POST", "vectors", {"points": points})
 
     def rows_of(self, collection: str) -> dict[str, Any]:
         rows: dict[str, Any] = {}
@@ -203,7 +203,7 @@ class Sidecars(Backups):
     @classmethod
     def setUpClass(cls) -> None:
         cls.start_cluster(SidecarCluster(nodes=2))
-        wait_for("the rows to be written", lambda: cls.api.write(ROWS) or True)
+        cls.api.write_with_retries(ROWS)
 
     def rows_of(self, collection: str) -> dict[str, Any]:
         return self.api.of(collection).rows()

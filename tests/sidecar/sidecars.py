@@ -1,4 +1,4 @@
-"""Real clusters whose data nodes are `ruvector-sidecar`, and an HTTP client for them that never retries."""
+"""Real clusters whose data nodes are `ruvector-sidecar`, and an HTTP client for them that retries only on request."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 import unittest
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
@@ -62,6 +63,17 @@ class Api:
 
     def write(self, rows: Mapping[str, Any]) -> None:
         assert self.call("POST", "rows", write_request(rows)) == {"written": len(rows)}
+
+    def call_with_retries(self, method: str, path: str, body: Any = None) -> Any:
+        """Repeats the request while its status asks clients to retry. Any other status or an exception fails at once."""
+        deadline = time.monotonic() + 3 * DEADLINE_S
+        while (response := self.send(method, path, body)).status in (429, 503, 504) and time.monotonic() < deadline:
+            time.sleep(0.02)
+        assert response.status in (200, 204), f"{method} {path} returned {response.status}: {response.body}"
+        return response.body
+
+    def write_with_retries(self, rows: Mapping[str, Any]) -> None:
+        assert self.call_with_retries("POST", "rows", write_request(rows)) == {"written": len(rows)}
 
     def delete(self, keys: Iterable[str]) -> None:
         self.call("POST", "delete", {"keys": list(keys)})

@@ -124,7 +124,7 @@ class Lifecycle(SidecarTest):
         self.api.delete(["k1"])
         self.node.set_fault("")
         # The batch in flight is still slow, and so is the estimate.
-        wait_for("the end of the throttling", lambda: self.api.call("POST", "rows", write_request(self.rows)))
+        self.api.write_with_retries(self.rows)
         self.assertTrue(self.api.indexed() == {**self.rows, **backlog})
 
     def test_sigterm_closes_the_index_and_lets_the_program_exit(self) -> None:

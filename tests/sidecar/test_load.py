@@ -27,8 +27,7 @@ class UnderLoad(SidecarTest):
         self.apis = [sidecar.api for sidecar in self.cluster.sidecars.values()]
         # A request has only 10 s, even on a busy machine.
         for part in range(6):
-            rows = dict(list(CONSTANT_ROWS.items())[part::6])
-            wait_for("the first rows", lambda rows=rows: self.apis[0].write(rows) is None)
+            self.apis[0].write_with_retries(dict(list(CONSTANT_ROWS.items())[part::6]))
         self.clients = [LoadClient(number, self.apis) for number in range(CLIENTS)]
         for client in self.clients:
             client.start()

@@ -120,6 +120,12 @@ pub(crate) fn wait_for_calls(dir: &Path) {
     Volume::of(dir).calls.wait_for(dir);
 }
 
+/// Whether [`wait_for_calls`] has had to wait on the volume of `dir`.
+#[cfg(test)]
+pub(crate) fn has_waited_for_calls(dir: &Path) -> bool {
+    Volume::of(dir).calls.has_waited()
+}
+
 /// Turns the error for a missing file into `None`.
 pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {

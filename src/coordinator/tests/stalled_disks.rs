@@ -9,6 +9,7 @@ use super::super::splits::plan_split_steps;
 use super::settled;
 use super::world::{TICK_MS, World, id};
 use crate::metadata::{Change, Command, NewMigration, Op, SplitCommand};
+use crate::migration::Slots;
 
 const SHARD: ShardId = ShardId(0);
 
@@ -144,11 +145,18 @@ fn nothing_moves_if_all_disks_are_slow_or_stalled() {
 #[test]
 fn transfer_to_a_stalled_node_frees_its_slot_at_once() {
     let mut world = with_spare(3);
+    world.set_policy(|policy| policy.max_migrations = 1);
+    let is_slot_taken =
+        |world: &World| Slots::taken(&world.metadata, &world.leader_view, world.now()).is_full();
     world.move_primary("spare");
     world.tick_until(|world| world.metadata.active_migrations().any(|row| row.phase == Phase::Preparing));
+    assert!(is_slot_taken(&world));
     world.stall("spare");
     world.tick();
-    assert_eq!(world.ended(Phase::Aborted).len(), 1);
+    let aborted = world.metadata.migrations().filter(|row| row.phase == Phase::Aborted);
+    let causes = Vec::from_iter(aborted.map(|row| row.error.as_deref()));
+    assert_eq!(causes, [Some("spare has a stalled disk (sync of journal)")]);
+    assert!(!is_slot_taken(&world));
 }
 
 #[test]

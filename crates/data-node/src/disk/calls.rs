@@ -52,6 +52,9 @@ struct State {
     running: Vec<Call>,
     /// The size of all reads and writes that have begun.
     bytes_processed: u64,
+    /// Whether [`Calls::wait_for`] has ever found a call to wait for.
+    #[cfg_attr(not(test), allow(dead_code, reason = "only tests read it"))]
+    has_waited: bool,
 }
 
 #[derive(Default)]
@@ -118,8 +121,14 @@ impl Calls {
     pub(super) fn wait_for(&self, dir: &Path) {
         let first_later = self.lock().next_id;
         while self.lock().running.iter().any(|call| call.id < first_later && call.path.starts_with(dir)) {
+            self.lock().has_waited = true;
             std::thread::sleep(POLL);
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_waited(&self) -> bool {
+        self.lock().has_waited
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::power::{Machine, put};
 use super::*;
-use crate::disk::CallKind;
 use crate::disk::sim::{Fault, SimDisk};
+use crate::disk::{CallKind, has_waited_for_calls};
 
 pub(super) const ALL_CALLS: [CallKind; 6] =
     [CallKind::Read, CallKind::Write, CallKind::Sync, CallKind::Lookup, CallKind::Change, CallKind::Remove];
@@ -56,9 +56,8 @@ fn copy_is_not_recreated_while_a_call_on_its_files_is_outstanding() {
         scope.spawn(|| store.get("a"));
         until(|| disk.hung_calls() == 1);
         let (changes, creating) = (disk.image().changes(), scope.spawn(|| store.create().unwrap()));
-        until(|| store.last().is_none());
-        // Without the wait for the read, the creation needs far less time.
-        std::thread::sleep(Duration::from_millis(100));
+        until(|| has_waited_for_calls(&store.dir) || creating.is_finished());
+        assert!(store.last().is_none());
         assert!(!creating.is_finished() && disk.image().changes() == changes);
     });
     assert_eq!(store.size(), Some(CopySize::default()));
