@@ -13,6 +13,9 @@ use std::path::Path;
 const MAX_FILE_LINES: usize = 500;
 /// Longest function body, in lines that hold code.
 const MAX_FUNCTION_LINES: usize = 70;
+/// The most methods, constants and types of `ShardStore`, including the deprecated ones. A new capability gets a trait of its own,
+/// or extends one such as `ShardIndex`.
+const MAX_STORE_MEMBERS: usize = 47;
 
 /// Which packages each package may name in its Cargo.toml, of those that the rules are about.
 /// The workspace's packages stand without their prefix `ruvector-cluster-`.
@@ -453,6 +456,23 @@ fn check_function_length(source: &Source) -> Vec<String> {
     wrong
 }
 
+/// `ShardStore` has at most [`MAX_STORE_MEMBERS`].
+fn check_store_size(source: &Source) -> Vec<String> {
+    if source.path != "crates/data-node/src/store.rs" {
+        return Vec::new();
+    }
+    let code = code_of(&source.text);
+    let Some(body) = code.find("pub trait ShardStore").and_then(|at| code.get(at..item_end(&code, at)?))
+    else {
+        return vec![format!("{}: `ShardStore` has moved, so tests/tidy.rs must follow", source.path)];
+    };
+    let members = words(body).filter(|(_, word)| ["fn", "const", "type"].contains(word)).count();
+    if members > MAX_STORE_MEMBERS {
+        return vec![format!("`ShardStore` has {members} members, and {MAX_STORE_MEMBERS} are the limit")];
+    }
+    Vec::new()
+}
+
 /// Nothing unfinished, no test that is not run, no folder-style modules, no module named for what it isn't.
 fn check_habits(source: &Source) -> Vec<String> {
     let code = code_of(&source.text);
@@ -546,6 +566,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_file_interface,
     check_file_length,
     check_function_length,
+    check_store_size,
     check_habits,
     check_real_paths,
     check_compat_imports,
@@ -1116,6 +1137,18 @@ fn long_files_and_functions_are_refused() {
     assert_accepted(check_function_length, "src/api.rs", &body(MAX_FUNCTION_LINES));
     let commented = body(MAX_FUNCTION_LINES).replacen("g();", "// why\n    g();", 5);
     assert_accepted(check_function_length, "src/api.rs", &commented);
+}
+
+#[test]
+fn growth_of_the_store_trait_is_refused() {
+    let path = "crates/data-node/src/store.rs";
+    let methods = "    fn f(&self) {}\n".repeat(MAX_STORE_MEMBERS);
+    let with = |more: &str| format!("pub trait ShardStore {{\n{methods}{more}}}\nfn g() {{}}\n");
+    assert_accepted(check_store_size, path, &with(""));
+    for more in ["fn g(&self);", "const C: bool = true;", "type T;"] {
+        assert_refused(check_store_size, path, &with(more));
+    }
+    assert_refused(check_store_size, path, "pub trait Renamed {}");
 }
 
 #[test]

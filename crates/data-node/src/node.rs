@@ -83,6 +83,7 @@ use crate::storage::node_store::NodeCopies;
 pub use crate::storage::node_store::{keep_cluster_id, keep_generation};
 pub use crate::storage::open_files::raise_open_files;
 pub use crate::store::damage::Damage;
+pub use crate::store::index::{IndexStatus, ShardIndex};
 pub use crate::store::row::{Row, Space, Stamp, StoreFault};
 pub use crate::store::search_fault::SearchFault;
 pub use crate::store::{NAMED_ONLY_LAYOUT, ShardStore, View};

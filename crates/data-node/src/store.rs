@@ -7,6 +7,7 @@
 
 pub(crate) mod content;
 pub(crate) mod damage;
+pub(crate) mod index;
 pub(crate) mod row;
 pub(crate) mod row_state;
 pub(crate) mod search_fault;
@@ -26,6 +27,7 @@ use crate::copies::CopySize;
 use crate::replica::{Key, Value};
 use content::{Content, Entry, Held};
 use damage::{Damage, Guarded, is_no_evidence};
+use index::{NO_IMPORT, ShardIndex};
 use row::{Row, Space, Stamp, StoreFault};
 use search_fault::SearchFault;
 
@@ -51,8 +53,7 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `disk_bytes`, `memory_bytes` |
 /// | the cost of searches | `SEARCHES_ON_CALLING_THREAD` |
-/// | an index that is built in the background | `backlog`, `search_backlog`, `search_fault`, `index_version`, `admit_forwarded`, `throttles_writes` |
-/// | an index that only speeds searches up | `cold_rows`, `index_bytes`, `defer_index`, `export_index`, `import_index`, `inherit_index` |
+/// | an index that is built in the background | `index`, `index_version`, `admit_forwarded`, `throttles_writes` |
 /// | splits and shutdown | `set_half`, `before_cut`, `before_shutdown` |
 pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The options of a collection's databases. The node is opened with those of `default`.
@@ -253,62 +254,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
         0
     }
 
-    /// Returns the number of rows that wait for background work, such as indexing. A split waits until its halves have caught up,
-    /// so that searches are as fast after it as before.
-    fn backlog(&self) -> u64 {
-        0
-    }
-
-    /// Returns why searches fail now, although the rows are intact. Health then names the copy, and a copy without such a fault
-    /// becomes the primary. Writes, reads and replication continue. This method must not block.
-    fn search_fault(&self) -> Option<SearchFault> {
+    /// Returns the database's search index, if it is built in the background. This method must not block.
+    fn index(&self) -> Option<&dyn ShardIndex> {
         None
     }
-
-    /// If searches wait for an index, returns the number of rows that the index lacks, or 0 once a search would wait only briefly.
-    /// Moves, promotions, splits and compactions wait for 0, but failovers and repairs don't. This method must not block.
-    fn search_backlog(&self) -> Option<u64> {
-        None
-    }
-
-    /// If searches work without the index but take longer, returns the number of rows that it lacks, or 0 once that hardly matters.
-    /// Until then the copy is *cold*: moves and promotions wait while the number falls, and failovers and stale searches prefer
-    /// other copies. This method must not block.
-    ///
-    /// The next five methods are called only if this one returns `Some`. They save building an index that exists elsewhere.
-    fn cold_rows(&self) -> Option<u64> {
-        None
-    }
-
-    /// Estimates the size of the file of [`export_index`](ShardStore::export_index), for the limit on the transfer rate. This method
-    /// must not block.
-    fn index_bytes(&self) -> u64 {
-        0
-    }
-
-    /// Called with true while this database gets rows that another one has indexed, and with false afterwards. It should neither
-    /// index them meanwhile, nor throttle writes because of them. Calls may be repeated. This method must not block.
-    fn defer_index(&self, _is_deferred: bool) {}
-
-    /// Returns a file with a recent state of the index, for another copy. The file may later be replaced or removed, but must not
-    /// be changed in place.
-    fn export_index(&self) -> Option<PathBuf> {
-        None
-    }
-
-    /// Takes over the index in another copy's file, after the rows were copied. Called if over half of the rows are in the
-    /// [`backlog`](ShardStore::backlog). The file may be outdated or damaged, so check it, and compare it with the rows. The database
-    /// may rename the file to keep it. Writes and searches run concurrently.
-    ///
-    /// # Errors
-    /// If the file is unusable. The node then tries another copy, and finally leaves the indexing to the database.
-    fn import_index(&self, _path: &Path) -> Result<(), StoreFault> {
-        Err("this database cannot import an index".into())
-    }
-
-    /// Called once this database has received some of the rows of `parent`, in a split or a compaction. It may derive its index
-    /// from the parent's. Long work belongs in the background, and counts in the [`backlog`](ShardStore::backlog).
-    fn inherit_index(&self, _parent: &Self) {}
 
     /// Whether clients' writes of values have to wait while this copy is the primary. Unlike
     /// [`admit_forwarded`](ShardStore::admit_forwarded), this applies to one copy, and to the node's own clients too. It must not block.
@@ -327,6 +276,70 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
     /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}
+
+    /// Returns the [`backlog`](index::IndexStatus::backlog) of the index.
+    #[deprecated(note = "use `index`")]
+    fn backlog(&self) -> u64 {
+        self.index().map_or(0, |index| index.status().backlog)
+    }
+
+    /// Returns the [`fault`](index::IndexStatus::fault) of the index. This method must not block.
+    #[deprecated(note = "use `index`")]
+    fn search_fault(&self) -> Option<SearchFault> {
+        self.index()?.status().fault
+    }
+
+    /// Returns the missing rows of a [required](index::IndexStatus::required) index. This method must not block.
+    #[deprecated(note = "use `index`")]
+    fn search_backlog(&self) -> Option<u64> {
+        let status = self.index()?.status();
+        (!status.can_scan).then_some(status.missing_rows)
+    }
+
+    /// Returns the missing rows of an [optional](index::IndexStatus::optional) index. This method must not block. The next five
+    /// methods are called only if this one returns `Some`.
+    #[deprecated(note = "use `index`")]
+    fn cold_rows(&self) -> Option<u64> {
+        let status = self.index()?.status();
+        status.can_scan.then_some(status.missing_rows)
+    }
+
+    /// See [`ShardIndex::file_bytes`].
+    #[deprecated(note = "use `index`")]
+    fn index_bytes(&self) -> u64 {
+        self.index().map_or(0, |index| index.file_bytes())
+    }
+
+    /// See [`ShardIndex::defer`].
+    #[deprecated(note = "use `index`")]
+    fn defer_index(&self, is_deferred: bool) {
+        if let Some(index) = self.index() {
+            index.defer(is_deferred);
+        }
+    }
+
+    /// See [`ShardIndex::export`].
+    #[deprecated(note = "use `index`")]
+    fn export_index(&self) -> Option<PathBuf> {
+        self.index()?.export()
+    }
+
+    /// See [`ShardIndex::import`].
+    ///
+    /// # Errors
+    /// If the file is unusable.
+    #[deprecated(note = "use `index`")]
+    fn import_index(&self, path: &Path) -> Result<(), StoreFault> {
+        self.index().ok_or(NO_IMPORT)?.import(path)
+    }
+
+    /// See [`ShardIndex::inherit`].
+    #[deprecated(note = "use `index`")]
+    fn inherit_index(&self, parent: &Self) {
+        if let (Some(index), Some(parent)) = (self.index(), parent.index()) {
+            index.inherit(parent);
+        }
+    }
 }
 
 /// The content of a shard during a search: the database, and the rows that were unflushed when the view was created. Writes

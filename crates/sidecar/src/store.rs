@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ruvector_cluster_data_node::node::{
-    Damage, Row, SearchFault, ShardStore, Space, Stamp, StoreFault, View,
+    Damage, IndexStatus, Row, ShardIndex, ShardStore, Space, Stamp, StoreFault, View,
 };
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
@@ -153,16 +153,8 @@ impl ShardStore for Rows {
         matches!(query, Query::States(_) | Query::Keys { .. }).then(Vec::new)
     }
 
-    fn search_fault(&self) -> Option<SearchFault> {
-        self.0.fault().or_else(|| self.0.partition_fault())
-    }
-
-    fn search_backlog(&self) -> Option<u64> {
-        Some(self.0.keys_until_ready())
-    }
-
-    fn backlog(&self) -> u64 {
-        self.0.keys_until_ready()
+    fn index(&self) -> Option<&dyn ShardIndex> {
+        Some(self)
     }
 
     fn throttles_writes(&self) -> bool {
@@ -195,6 +187,14 @@ impl ShardStore for Rows {
 
     fn cancel_reclaim(&self) {
         self.0.rows.cancel_reclaim();
+    }
+}
+
+impl ShardIndex for Rows {
+    fn status(&self) -> IndexStatus {
+        let mut status = IndexStatus::required(self.0.keys_until_ready());
+        status.fault = self.0.fault().or_else(|| self.0.partition_fault());
+        status
     }
 }
 

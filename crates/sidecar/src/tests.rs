@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
 use ruvector_cluster_data_node::copies::{BlockingStore as _, Idle};
-use ruvector_cluster_data_node::node::{Kept, Row, SearchFault, ShardStore as _};
+use ruvector_cluster_data_node::node::{Kept, Row, SearchFault, ShardIndex as _, ShardStore as _};
 use ruvector_cluster_data_node::replica::store::ReplicaStore as _;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
@@ -161,7 +161,7 @@ impl Rig {
     /// Opens a database without a journal, whose state the test can see.
     fn database(&self, values: impl IntoIterator<Item = &'static str>) -> Rows {
         let database = Rows::open(&self.dir.path().join("database-1"), &self.options).unwrap();
-        until("the index", || (database.search_backlog() == Some(0)).then_some(()));
+        until("the index", || (database.status().missing_rows == 0).then_some(()));
         let row = |(n, value): (u64, &str)| {
             let position = Position { epoch: Epoch(1), n };
             Row { key: format!("k{n}").into(), position, value: json!(value).to_string().into() }
@@ -293,11 +293,11 @@ fn harmful_row_is_named_spares_other_indexes_and_can_be_deleted() {
         rig.fill(3, "a");
         let database = rig.database(["a", "a", harm, "a"]);
         let names_row = |fault: &SearchFault| fault.to_string().contains(r#"the row "k3" can't be indexed"#);
-        until("the row's name", || database.search_fault().filter(names_row));
+        until("the row's name", || database.status().fault.filter(names_row));
         rig.assert_indexed();
         database.write(&[], &["k3".into()]).unwrap();
         until("the repair", || {
-            (database.search_fault().is_none() && database.search_backlog() == Some(0)).then_some(())
+            (database.status().fault.is_none() && database.status().missing_rows == 0).then_some(())
         });
     }
 }
@@ -318,7 +318,7 @@ fn many_crashing_rows_cost_few_crashes() {
     rig.assert_indexed();
     let keys: Vec<_> = database.stamps().unwrap().into_iter().map(|stamp| stamp.key).collect();
     database.write(&[], &keys).unwrap();
-    until("the repair", || (database.search_backlog() == Some(0)).then_some(()));
+    until("the repair", || (database.status().missing_rows == 0).then_some(()));
 }
 
 #[test]
@@ -345,8 +345,8 @@ fn slow_index_throttles_writes_and_is_not_killed() {
     // One batch with all of them would exceed the timeout.
     let database = rig.database(["slow"; 250]);
     until("throttling", || database.throttles_writes().then_some(()));
-    assert!(database.search_backlog() > Some(0));
-    until("the index", || (database.search_backlog() == Some(0)).then_some(()));
+    assert!(database.status().missing_rows > 0);
+    until("the index", || (database.status().missing_rows == 0).then_some(()));
     assert_eq!((database.throttles_writes(), rig.program().restarts.get()), (false, 0));
 }
 

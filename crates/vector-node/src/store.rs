@@ -30,13 +30,14 @@ mod tests;
 mod top;
 mod vector;
 
+use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::copies::CopySize;
 use ruvector_cluster_data_node::node::{
-    Damage, NAMED_ONLY_LAYOUT, Row, ShardStore, Space, Stamp, StoreFault, View,
+    Damage, IndexStatus, NAMED_ONLY_LAYOUT, Row, ShardIndex, ShardStore, Space, Stamp, StoreFault, View,
 };
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_matrix::Precision;
@@ -391,32 +392,8 @@ impl ShardStore for Points {
         ))
     }
 
-    fn backlog(&self) -> u64 {
-        self.memory.backlog()
-    }
-
-    fn cold_rows(&self) -> Option<u64> {
-        self.memory.cold_rows(quickly_scanned(self.dimensions))
-    }
-
-    fn index_bytes(&self) -> u64 {
-        self.memory.index_bytes()
-    }
-
-    fn defer_index(&self, is_deferred: bool) {
-        self.memory.defer_index(is_deferred);
-    }
-
-    fn export_index(&self) -> Option<PathBuf> {
-        self.memory.export_index()
-    }
-
-    fn import_index(&self, path: &Path) -> Result<(), StoreFault> {
-        self.memory.import_index(path)
-    }
-
-    fn inherit_index(&self, parent: &Self) {
-        self.memory.inherit_index(&parent.memory);
+    fn index(&self) -> Option<&dyn ShardIndex> {
+        if self.memory.has_index() { Some(self) } else { None }
     }
 
     fn set_half(&self, is_half: bool) {
@@ -431,6 +408,37 @@ impl ShardStore for Points {
 
     fn before_shutdown(&self) {
         self.memory.save();
+    }
+}
+
+impl ShardIndex for Points {
+    fn status(&self) -> IndexStatus {
+        let cold_rows = self.memory.cold_rows(quickly_scanned(self.dimensions));
+        let mut status = IndexStatus::optional(cold_rows.unwrap_or(0));
+        status.backlog = self.memory.backlog();
+        status
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.memory.index_bytes()
+    }
+
+    fn defer(&self, is_deferred: bool) {
+        self.memory.defer_index(is_deferred);
+    }
+
+    fn export(&self) -> Option<PathBuf> {
+        self.memory.export_index()
+    }
+
+    fn import(&self, path: &Path) -> Result<(), StoreFault> {
+        self.memory.import_index(path)
+    }
+
+    fn inherit(&self, parent: &dyn Any) {
+        if let Some(parent) = parent.downcast_ref::<Self>() {
+            self.memory.inherit_index(&parent.memory);
+        }
     }
 }
 

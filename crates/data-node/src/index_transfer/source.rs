@@ -17,6 +17,7 @@ use crate::replica::Value;
 use crate::storage::journaled::Kept;
 use crate::storage::journaled::index_files::Exported;
 use crate::store::ShardStore;
+use crate::store::index::Indexed as _;
 
 /// The same as for a chunk of rows.
 pub(super) const MAX_PART_BYTES: u64 = 1 << 20;
@@ -79,9 +80,7 @@ impl<S: ShardStore> IndexTransfers<S> {
     /// Returns the size of each index that a new copy would fetch.
     pub(crate) fn sizes(&self) -> Vec<(ShardId, u64)> {
         let size = |(shard, store): (ShardId, Arc<Store<S>>)| {
-            let bytes = store
-                .inner()
-                .with_database(|database| database.cold_rows().map(|_| database.index_bytes()))??;
+            let bytes = store.inner().with_database(S::index_file_bytes)?;
             (bytes > 0).then_some((shard, bytes))
         };
         self.copies.stores().into_iter().filter_map(size).collect()

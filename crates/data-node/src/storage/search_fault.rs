@@ -9,11 +9,12 @@ use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, IndexBacklog, Role
 use crate::copies::{CopyStore as _, Failing};
 use crate::storage::node_store::NodeCopies;
 use crate::store::ShardStore;
+use crate::store::index::Indexed as _;
 use crate::store::search_fault::SearchFault;
 
 /// Returns the fault of this node's copy of `shard`.
 pub(crate) fn of<S: ShardStore>(copies: &NodeCopies<S>, shard: ShardId) -> Option<SearchFault> {
-    copies.store(shard)?.inner().with_database(S::search_fault)?
+    copies.store(shard)?.inner().with_database(S::index_fault)?
 }
 
 /// Adds the assigned copies with a search fault to `failing`, unless they have a storage error too.

@@ -10,6 +10,7 @@ use super::Kept;
 use super::copy::unpoison;
 use crate::disk::{self, File, Mode};
 use crate::store::ShardStore;
+use crate::store::index::Indexed as _;
 use crate::store::row::StoreFault;
 
 /// Follows the database's name, while an index is being received. The next start removes such a file.
@@ -57,13 +58,12 @@ impl Incoming {
 impl<S: ShardStore> Kept<S> {
     /// Whether the database is open, and has an index that only speeds searches up.
     pub(crate) fn has_optional_index(&self) -> bool {
-        self.with_database(S::cold_rows).flatten().is_some()
+        self.with_database(S::has_optional_index) == Some(true)
     }
 
     /// Returns `None` if the copy has no index file.
     pub(crate) fn export_index(&self) -> Option<Exported> {
-        let path =
-            self.with_database(|database| database.cold_rows().and_then(|_| database.export_index()))??;
+        let path = self.with_database(S::export_index_file)??;
         let file = File::open(&path, Mode::Read).ok()?;
         Some(Exported { bytes: file.metadata().ok()?.bytes, file })
     }
@@ -72,7 +72,7 @@ impl<S: ShardStore> Kept<S> {
     pub(crate) fn lacks_index(&self) -> bool {
         let Ok(copy) = self.copy() else { return false };
         let lacks_most = |more: u64| {
-            copy.database().is_ok_and(|database| database.backlog() + more > copy.size().vectors / 2)
+            copy.database().is_ok_and(|database| database.index_backlog() + more > copy.size().vectors / 2)
         };
         // Every copy asks at each start, so the rows are flushed only if they could decide.
         let unflushed = unpoison(copy.content.read()).unflushed_rows();
@@ -107,21 +107,6 @@ impl<S: ShardStore> Kept<S> {
     pub(crate) fn import_index(&self, incoming: &Incoming) -> Result<(), StoreFault> {
         self.flush_for_index();
         let database = self.copy()?.database()?;
-        database.import_index(&incoming.path)
-    }
-}
-
-/// Keeps a new database from indexing its rows, until [`inherit_index`].
-pub(super) fn expect_index<S: ShardStore>(database: &S) {
-    if database.cold_rows().is_some() {
-        database.defer_index(true);
-    }
-}
-
-/// Lets a database start from the index of the one that its rows came from.
-pub(super) fn inherit_index<S: ShardStore>(database: &S, parent: &S) {
-    if database.cold_rows().is_some() {
-        database.inherit_index(parent);
-        database.defer_index(false);
+        database.import_index_file(&incoming.path)
     }
 }

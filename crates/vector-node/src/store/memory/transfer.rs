@@ -14,6 +14,10 @@ const STEPS_PER_TURN: usize = 32;
 const WARM_POINTS_PER_SCANNED: u64 = 100;
 
 impl Memory {
+    pub(in crate::store) fn has_index(&self) -> bool {
+        self.indexing.is_some()
+    }
+
     /// Returns the vectors that the index lacks, or 0 if they slow searches down only a little. Scanning `few` takes as long as a
     /// search of the graph.
     pub(in crate::store) fn cold_rows(&self, few: usize) -> Option<u64> {

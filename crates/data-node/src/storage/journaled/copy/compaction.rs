@@ -19,7 +19,7 @@ use std::sync::{Arc, MutexGuard, TryLockError};
 
 use super::*;
 use crate::storage::journaled::evidence::files_of;
-use crate::storage::journaled::index_files::{RECEIVED, expect_index, inherit_index};
+use crate::storage::journaled::index_files::RECEIVED;
 
 /// A process compacts one copy at a time, since compaction needs extra disk space and memory.
 static COMPACTION: Mutex<()> = Mutex::new(());
@@ -138,7 +138,7 @@ impl<S: ShardStore> Copy<S> {
         let mut left = self.size();
         check_memory(S::memory_bytes(options, left))?;
         let new = S::open(path, options).map_err(unopened)?;
-        expect_index(&new);
+        new.expect_index();
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut stored = stored.into_iter().peekable();
         while let Some((key, position)) = stored.next() {
@@ -159,7 +159,7 @@ impl<S: ShardStore> Copy<S> {
                 return Ok(None);
             }
         }
-        inherit_index(&new, &*old);
+        new.start_index_from(&*old);
         if !self.wait_for_index(&old, &new) {
             return Ok(None);
         }
@@ -171,8 +171,8 @@ impl<S: ShardStore> Copy<S> {
     /// Waits until `new` can be searched, if `old` can. Returns false if the compaction has to abort instead.
     fn wait_for_index(&self, old: &S, new: &S) -> bool {
         let (mut lowest, mut lowest_at_ms) = (u64::MAX, 0);
-        while let Some(rows @ 1..) = new.search_backlog()
-            && old.search_fault().is_none()
+        while let Some(rows @ 1..) = new.awaited_index_rows()
+            && old.index_fault().is_none()
             && !self.needs_rewrite()
         {
             let now_ms = SystemClock.boot_ms();

@@ -16,11 +16,11 @@ use crate::disk;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
-use crate::storage::journaled::index_files::expect_index;
 use crate::storage::journaled::journal::Journal;
 use crate::store::ShardStore;
 use crate::store::content::{Content, Stage};
 use crate::store::damage::Guarded;
+use crate::store::index::Indexed as _;
 
 /// A half is flushed once it has this many unflushed bytes. Writes pause while the cut journals them.
 const FLUSH_AT_BYTES: u64 = 256 << 10;
@@ -46,7 +46,7 @@ impl<S: ShardStore> Copy<S> {
         };
         let store = open().inspect_err(|_| remove_database(&path))?;
         store.set_half(true);
-        expect_index(&store);
+        store.expect_index();
         let content = Content::empty(Cuts::default());
         Ok(Arc::new(Self::new(dir, (name, store), journal, content)))
     }
