@@ -31,7 +31,7 @@ const STALLED_INTERVALS: u32 = 24;
 
 /// Why a running member should not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum MemberFault {
     /// A sync takes 5 s or longer.
     #[error("its disk has stalled")]
     DiskStalled,
@@ -46,7 +46,7 @@ pub enum Fault {
     ClientPortBlocked,
 }
 
-impl Fault {
+impl MemberFault {
     /// Returns whether the next commit or election may have to do without the member.
     pub(crate) fn affects_quorum(self) -> bool {
         self != Self::ClientPortBlocked
@@ -82,13 +82,13 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn fault(&self) -> Option<Fault> {
+    pub(crate) fn fault(&self) -> Option<MemberFault> {
         if Duration::from_millis(self.disk_ms) >= STALLED_DISK {
-            return Some(Fault::DiskStalled);
+            return Some(MemberFault::DiskStalled);
         }
         self.blocked.map(|port| match port {
-            Port::Peer => Fault::PeerPortBlocked,
-            Port::Client => Fault::ClientPortBlocked,
+            Port::Peer => MemberFault::PeerPortBlocked,
+            Port::Client => MemberFault::ClientPortBlocked,
         })
     }
 
@@ -137,16 +137,16 @@ impl Peer {
         self.response.as_ref()?.report.as_ref()
     }
 
-    fn fault(&self) -> Option<Fault> {
+    fn fault(&self) -> Option<MemberFault> {
         self.response.as_ref()?;
-        let lagging = (self.stalled_intervals >= STALLED_INTERVALS).then_some(Fault::LogStalled);
+        let lagging = (self.stalled_intervals >= STALLED_INTERVALS).then_some(MemberFault::LogStalled);
         let reported = self.report().and_then(Report::fault);
         reported.filter(|fault| fault.affects_quorum()).or(lagging).or(reported)
     }
 
     fn counts_for_quorum(&self) -> bool {
         self.response.as_ref().is_some_and(|response| !response.is_disk_full)
-            && !self.fault().is_some_and(Fault::affects_quorum)
+            && !self.fault().is_some_and(MemberFault::affects_quorum)
     }
 
     /// Returns whether it fails to reach this port of the node `own`, although it reaches that of another member.
@@ -268,12 +268,12 @@ impl Fitness {
     }
 
     /// Returns the faults of the other members that respond.
-    pub(crate) fn faults(&self) -> BTreeMap<u64, Fault> {
+    pub(crate) fn faults(&self) -> BTreeMap<u64, MemberFault> {
         self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.fault()?))).collect()
     }
 
     /// Returns the voters that have no fault, and a working quorum without this node, whose fault is `own`.
-    pub(crate) fn successors(&self, own: Fault) -> BTreeSet<u64> {
+    pub(crate) fn successors(&self, own: MemberFault) -> BTreeSet<u64> {
         // Two nodes with blocked client ports must not count on each other. Both would abstain, and may have the longest logs.
         let helps =
             |peer: &Peer| peer.counts_for_quorum() && (own.affects_quorum() || peer.fault().is_none());

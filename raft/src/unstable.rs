@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::Node;
-pub use crate::fitness::Fault;
+pub use crate::fitness::MemberFault;
 use crate::membership::steps::SwapPolicy;
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
@@ -17,7 +17,7 @@ pub fn loaded_state(node: &Node) -> Loaded {
 
 /// Returns the faults of this node and of the members that respond to it, by Raft id.
 #[must_use]
-pub fn member_faults(node: &Node) -> BTreeMap<u64, Fault> {
+pub fn member_faults(node: &Node) -> BTreeMap<u64, MemberFault> {
     node.core.faults()
 }
 

@@ -79,7 +79,7 @@ pub(crate) fn plan(
 
 /// Why a node can't take a copy of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Obstacle {
+enum TargetObstacle {
     Full,
     LowMemory,
     SameDomain,
@@ -93,7 +93,7 @@ enum Obstacle {
     HasCopy,
 }
 
-impl Obstacle {
+impl TargetObstacle {
     /// Describes the nodes that have this obstacle.
     fn describe(self) -> &'static str {
         match self {
@@ -134,7 +134,7 @@ struct Shortage<'a> {
     /// Shards that are initializing or failing over.
     busy: Vec<ShardId>,
     /// The remaining stuck shards, counted by obstacle and node.
-    obstacles: BTreeMap<Obstacle, BTreeMap<&'a NodeId, Tally>>,
+    obstacles: BTreeMap<TargetObstacle, BTreeMap<&'a NodeId, Tally>>,
     /// The number and total size of those remaining shards.
     unplaced: Tally,
     /// Free space after the plan's moves.
@@ -207,27 +207,27 @@ impl<'a> Shortage<'a> {
         }
     }
 
-    fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> Obstacle {
+    fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> TargetObstacle {
         match node.intent {
-            _ if shard.role_of(&node.id).is_some() => Obstacle::HasCopy,
-            _ if self.state.keeps_brought(shard.id, &node.id) => Obstacle::Brought,
+            _ if shard.role_of(&node.id).is_some() => TargetObstacle::HasCopy,
+            _ if self.state.keeps_brought(shard.id, &node.id) => TargetObstacle::Brought,
             _ if self.state.exclusion(self.state.collection_of(shard.id), node).is_some() => {
-                Obstacle::Excluded
+                TargetObstacle::Excluded
             }
-            Intent::Draining | Intent::Drained => Obstacle::Draining,
-            Intent::Maintenance => Obstacle::Maintenance,
-            Intent::Schedulable if node.is_down() => Obstacle::Down,
+            Intent::Draining | Intent::Drained => TargetObstacle::Draining,
+            Intent::Maintenance => TargetObstacle::Maintenance,
+            Intent::Schedulable if node.is_down() => TargetObstacle::Down,
             Intent::Schedulable
                 if !self.leader_view.conditions(self.state).allows(&node.id, shard.id, Purpose::Receive) =>
             {
-                Obstacle::Unhealthy
+                TargetObstacle::Unhealthy
             }
-            Intent::Schedulable if node.capacity.0 == 0 => Obstacle::ZeroCapacity,
+            Intent::Schedulable if node.capacity.0 == 0 => TargetObstacle::ZeroCapacity,
             Intent::Schedulable => match (self.room.space(node), self.room.size_of(shard.id, bytes.max(1))) {
                 // The spread constraints are the only remaining cause.
-                (space, size) if space.fits(size) => Obstacle::SameDomain,
-                (space, size) if space.lacks_memory_for(size) => Obstacle::LowMemory,
-                _ => Obstacle::Full,
+                (space, size) if space.fits(size) => TargetObstacle::SameDomain,
+                (space, size) if space.lacks_memory_for(size) => TargetObstacle::LowMemory,
+                _ => TargetObstacle::Full,
             },
         }
     }
@@ -312,7 +312,7 @@ impl<'a> Shortage<'a> {
     }
 
     /// Describes one obstacle and lists the nodes that have it.
-    fn sentence(&self, obstacle: Obstacle, nodes: &BTreeMap<&NodeId, Tally>) -> String {
+    fn sentence(&self, obstacle: TargetObstacle, nodes: &BTreeMap<&NodeId, Tally>) -> String {
         let of_shards = |tally: &Tally| {
             let is_all = tally.shards == self.unplaced.shards;
             if is_all { String::new() } else { format!(" ({} of them)", tally.shards) }
@@ -333,17 +333,19 @@ impl<'a> Shortage<'a> {
             format!("{node} (zone {zone}, rack {rack}; {} of them)", tally.shards)
         };
         let entry = |(node, tally): (&&NodeId, &Tally)| match obstacle {
-            Obstacle::Full => full(node, tally),
-            Obstacle::LowMemory => format!("{} at {}", plain(node, tally), self.room.describe_memory(node)),
-            Obstacle::SameDomain => same_domain(node, tally),
-            Obstacle::Excluded => self.exclusion(node).unwrap_or_else(|| plain(node, tally)),
-            Obstacle::Draining
-            | Obstacle::Maintenance
-            | Obstacle::Down
-            | Obstacle::Unhealthy
-            | Obstacle::ZeroCapacity
-            | Obstacle::Brought
-            | Obstacle::HasCopy => plain(node, tally),
+            TargetObstacle::Full => full(node, tally),
+            TargetObstacle::LowMemory => {
+                format!("{} at {}", plain(node, tally), self.room.describe_memory(node))
+            }
+            TargetObstacle::SameDomain => same_domain(node, tally),
+            TargetObstacle::Excluded => self.exclusion(node).unwrap_or_else(|| plain(node, tally)),
+            TargetObstacle::Draining
+            | TargetObstacle::Maintenance
+            | TargetObstacle::Down
+            | TargetObstacle::Unhealthy
+            | TargetObstacle::ZeroCapacity
+            | TargetObstacle::Brought
+            | TargetObstacle::HasCopy => plain(node, tally),
         };
         format!("{}: {}", obstacle.describe(), listed(nodes.iter().map(entry), nodes.len()))
     }
@@ -352,32 +354,34 @@ impl<'a> Shortage<'a> {
         let nodes = |obstacle| self.obstacles.get(&obstacle).into_iter().flat_map(BTreeMap::keys).copied();
         let mut remedies = Vec::new();
         let first = |obstacle| nodes(obstacle).next();
-        if let Some(node) = first(Obstacle::Draining) {
+        if let Some(node) = first(TargetObstacle::Draining) {
             remedies.push(format!("`nodes undrain {node}`"));
         }
-        if let Some(node) = first(Obstacle::Maintenance) {
+        if let Some(node) = first(TargetObstacle::Maintenance) {
             remedies.push(format!("`nodes maintenance {node} end`"));
         }
-        if let Some(node) = first(Obstacle::Down) {
+        if let Some(node) = first(TargetObstacle::Down) {
             remedies.push(format!("start {node} again"));
         }
-        if let Some(node) = first(Obstacle::ZeroCapacity) {
+        if let Some(node) = first(TargetObstacle::ZeroCapacity) {
             remedies.push(format!("`nodes set {node} --capacity 1`"));
         }
-        if let Some(node) = first(Obstacle::LowMemory) {
+        if let Some(node) = first(TargetObstacle::LowMemory) {
             remedies.push(format!("give {node} more memory"));
         }
         remedies.extend(self.remedy_for_exclusions());
         remedies.extend(self.remedies_for_full_nodes());
-        let same_domain: BTreeSet<&str> =
-            nodes(Obstacle::SameDomain).filter_map(|node| self.state.node(node)?.rack.as_deref()).collect();
-        let has_same_domain = first(Obstacle::SameDomain).is_some();
+        let same_domain: BTreeSet<&str> = nodes(TargetObstacle::SameDomain)
+            .filter_map(|node| self.state.node(node)?.rack.as_deref())
+            .collect();
+        let has_same_domain = first(TargetObstacle::SameDomain).is_some();
         let where_to = match same_domain.len() {
             0 if has_same_domain => " in a rack of its own".to_owned(),
             0 => String::new(),
             racks => format!(" in a rack other than {}", listed(same_domain.iter(), racks)),
         };
-        let node = if first(Obstacle::Excluded).is_some() { "an eligible data node" } else { "a data node" };
+        let node =
+            if first(TargetObstacle::Excluded).is_some() { "an eligible data node" } else { "a data node" };
         remedies.push(format!(
             "add {node}{where_to} with free space for {}",
             bytes_needed(self.unplaced.size.disk)
@@ -388,7 +392,8 @@ impl<'a> Shortage<'a> {
     /// Labels and rules help only a node that a rule excludes.
     fn remedy_for_exclusions(&self) -> Option<String> {
         let collections = self.collections();
-        let nodes = self.obstacles.get(&Obstacle::Excluded)?.keys().filter_map(|node| self.state.node(node));
+        let nodes =
+            self.obstacles.get(&TargetObstacle::Excluded)?.keys().filter_map(|node| self.state.node(node));
         let excluded = nodes.filter_map(|node| {
             Some((&node.id, collections.iter().find_map(|id| self.state.exclusion(*id, node))?))
         });
@@ -405,7 +410,7 @@ impl<'a> Shortage<'a> {
     }
 
     fn remedies_for_full_nodes(&self) -> Vec<String> {
-        let full = self.obstacles.get(&Obstacle::Full).into_iter().flatten();
+        let full = self.obstacles.get(&TargetObstacle::Full).into_iter().flatten();
         let full: Vec<(&NodeRow, Size)> =
             full.filter_map(|(node, tally)| Some((self.state.node(node)?, tally.size))).collect();
         let is_disk =

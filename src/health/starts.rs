@@ -6,7 +6,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::remedy::Blockers;
-use crate::metadata::restarts::{Stall, Starting};
+use crate::metadata::restarts::{Starting, StuckStart};
 use crate::metadata::{Metadata, NodeRow};
 use crate::text::{duration, some, start_progress};
 
@@ -62,11 +62,11 @@ fn finding(state: &Metadata, code: &str, what: &str, nodes: &[(&NodeRow, Startin
     let each = nodes.iter().map(|(row, start)| {
         let cause = match start.stall {
             None => String::new(),
-            Some(Stall::CrashLoop) => "; its starts keep failing".to_owned(),
-            Some(Stall::OverLimit) => {
+            Some(StuckStart::CrashLoop) => "; its starts keep failing".to_owned(),
+            Some(StuckStart::OverLimit) => {
                 format!("; over the start_limit_ms of {}", duration(settings.start_limit_ms()))
             }
-            Some(Stall::NoProgress) => {
+            Some(StuckStart::NoProgress) => {
                 format!("; no progress within the start_stall_ms of {}", duration(settings.start_stall_ms()))
             }
         };

@@ -121,7 +121,7 @@ pub(super) struct Start {
 
 /// Why a start no longer delays rebuilding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stall {
+pub(crate) enum StuckStart {
     CrashLoop,
     OverLimit,
     NoProgress,
@@ -131,7 +131,7 @@ pub(crate) enum Stall {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Starting {
     pub(crate) progress: StartProgress,
-    pub(crate) stall: Option<Stall>,
+    pub(crate) stall: Option<StuckStart>,
     /// The log time at which `start_limit_ms` ends.
     pub(crate) limit_ms: u64,
 }
@@ -163,11 +163,11 @@ impl Metadata {
         let (start, deadlines) =
             self.start_of(node).filter(|(_, deadlines)| now_ms < deadlines.silence_ms)?;
         let stall = if start.attempts > MAX_ATTEMPTS {
-            Some(Stall::CrashLoop)
+            Some(StuckStart::CrashLoop)
         } else if now_ms >= deadlines.limit_ms {
-            Some(Stall::OverLimit)
+            Some(StuckStart::OverLimit)
         } else {
-            (now_ms >= deadlines.stall_ms).then_some(Stall::NoProgress)
+            (now_ms >= deadlines.stall_ms).then_some(StuckStart::NoProgress)
         };
         let mut progress = StartProgress::default();
         progress.started_at = time(self.day_ms(start.began_ms));

@@ -15,7 +15,7 @@ fn respond(fitness: &mut Fitness, probes: u32, report: impl Fn(u64) -> Option<Re
     }
 }
 
-fn own_fault(fitness: &Fitness) -> Option<Fault> {
+fn own_fault(fitness: &Fitness) -> Option<MemberFault> {
     fitness.report(Duration::ZERO, None).fault()
 }
 
@@ -30,8 +30,8 @@ fn peers_without_reports_show_a_blocked_port_by_their_missing_probes() {
     assert_eq!((own_fault(&fitness), fitness.expects_probes()), (None, true));
     respond(&mut fitness, 1, |_| None);
     assert_eq!(
-        (own_fault(&fitness), fitness.successors(Fault::PeerPortBlocked)),
-        (Some(Fault::PeerPortBlocked), [2, 3].into())
+        (own_fault(&fitness), fitness.successors(MemberFault::PeerPortBlocked)),
+        (Some(MemberFault::PeerPortBlocked), [2, 3].into())
     );
     fitness.observe_probe_from(2);
     assert_eq!(own_fault(&fitness), None, "one broken link is not this node's fault");
@@ -41,7 +41,7 @@ fn peers_without_reports_show_a_blocked_port_by_their_missing_probes() {
 fn peers_that_reach_nobody_neither_accuse_nor_succeed() {
     let mut fitness = node();
     respond(&mut fitness, 100, |_| Some(Report::default()));
-    assert_eq!((own_fault(&fitness), fitness.successors(Fault::PeerPortBlocked)), (None, [].into()));
+    assert_eq!((own_fault(&fitness), fitness.successors(MemberFault::PeerPortBlocked)), (None, [].into()));
 }
 
 #[test]
@@ -51,8 +51,8 @@ fn voter_with_a_blocked_client_port_helps_to_replace_only_a_worse_leader() {
         let blocked = (peer == 2).then_some(Port::Client);
         Some(Report { blocked, responding: [1, 5 - peer].into(), ..Report::default() })
     });
-    assert_eq!(fitness.successors(Fault::DiskStalled), [3].into());
-    assert_eq!(fitness.successors(Fault::ClientPortBlocked), [].into());
+    assert_eq!(fitness.successors(MemberFault::DiskStalled), [3].into());
+    assert_eq!(fitness.successors(MemberFault::ClientPortBlocked), [].into());
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn closed_port_of_a_stopping_node_is_no_fault() {
             ..Report::default()
         })
     });
-    assert_eq!(own_fault(&fitness), Some(Fault::ClientPortBlocked));
+    assert_eq!(own_fault(&fitness), Some(MemberFault::ClientPortBlocked));
     fitness.observe_stop();
     assert_eq!(own_fault(&fitness), None);
 }
@@ -80,8 +80,8 @@ fn log_is_stalled_unless_it_advances_or_waits_for_a_snapshot() {
     };
     assert_eq!(fault_after(|interval| Replication::Behind { matched: interval / 20 }), None);
     assert_eq!(fault_after(|_| Replication::BehindSnapshot { matched: 60 }), None);
-    assert_eq!(fault_after(|_| Replication::Behind { matched: 70 }), Some(Fault::LogStalled));
-    assert_eq!(fault_after(|_| Replication::BehindSnapshot { matched: 70 }), Some(Fault::LogStalled));
+    assert_eq!(fault_after(|_| Replication::Behind { matched: 70 }), Some(MemberFault::LogStalled));
+    assert_eq!(fault_after(|_| Replication::BehindSnapshot { matched: 70 }), Some(MemberFault::LogStalled));
     assert_eq!(fault_after(|_| Replication::Current), None);
 }
 
@@ -100,6 +100,6 @@ fn slow_disk_counts_only_if_the_quorum_needs_it() {
 fn report_keeps_its_json() {
     let json = r#"{"disk_ms":7,"blocked":"client","led_term":4,"responding":[2],"closed":[[3,"peer"]]}"#;
     let report: Report = serde_json::from_str(json).unwrap();
-    assert_eq!(report.fault(), Some(Fault::ClientPortBlocked));
+    assert_eq!(report.fault(), Some(MemberFault::ClientPortBlocked));
     assert_eq!(serde_json::to_string(&report).unwrap(), json);
 }

@@ -27,7 +27,7 @@ use crate::bootstrap::phase::Phase;
 use crate::bootstrap::promise::{BootstrapState, PromiseError};
 use crate::config::NodeConfig;
 use crate::error::FatalError;
-use crate::fitness::{Fault, Fitness, Report};
+use crate::fitness::{Fitness, MemberFault, Report};
 use crate::log_store::SavedVote;
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
@@ -132,7 +132,7 @@ impl Core {
         self.fitness().report(disk, state.leader.map(|_| state.term))
     }
 
-    pub(crate) fn faults(&self) -> BTreeMap<u64, Fault> {
+    pub(crate) fn faults(&self) -> BTreeMap<u64, MemberFault> {
         let mut faults = self.fitness().faults();
         faults.extend(self.report().fault().map(|fault| (self.raft_id, fault)));
         faults

@@ -13,7 +13,7 @@ use ruvector_cluster_storage::unstable::{disk_latency, probe_disk};
 use super::core::Core;
 use super::probes;
 use crate::error::FatalError;
-use crate::fitness::{Fault, Replication};
+use crate::fitness::{MemberFault, Replication};
 use crate::timeouts::Observation;
 
 /// An idle log's disk is probed after this time.
@@ -47,7 +47,7 @@ pub(super) async fn run(core: Arc<Core>) {
         }
         replaceable_intervals =
             if successors.is_empty() { 0 } else { replaceable_intervals.saturating_add(1) };
-        if fault != Some(Fault::DiskStalled) || replaceable_intervals > SHARED_STALL_INTERVALS {
+        if fault != Some(MemberFault::DiskStalled) || replaceable_intervals > SHARED_STALL_INTERVALS {
             resign(&core, &successors);
         }
     }
@@ -59,7 +59,7 @@ fn observe_replication(core: &Core) {
     // unable to send that.
     let expected = match core.report().fault() {
         _ if core.leadership().mine.is_none() => None,
-        Some(Fault::DiskStalled) => metrics.local_committed.map(|id| id.index()),
+        Some(MemberFault::DiskStalled) => metrics.local_committed.map(|id| id.index()),
         _ => core.wal.last_index(),
     };
     let purged = metrics.purged.map(|id| id.index());

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::super::explain;
 use super::world::{World, id};
-use crate::metadata::restarts::{Attempt, RecordStart, Stall};
+use crate::metadata::restarts::{Attempt, RecordStart, StuckStart};
 use crate::metadata::{Op, Wish};
 
 const MINUTE_MS: u64 = 60_000;
@@ -56,7 +56,7 @@ fn is_rebuilding(world: &World) -> bool {
         .any(|row| row.reason.contains("grace period") || row.reason.contains("restarting"))
 }
 
-fn stall(world: &World) -> Option<Stall> {
+fn stall(world: &World) -> Option<StuckStart> {
     world.metadata.starting(world.metadata.node(&id("d1")).unwrap(), world.now_ms).unwrap().stall
 }
 
@@ -97,7 +97,7 @@ fn neither_a_new_leader_nor_a_new_process_renews_the_limit() {
     assert!(!is_rebuilding(&world));
     load(&mut world, 2, 2 * MINUTE_MS);
     assert!(is_rebuilding(&world));
-    assert_eq!(stall(&world), Some(Stall::OverLimit));
+    assert_eq!(stall(&world), Some(StuckStart::OverLimit));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn crash_loop_is_not_awaited() {
     assert!(!is_rebuilding(&world));
     load(&mut world, 4, REPORT_MS);
     assert!(is_rebuilding(&world));
-    assert_eq!(stall(&world), Some(Stall::CrashLoop));
+    assert_eq!(stall(&world), Some(StuckStart::CrashLoop));
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn start_without_progress_is_not_awaited() {
         world.pass_ms(20_000);
     }
     assert!(is_rebuilding(&world));
-    assert_eq!(stall(&world), Some(Stall::NoProgress));
+    assert_eq!(stall(&world), Some(StuckStart::NoProgress));
 }
 
 #[test]

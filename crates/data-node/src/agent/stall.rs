@@ -54,13 +54,13 @@ pub(super) struct Detector {
     /// The last slow call.
     slow_call: String,
     peers_ms: u64,
-    stall: Option<Stall>,
+    stall: Option<CurrentStall>,
     /// When the last stall ended, and how long the disk had to be fast for that.
     last_recovery: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug)]
-struct Stall {
+struct CurrentStall {
     detail: String,
     recovery_ms: u64,
     fast_since_ms: Option<u64>,
@@ -118,7 +118,7 @@ impl Detector {
             let relapse = self.last_recovery.filter(|(at_ms, _)| self.now_ms < at_ms + RELAPSE_MS);
             let recovery_ms = relapse.map_or(MIN_RECOVERY_MS, |(_, ms)| (2 * ms).min(MAX_RECOVERY_MS));
             let detail = format!("waited {} ms for {}", self.latency_ms(), self.slow_call());
-            self.stall = Some(Stall { detail, recovery_ms, fast_since_ms: None });
+            self.stall = Some(CurrentStall { detail, recovery_ms, fast_since_ms: None });
         }
     }
 

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::slow_links::assert_stable;
 use super::*;
-use crate::fitness::Fault;
+use crate::fitness::MemberFault;
 use crate::memory::Blocked;
 
 /// Several times as long as it takes to detect a blocked port.
@@ -15,13 +15,14 @@ const WATCHED: Duration = Duration::from_secs(10);
 #[tokio::test(start_paused = true)]
 async fn blocked_leader_gives_up_its_role_and_can_lead_again_afterwards() {
     for (size, fault, blocked) in [
-        (3, Fault::PeerPortBlocked, Blocked::Everything),
-        (5, Fault::PeerPortBlocked, Blocked::Everything),
-        (3, Fault::PeerPortBlocked, Blocked::NewConnections),
-        (3, Fault::ClientPortBlocked, Blocked::Everything),
+        (3, MemberFault::PeerPortBlocked, Blocked::Everything),
+        (5, MemberFault::PeerPortBlocked, Blocked::Everything),
+        (3, MemberFault::PeerPortBlocked, Blocked::NewConnections),
+        (3, MemberFault::ClientPortBlocked, Blocked::Everything),
     ] {
         let (cluster, old) = Cluster::with_default_timing(size).await;
-        let addr = if fault == Fault::PeerPortBlocked { cluster.peer(old) } else { cluster.client(old) };
+        let addr =
+            if fault == MemberFault::PeerPortBlocked { cluster.peer(old) } else { cluster.client(old) };
         cluster.set_blocked(&addr, blocked);
         cluster.wait_for_fault(old, Some(fault)).await;
         eventually("the leader resigns", async || !cluster.node(old).leads()).await;
@@ -45,7 +46,7 @@ async fn blocked_follower_wins_no_election() {
     let (cluster, leader) = Cluster::with_default_timing(5).await;
     let blocked = (leader + 1) % 5;
     cluster.set_blocked(&cluster.client(blocked), Blocked::Everything);
-    cluster.wait_for_fault(blocked, Some(Fault::ClientPortBlocked)).await;
+    cluster.wait_for_fault(blocked, Some(MemberFault::ClientPortBlocked)).await;
     for _ in 0..12 {
         sleep(Duration::from_secs(2)).await;
         let old = cluster.leader().await;
@@ -77,7 +78,7 @@ async fn blocked_node_campaigns_again_when_only_it_can_win() {
     let (mut cluster, leader) = Cluster::with_default_timing(3).await;
     let (blocked, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.set_blocked(&cluster.client(blocked), Blocked::Everything);
-    cluster.wait_for_fault(blocked, Some(Fault::ClientPortBlocked)).await;
+    cluster.wait_for_fault(blocked, Some(MemberFault::ClientPortBlocked)).await;
     sleep(Duration::from_secs(1)).await;
     cluster.cut(leader, behind);
     cluster.put("a", "1").await;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::delay::{Delayed, RoundTrips};
 use crate::config::{Compaction, NodeConfig, Timing};
 use crate::error::{ProposeError, StartError};
-use crate::fitness::Fault;
+use crate::fitness::MemberFault;
 use crate::http::HttpTransport;
 use crate::memory::{Blocked, MemoryNetwork};
 use crate::model::{KvMachine, KvView};
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// Waits until all running nodes attribute `fault` to node `at`, or only that node if the others can't reach it.
-    pub(super) async fn wait_for_fault(&self, at: usize, fault: Option<Fault>) {
+    pub(super) async fn wait_for_fault(&self, at: usize, fault: Option<MemberFault>) {
         let id = self.node(at).raft_id();
         let agrees = |(other, node): (usize, &Node)| {
             node.core.faults().get(&id) == fault.as_ref()

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::slow_links::assert_stable;
 use super::*;
 use crate::error::{FatalError, MembershipError};
-use crate::fitness::{Fault, Response};
+use crate::fitness::{MemberFault, Response};
 use crate::member::MemberRole;
 use crate::membership::Seat;
 
@@ -39,7 +39,7 @@ async fn idle_follower_with_a_hung_disk_counts_for_nothing_until_it_recovers() {
     let id = |at| cluster.node(at).raft_id();
     sleep(Duration::from_secs(2)).await;
     cluster.members[&hung].disk.set_syncs_held(true);
-    cluster.wait_for_fault(hung, Some(Fault::DiskStalled)).await;
+    cluster.wait_for_fault(hung, Some(MemberFault::DiskStalled)).await;
     let node = cluster.node(leader);
     assert_eq!(node.successor(None).await.unwrap(), Some(id(other)));
     let refusal = node.transfer(Some(id(hung))).await.unwrap_err().to_string();
@@ -59,7 +59,7 @@ async fn leader_with_a_hung_disk_gives_up_its_role_and_still_shuts_down() {
         cluster.put("a", "1").await;
         eventually("the leader resigns", async || !cluster.node(old).leads()).await;
         cluster.put("a", "2").await;
-        cluster.wait_for_fault(old, Some(Fault::DiskStalled)).await;
+        cluster.wait_for_fault(old, Some(MemberFault::DiskStalled)).await;
         timeout(cluster::TIMEOUT, cluster.stop(old)).await.unwrap();
         cluster.start(old).await;
         cluster.converge("a", "2").await;
@@ -73,7 +73,7 @@ async fn node_that_hangs_in_a_vote_forgets_the_old_leader_and_recovers() {
     cluster.members[&hung].disk.set_syncs_held(true);
     cluster.crash(old, 1);
     cluster.put("a", "1").await;
-    cluster.wait_for_fault(hung, Some(Fault::DiskStalled)).await;
+    cluster.wait_for_fault(hung, Some(MemberFault::DiskStalled)).await;
     assert_eq!(cluster.node(hung).status().leader, None);
     cluster.members[&hung].disk.set_syncs_held(false);
     cluster.converge("a", "1").await;
@@ -87,7 +87,7 @@ async fn leader_keeps_serving_reads_if_most_disks_hang() {
         let leadership = cluster.node(leader).leadership().borrow().mine.unwrap();
         for is_held in [true, false] {
             (0..hung).for_each(|n| cluster.members[&((leader + n) % 3)].disk.set_syncs_held(is_held));
-            cluster.wait_for_fault(leader, is_held.then_some(Fault::DiskStalled)).await;
+            cluster.wait_for_fault(leader, is_held.then_some(MemberFault::DiskStalled)).await;
             sleep(Duration::from_secs(5)).await;
             cluster.node(leader).confirm(leadership).await.unwrap();
         }
@@ -105,7 +105,7 @@ async fn stalled_log_is_noticed_although_it_stops_the_commit_index() {
     eventually("the log counts as stalled", async || {
         // A node of 0.1.12 doesn't report its disk.
         node.core.fitness().observe_response(id, Some(Response { report: None, is_disk_full: false }));
-        node.core.faults().get(&id) == Some(&Fault::LogStalled)
+        node.core.faults().get(&id) == Some(&MemberFault::LogStalled)
     })
     .await;
 }
@@ -117,7 +117,7 @@ async fn learner_is_not_promoted_while_its_disk_hangs() {
     let has_learner = || node.members().iter().any(|member| member.role == MemberRole::Learner);
     node.add_member(cluster.node(at).info(), 1, Seat::Learner).await.unwrap();
     cluster.members[&at].disk.set_syncs_held(true);
-    cluster.wait_for_fault(at, Some(Fault::DiskStalled)).await;
+    cluster.wait_for_fault(at, Some(MemberFault::DiskStalled)).await;
     node.add_member(cluster.node(at).info(), 1, Seat::Voter).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     assert!(has_learner());

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Member;
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_raft::unstable::{Fault, member_faults};
+use ruvector_cluster_raft::unstable::{MemberFault, member_faults};
 
 use crate::api::app::App;
 use crate::api::handlers::resume::recovery;
@@ -46,10 +46,10 @@ fn faults(app: &App) -> impl Iterator<Item = Finding> {
     faults.retain(|raft_id, _| app.leads() || *raft_id == app.node.raft_id());
     app.node.members().into_iter().filter_map(move |member| {
         let describe = match faults.get(&member.info.raft_id)? {
-            Fault::DiskStalled => control_faults::disk_stalled,
-            Fault::LogStalled => control_faults::log_stalled,
-            Fault::PeerPortBlocked => control_faults::peer_port_blocked,
-            Fault::ClientPortBlocked => control_faults::client_port_blocked,
+            MemberFault::DiskStalled => control_faults::disk_stalled,
+            MemberFault::LogStalled => control_faults::log_stalled,
+            MemberFault::PeerPortBlocked => control_faults::peer_port_blocked,
+            MemberFault::ClientPortBlocked => control_faults::client_port_blocked,
         };
         Some(describe(&NodeId::new(&member.info.name).ok()?))
     })
