@@ -25,7 +25,7 @@ class Partitions(SidecarTest):
     def create(self, name: str, rows: dict[str, int] = ROWS, num_shards: int = 1) -> tuple[list[Api], int]:
         created = self.cluster.client.create_collection(name, {}, num_shards=num_shards, partition_separator="/")
         apis = [sidecar.api.of(name) for sidecar in self.cluster.sidecars.values()]
-        wait_for("the rows to be written", lambda: apis[0].send("POST", "rows", write_request(rows)).status == 200)
+        apis[0].write_with_retries(rows)
         return apis, created.id
 
     def test_each_route_stays_in_the_partition(self) -> None:
