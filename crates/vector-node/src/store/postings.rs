@@ -6,12 +6,15 @@
 //! arrays, and points with very many fields. If a filter depends on data that was left out, the index reports the affected
 //! points as *undecided*. The caller has to read their metadata.
 //!
-//! The points of a small partition are also undecided if a condition covers far more of the shard's values than they number.
+//! A condition may cover far more of the index than a partition has points. It then looks up the values of each of those points
+//! instead, in the path's *column*, so that its cost follows the partition's size. The first such condition builds the column.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound::{self, Excluded, Included, Unbounded};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::{ControlFlow, RangeBounds};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use roaring::{MultiOps, RoaringBitmap};
 use ruvector_cluster_data_node::unstable::KeyMap;
@@ -30,8 +33,12 @@ const MAX_PATHS: usize = 256;
 /// The approximate memory of a term's entry in a field's tree, and of a slot in a bitmap.
 const TERM_BYTES: u64 = 72;
 const SLOT_BYTES: u64 = 2;
-/// A rough estimate of how many values of the index can be visited in the time that it takes to read and check one point.
-const VALUES_PER_READ: usize = 128;
+/// Rough costs, in *steps*. A step visits one value of the index, or merges this many bytes of its bitmap.
+const BYTES_PER_STEP: usize = 32;
+/// Looking one point up in a column.
+const STEPS_PER_LOOKUP: usize = 4;
+/// Saving fewer steps is not worth the memory of a column.
+const FREE_STEPS: usize = 1_024;
 
 /// The terms of one point, by path. A path that is left out of the index has `None`, and so has a point with too many paths.
 pub(super) struct PointTerms(Option<BTreeMap<String, Option<Vec<Term>>>>);
@@ -60,6 +67,8 @@ pub(super) struct Postings {
     omitted: RoaringBitmap,
     /// An estimate of the memory.
     bytes: u64,
+    /// The same for the columns, which queries build.
+    column_bytes: AtomicU64,
 }
 
 /// The index of one path.
@@ -68,6 +77,8 @@ struct Field {
     values: BTreeMap<Term, Slots>,
     /// The points whose values at this path are left out.
     omitted: RoaringBitmap,
+    /// The inverse of `values`.
+    column: OnceLock<HashMap<Slot, Vec<Term>>>,
 }
 
 /// The points that have a term. Most values of an id or a timestamp belong to one point, and a bitmap would be large for that.
@@ -83,8 +94,6 @@ type Ids = KeyMap<Slot>;
 struct Scope<'a> {
     ids: &'a Ids,
     partition: Option<&'a Partition>,
-    /// The most values of a path that a condition visits.
-    max_values: usize,
 }
 
 /// The result of a condition.
@@ -97,7 +106,7 @@ struct Selection {
 
 impl Postings {
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.column_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn insert(&mut self, slot: Slot, PointTerms(paths): PointTerms) {
@@ -111,6 +120,9 @@ impl Postings {
                 field.omitted.insert(slot);
             }
             for value in values.into_iter().flatten() {
+                if let Some(column) = field.column.get_mut() {
+                    *self.column_bytes.get_mut() += add_to_column(column, slot, &value);
+                }
                 self.bytes += SLOT_BYTES;
                 match field.values.entry(value) {
                     Entry::Occupied(mut slots) => slots.get_mut().insert(slot),
@@ -131,6 +143,7 @@ impl Postings {
             let Entry::Occupied(mut entry) = self.fields.entry(path) else { continue };
             let field = entry.get_mut();
             field.omitted.remove(slot);
+            *self.column_bytes.get_mut() -= field.remove_from_column(slot);
             for value in values.into_iter().flatten() {
                 self.bytes = self.bytes.saturating_sub(SLOT_BYTES);
                 if field.values.get_mut(&value).is_some_and(|slots| !slots.remains_without(slot)) {
@@ -149,6 +162,7 @@ impl Postings {
         self.omitted.remove(slot);
         for field in self.fields.values_mut() {
             field.omitted.remove(slot);
+            *self.column_bytes.get_mut() -= field.remove_from_column(slot);
             let emptied = field.values.extract_if(.., |_, slots| !slots.remains_without(slot));
             self.bytes = self.bytes.saturating_sub(emptied.map(|(term, _)| term_bytes(&term)).sum());
         }
@@ -162,15 +176,14 @@ impl Postings {
         ids: &Ids,
         partition: Option<&Partition>,
     ) -> (RoaringBitmap, RoaringBitmap) {
-        let max_values = partition.map_or(usize::MAX, |_| slots.len() as usize * VALUES_PER_READ);
-        let scope = Scope { ids, partition, max_values };
+        let scope = Scope { ids, partition };
         let Selection { certain, possible } = self.evaluate(filter.root(), slots, &scope);
         let undecided = possible - &certain;
         (certain, undecided)
     }
 
     fn evaluate(&self, condition: &Condition, slots: RoaringBitmap, scope: &Scope<'_>) -> Selection {
-        let Scope { ids, partition, max_values } = *scope;
+        let Scope { ids, partition } = *scope;
         match condition {
             _ if slots.is_empty() => Selection::default(),
             Condition::All(parts) => {
@@ -187,29 +200,23 @@ impl Postings {
                 let Selection { certain, possible } = self.evaluate(part, slots.clone(), scope);
                 Selection { certain: &slots - possible, possible: slots - certain }
             }
-            Condition::In(path, set) => self.lookup(path, &slots, |Field { values, .. }| {
+            Condition::In(path, set) => self.lookup(path, &slots, |field| {
+                let (values, holds) = (&field.values, |value: &Term| set.contains(value));
                 // Every shard gets the whole set, which may have far more values than the shard.
-                match values.len() < set.len() {
-                    true => union(values.iter().filter_map(|(value, slots)| set.get(value).and(Some(slots)))),
-                    false => union(set.iter().filter_map(|value| values.get(value))),
+                if values.len() < set.len() {
+                    let lists = values.iter().filter_map(|(value, slots)| set.get(value).and(Some(slots)));
+                    self.having(field, lists, holds, &slots, scope)
+                } else {
+                    self.having(field, set.iter().filter_map(|value| values.get(value)), holds, &slots, scope)
                 }
             }),
-            Condition::Within(path, (first, last))
-                if self.exceeds(path, (first.as_ref(), last.as_ref()), max_values) =>
-            {
-                Selection::undecided(slots)
-            }
-            Condition::Within(path, (first, last)) => self.lookup(path, &slots, |field| {
-                let listed = union(
-                    field.values.range::<Term, _>((first.as_ref(), last.as_ref())).map(|(_, slots)| slots),
-                );
-                // Whatever the omitted values are, they exist.
-                if matches!((first, last), (Unbounded, Unbounded)) { listed | &field.omitted } else { listed }
+            Condition::Within(path, (Unbounded, Unbounded)) => self.existing(path, &slots, scope),
+            Condition::Within(path, range) => self.lookup(path, &slots, |field| {
+                let lists = field.values.range::<Term, _>((range.0.as_ref(), range.1.as_ref()));
+                let holds = |value: &Term| RangeBounds::<Term>::contains(range, value);
+                self.having(field, lists.map(|(_, slots)| slots), holds, &slots, scope)
             }),
-            Condition::Lacks(path) if self.exceeds(path, (Unbounded, Unbounded), max_values) => {
-                Selection::undecided(slots)
-            }
-            Condition::Lacks(path) => self.lacking(path, &slots),
+            Condition::Lacks(path) => self.lacking(path, &slots, scope),
             Condition::IdIn(set) => Selection::exactly(set.iter().filter_map(|id| ids.get(id)), &slots),
             Condition::IdWithin(range) => {
                 // The rest of the range has only the ids of other partitions.
@@ -225,24 +232,53 @@ impl Postings {
         }
     }
 
-    /// Whether a path has more than `max_values` values in `range`.
-    fn exceeds(&self, path: &str, range: (Bound<&Term>, Bound<&Term>), max_values: usize) -> bool {
-        let large = self.fields.get(path).filter(|field| field.values.len() > max_values);
-        large.is_some_and(|field| field.values.range::<Term, _>(range).nth(max_values).is_some())
+    /// Returns those of `slots` that have a value in `field` which `holds`. `lists` are the points of all such values.
+    fn having<'a>(
+        &self,
+        field: &Field,
+        lists: impl Iterator<Item = &'a Slots> + Clone,
+        holds: impl Fn(&Term) -> bool,
+        slots: &RoaringBitmap,
+        scope: &Scope<'_>,
+    ) -> RoaringBitmap {
+        let budget = FREE_STEPS + slots.len() as usize * STEPS_PER_LOOKUP;
+        let spend = |left: usize, list: &Slots| left.checked_sub(list.steps());
+        if scope.partition.is_none() || lists.clone().try_fold(budget, spend).is_some() {
+            return union(lists) & slots;
+        }
+        let column = field.column.get_or_init(|| {
+            let (mut column, mut bytes) = (HashMap::with_capacity(field.values.len()), 0);
+            for (term, list) in &field.values {
+                list.iter().for_each(|slot| bytes += add_to_column(&mut column, slot, term));
+            }
+            self.column_bytes.fetch_add(bytes, Ordering::Relaxed);
+            column
+        });
+        slots.iter().filter(|slot| column.get(slot).is_some_and(|terms| terms.iter().any(&holds))).collect()
+    }
+
+    /// Evaluates the condition that `path` has any value.
+    fn existing(&self, path: &str, slots: &RoaringBitmap, scope: &Scope<'_>) -> Selection {
+        // Whatever the omitted values are, they exist.
+        self.lookup(path, slots, |field| {
+            self.having(field, field.values.values(), |_| true, slots, scope) | (&field.omitted & slots)
+        })
     }
 
     /// Evaluates [`Condition::Lacks`]. The index doesn't record which element of an array has a field, so a
     /// point is undecided if the path passes through an array.
-    fn lacking(&self, path: &str, slots: &RoaringBitmap) -> Selection {
-        let arrays = |field: &Field| union(field.values.get(&Term::Array).into_iter());
+    fn lacking(&self, path: &str, slots: &RoaringBitmap, scope: &Scope<'_>) -> Selection {
+        let arrays = |field: &Field| {
+            let lists = field.values.get(&Term::Array).into_iter();
+            self.having(field, lists, |value| *value == Term::Array, slots, scope)
+        };
         let parents = path.match_indices('.').map(|(dot, _)| &path[..dot]);
         let undecided = parents.map(|parent| self.lookup(parent, slots, arrays).possible).union();
-        let existing = self.lookup(path, slots, |field| union(field.values.values()) | &field.omitted);
-        let certain = slots - existing.possible - &undecided;
+        let certain = slots - self.existing(path, slots, scope).possible - &undecided;
         Selection { possible: undecided | &certain, certain }
     }
 
-    /// Evaluates a condition on one path. `matching` returns the points for which the path's index proves it.
+    /// Evaluates a condition on one path. `matching` returns those of `slots` for which the path's index proves it.
     fn lookup(
         &self,
         path: &str,
@@ -250,24 +286,48 @@ impl Postings {
         matching: impl Fn(&Field) -> RoaringBitmap,
     ) -> Selection {
         let field = self.fields.get(path);
-        let certain = field.map(matching).unwrap_or_default() & slots;
-        let omitted = field.map(|field| &field.omitted).into_iter().union() | &self.omitted;
-        Selection { possible: (omitted & slots) | &certain, certain }
+        let certain = field.map(matching).unwrap_or_default();
+        let omitted = field.map(|field| &field.omitted & slots).unwrap_or_default();
+        Selection { possible: omitted | (&self.omitted & slots) | &certain, certain }
     }
 }
 
 impl Selection {
-    fn undecided(possible: RoaringBitmap) -> Self {
-        Self { certain: RoaringBitmap::new(), possible }
-    }
-
     fn exactly<'a>(matching: impl Iterator<Item = &'a Slot>, slots: &RoaringBitmap) -> Self {
         let certain = matching.collect::<RoaringBitmap>() & slots;
         Self { possible: certain.clone(), certain }
     }
 }
 
+impl Field {
+    /// Returns the freed bytes.
+    fn remove_from_column(&mut self, slot: Slot) -> u64 {
+        let terms = self.column.get_mut().and_then(|column| column.remove(&slot));
+        terms.iter().flatten().map(term_bytes).sum()
+    }
+}
+
+/// Returns the added bytes.
+fn add_to_column(column: &mut HashMap<Slot, Vec<Term>>, slot: Slot, term: &Term) -> u64 {
+    // Most points have one value.
+    column.entry(slot).or_insert_with(|| Vec::with_capacity(1)).push(term.clone());
+    term_bytes(term)
+}
+
 impl Slots {
+    fn iter(&self) -> impl Iterator<Item = Slot> {
+        let (one, many) = match self {
+            Self::One(slot) => (Some(*slot), None),
+            Self::Many(slots) => (None, Some(slots.iter())),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
+    }
+
+    /// Returns the cost of adding these to a [`union`].
+    fn steps(&self) -> usize {
+        1 + if let Self::Many(slots) = self { slots.serialized_size() / BYTES_PER_STEP } else { 0 }
+    }
+
     fn insert(&mut self, slot: Slot) {
         match self {
             Self::One(only) if *only == slot => {}

@@ -1,6 +1,6 @@
 //! Tests a table and its index with several partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::{ProptestConfig, any, proptest};
 use ruvector_cluster_effort::quick_or_full;
@@ -72,7 +72,7 @@ fn partitions_keep_their_recall_in_uneven_and_empty_halves() {
 }
 
 #[test]
-fn small_partition_does_not_walk_the_values_of_the_whole_shard() {
+fn filter_selects_only_points_of_its_partition() {
     let mut table = Table::new(1, Metric::Euclidean, Precision::F32);
     for n in 0..600 {
         put(
@@ -83,7 +83,7 @@ fn small_partition_does_not_walk_the_values_of_the_whole_shard() {
         );
     }
     for (name, json, expected) in [
-        ("small", r#"{"n":{"$gte":1}}"#, (0, 2)),
+        ("small", r#"{"n":{"$gte":1}}"#, (1, 0)),
         ("small", r#"{"n":{"$lt":1}}"#, (1, 0)),
         ("small", r#"{"$id":{"$lt":"small/1"}}"#, (1, 0)),
         ("small", r#"{"$id":{"$gt":"large/5"}}"#, (2, 0)),
@@ -93,6 +93,56 @@ fn small_partition_does_not_walk_the_values_of_the_whole_shard() {
         let filter: Filter = serde_json::from_str(json).unwrap();
         let (matching, undecided) = table.select(Some(&partition(name)), Some(&filter), std::iter::empty());
         assert_eq!((matching.len(), undecided.len()), expected, "{name}: {json}");
+    }
+}
+
+/// Only a column makes the index grow during a query, so the footprint shows which way a condition took.
+#[test]
+fn small_partition_does_not_walk_the_values_of_the_whole_shard() {
+    let metadata_of = |n: usize| match n % 7 {
+        0 => "{}".to_owned(),
+        1 => format!(r#"{{"a":{{"n":[{n},null]}}}}"#),
+        2 => format!(r#"{{"a":{{"n":"{n}"}}}}"#),
+        _ => format!(r#"{{"a":{{"n":{n}}}}}"#),
+    };
+    let many = format!(r#"{{"$in":{:?}}}"#, Vec::from_iter(10..4_000));
+    let conditions = [r#"{"$gte":10}"#, r#"{"$exists":false}"#, r#"{"$ne":null}"#, many.as_str()];
+    for condition in conditions {
+        let filter: Filter = serde_json::from_str(&format!(r#"{{"a.n":{condition}}}"#)).unwrap();
+        let mut table = Table::new(1, Metric::Euclidean, Precision::F32);
+        (0..4_000).for_each(|n| put(&mut table, &format!("large/{n}"), &[1.0], &metadata_of(n)));
+        let before = table.footprint();
+        for name in ["large", "empty"] {
+            table.select(Some(&partition(name)), Some(&filter), std::iter::empty());
+        }
+        assert_eq!(table.footprint(), before, "{condition:.20} needs no column in a large partition");
+
+        // The column is built in the first round. Later ones overwrite and delete points, with and without their old terms.
+        let mut model = BTreeMap::<String, String>::new();
+        for round in 0..4 {
+            for n in 0..20 {
+                let (id, metadata) = (format!("small/{n}"), metadata_of(n + round * 3));
+                let old = model.remove(&id).filter(|_| n < 15).map(|old| PointTerms::of(old.as_bytes()));
+                if n % 5 == round {
+                    table.remove(&id, old);
+                } else {
+                    let vector = Encoded::of(&[1.0], Metric::Euclidean, Precision::F32);
+                    table.put(&id.as_str().into(), &vector, PointTerms::of(metadata.as_bytes()), old);
+                    model.insert(id, metadata);
+                }
+            }
+            let before = table.footprint();
+            let (matching, undecided) =
+                table.select(Some(&partition("small")), Some(&filter), std::iter::empty());
+            let found: BTreeSet<&str> = matching.iter().map(|slot| &**table.id(slot)).collect();
+            let expected = model.iter().filter(|(id, metadata)| filter.matches(id, metadata.as_bytes()));
+            assert_eq!(
+                found,
+                expected.map(|(id, _)| id.as_str()).collect::<BTreeSet<_>>(),
+                "{condition:.20}"
+            );
+            assert_eq!((undecided.len(), table.footprint() > before), (0, round == 0), "{condition:.20}");
+        }
     }
 }
 
