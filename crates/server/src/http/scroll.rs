@@ -1,9 +1,10 @@
 //! Assembles one page of a scroll from rounds of the shards' pages. This module does no I/O.
 
 use ruvector_cluster_data_node::node::{DataNode, ShardStore};
-use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::CollectionId;
 use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::cursor::key_of_cursor;
 use super::round::ROUND_BYTES;
@@ -11,6 +12,11 @@ use super::{ApiError, MAX_ROWS, Reservation, Round, Share, Values};
 
 /// The number of rows in a page, unless the request sets `limit`.
 const DEFAULT_LIMIT: usize = 100;
+/// The size of the rows in a response, as JSON. The rest is for the cursor and the names of the fields.
+const JSON_BYTES: usize = ROUND_BYTES - (4 << 10);
+
+/// The JSON of a page's rows, the keys of its lost rows, and the key to continue after unless all are read.
+type Encoded = (Vec<Box<RawValue>>, Vec<Key>, Option<Key>);
 
 /// What a round asks of each shard: its first `limit` rows whose key is greater than `after`, and not greater than `upto`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -56,6 +62,12 @@ impl Scroll {
         let limit =
             limit.ok_or_else(|| ApiError::invalid(format!("field `limit` must be 1 to {MAX_ROWS}")))?;
         Ok(Self::new(cursor.map(|cursor| key_of_cursor(cursor, collection)).transpose()?, limit))
+    }
+
+    /// Lowers the limit to the rows that fit into a response, if each has about `row_bytes` as JSON. More would be read in vain.
+    #[must_use]
+    pub fn of_rows_with(self, row_bytes: usize) -> Self {
+        Self { limit: self.limit.min(JSON_BYTES.div_ceil(row_bytes.max(1))), ..self }
     }
 
     /// Checks that the cursor belongs to the handle's partition, if it has one.
@@ -126,6 +138,36 @@ impl Scroll {
     pub fn finish(self) -> (Values, Option<Key>) {
         (self.page, self.after)
     }
+
+    /// Encodes the result of [`Scroll::finish`] for a client. JSON can be several times as large as the stored rows, so the page
+    /// ends before the row that would make the response too large, unless that is its first.
+    ///
+    /// # Errors
+    /// Those of `json_of`.
+    pub fn encode<T: Serialize>(
+        (page, last): (Values, Option<Key>),
+        json_of: impl Fn(&Key, &Value) -> Result<T, ApiError>,
+    ) -> Result<Encoded, ApiError> {
+        let (mut rows, mut lost, mut bytes, mut previous) = (Vec::new(), Vec::new(), 0, None);
+        for (key, row) in page {
+            let json = match &row.value {
+                Some(value) => to_raw_value(&json_of(&key, value)?),
+                None => to_raw_value(&key),
+            };
+            let json = json.map_err(|error| ApiError::damaged(error.to_string()))?;
+            bytes += json.get().len() + ",".len();
+            if bytes > JSON_BYTES && previous.is_some() {
+                return Ok((rows, lost, previous));
+            }
+            if row.value.is_some() {
+                rows.push(json)
+            } else {
+                lost.push(key.clone())
+            }
+            previous = Some(key);
+        }
+        Ok((rows, lost, last))
+    }
 }
 
 /// Returns the number of shards in the handle's collection or partition, and at least 1.
@@ -137,4 +179,30 @@ pub fn count_shards<S: ShardStore>(node: &DataNode<S>) -> usize {
         None => collection.shard_count(),
     });
     count.unwrap_or(1).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use ruvector_cluster_data_node::replica::wire::Write;
+
+    use super::*;
+
+    /// Encodes a last page whose rows grow to these sizes in MiB. A row without a size is lost.
+    fn encode(sizes: &[Option<usize>]) -> (usize, Vec<Key>, Option<Key>) {
+        let row = |(at, size): (usize, &Option<usize>)| {
+            let (key, value) = (Key::from(at.to_string()), size.map(|size| Value::from(vec![0_u8; size])));
+            (key.clone(), Write { position: Default::default(), key, value })
+        };
+        let page: Values = sizes.iter().enumerate().map(row).collect();
+        let encoded = Scroll::encode((page, None), |_, value| Ok("x".repeat(value.len() << 20)));
+        let Ok((rows, lost, last)) = encoded else { panic!("a string can be encoded") };
+        (rows.len(), lost, last)
+    }
+
+    #[test]
+    fn page_ends_before_its_json_exceeds_the_limit() {
+        assert_eq!(encode(&[Some(1), None]), (1, vec!["1".into()], None));
+        assert_eq!(encode(&[Some(8), None, Some(8), None]), (1, vec!["1".into()], Some("1".into())));
+        assert_eq!(encode(&[Some(17), Some(0)]), (1, Vec::new(), Some("0".into())));
+    }
 }

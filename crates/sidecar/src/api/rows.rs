@@ -48,7 +48,7 @@ struct ScrollBody {
 
 #[derive(Serialize)]
 struct ScrollResponse {
-    rows: Vec<RowJson>,
+    rows: Vec<Box<RawValue>>,
     next_cursor: Option<String>,
     /// The keys in this page whose rows no copy has intact.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -212,12 +212,9 @@ pub(super) async fn scroll(
         }
         scroll.add(round, &mut reservation)?;
     }
-    let (page, last) = scroll.finish();
     let body = move || {
-        let rows = page.values().filter_map(|row| Some(RowJson::of(&row.key, row.value.as_ref()?)));
-        let lost = page.values().filter(|row| row.value.is_none()).map(|row| row.key.clone()).collect();
-        let next_cursor = last.map(|key| cursor_of(&key, collection));
-        Ok(ScrollResponse { rows: rows.collect::<Result<_, _>>()?, next_cursor, lost })
+        let (rows, lost, last) = Scroll::encode(scroll.finish(), |key, value| RowJson::of(key, value))?;
+        Ok(ScrollResponse { rows, next_cursor: last.map(|key| cursor_of(&key, collection)), lost })
     };
     reservation.respond(body).await
 }

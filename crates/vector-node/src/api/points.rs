@@ -53,6 +53,14 @@ pub(super) enum VectorJson {
 }
 
 impl Encoding {
+    /// Returns the typical size of a vector as JSON.
+    fn bytes(self, dimensions: usize) -> usize {
+        match self {
+            Self::Array => dimensions * "0.12345678,".len(),
+            Self::Base64 => dimensions * 16 / 3,
+        }
+    }
+
     fn encode(self, vector: Vec<f32>) -> VectorJson {
         match self {
             Self::Array => VectorJson::Array(vector),
@@ -191,7 +199,7 @@ struct ScrollBody {
 
 #[derive(Serialize)]
 struct ScrollResponse {
-    points: Vec<PointJson>,
+    points: Vec<Box<RawValue>>,
     next_cursor: Option<String>,
     /// The ids in this page whose points no copy has intact.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -217,20 +225,17 @@ pub(super) async fn scroll<S: Store>(
     let ((partition, scroll, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
     reject_unknown(&ignored, "`cursor`, `limit`, `filter`, `with`, `encoding` and `partition`")?;
     let service = service.in_partition(partition.as_deref())?;
-    let scroll = scroll.within(&service.node)?;
+    let dimensions = if with.vector { S::options(service.node.store_options()).dimensions } else { 0 };
+    let scroll = scroll.within(&service.node)?.of_rows_with(encoding.bytes(dimensions));
     let mut shards = service.shards(&uri)?;
-    let (values, last) = shards.scroll(scroll, filter.as_ref(), with).await?;
+    let page = shards.scroll(scroll, filter.as_ref(), with).await?;
     shards
         .reservation
         .respond(move || {
-            let (intact, lost): (Vec<_>, Vec<_>) =
-                values.into_values().partition(|point| point.value.is_some());
-            let points = intact
-                .iter()
-                .map(|point| PointJson::encoded(point.key.to_string(), point.value.as_ref(), with, encoding));
-            let lost = lost.into_iter().map(|point| point.key).collect();
-            let next_cursor = last.map(|id| cursor_of(&id, collection));
-            Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor, lost })
+            let (points, lost, last) = Scroll::encode(page, |id, value| {
+                PointJson::encoded(id.to_string(), Some(value), with, encoding)
+            })?;
+            Ok(ScrollResponse { points, next_cursor: last.map(|id| cursor_of(&id, collection)), lost })
         })
         .await
 }

@@ -151,7 +151,8 @@ async fn large_points_are_read_in_rounds_and_shorten_a_page() {
         assert!(Vec::<IdPoint>::deserialize(found).unwrap() == expected, "the contents differ");
     };
 
-    let (first_page, last_page) = points.split_at(after_large[15]);
+    // The sixteenth large point would take the response over 16 MiB.
+    let (first_page, last_page) = points.split_at(after_large[15] - 1);
     let page = cluster.query("d1", "/v1/scroll", &json!({})).await;
     assert_points(&page["points"], first_page);
     let page = cluster.query("d2", "/v1/scroll", &json!({"cursor": page["next_cursor"]})).await;
