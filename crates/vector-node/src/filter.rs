@@ -8,6 +8,7 @@
 //! travels between nodes inside an array, which those nodes reject. They also reject `$id`.
 
 mod parse;
+mod short_ids;
 pub(crate) mod terms;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use ruvector_cluster_data_node::replica::Key;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+pub(crate) use short_ids::ShortIds;
 use terms::Term;
 
 /// A parsed filter. Cloning is cheap.

@@ -23,7 +23,7 @@ use serde_json::value::RawValue;
 use super::batch::{self, ID};
 use super::body::{Changed, parse_change};
 use super::narrowing::{self, Effect, Narrowing};
-use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_paths};
+use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::{Shards, Store};
 use super::vectors::PointPath;
 use super::{DeleteResponse, Service};
@@ -118,7 +118,7 @@ async fn by_filter<S: Store>(
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
     if let Some(filter) = filter {
-        reject_mistaken_paths(&shards, filter, "deleted").await?;
+        reject_mistaken_filter(&mut shards, filter, "deleted").await?;
     }
     if effect == Effect::DryRun {
         *deleted = count_matching(&mut shards, filter).await?;

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use super::batch::ID;
 use super::points::parse_filter;
 use super::shards::{Shards, Store};
-use crate::filter::Filter;
+use crate::filter::{Filter, ShortIds};
 use crate::query::With;
 
 /// The number of matching points that are found at a time.
@@ -63,9 +63,37 @@ impl Selection {
     }
 }
 
+/// Rejects a filter that would select points which the client means to spare. `verb` is "deleted" or "updated".
+pub(super) async fn reject_mistaken_filter<S: Store>(
+    shards: &mut Shards<'_, S>,
+    filter: &Filter,
+    verb: &str,
+) -> Result<(), ApiError> {
+    reject_mistaken_paths(shards, filter, verb).await?;
+    let node = shards.node;
+    let short_ids =
+        node.partition_separator().and_then(|separator| ShortIds::of(filter, separator, node.partition()));
+    let Some(short_ids) = short_ids else { return Ok(()) };
+    let mut after = None;
+    loop {
+        let (page, last) = next_page(shards, after, Some(filter)).await?;
+        if let Some(point) = page.iter().find(|point| short_ids.would_spare(&point.key)) {
+            return Err(ApiError::invalid(format!(
+                "the filter selects a point {}, because an id in `$id` lacks the partition: start each id with its \
+                 partition and the separator; nothing was {verb}",
+                ID.in_parentheses(&point.key)
+            )));
+        }
+        after = last;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
 /// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client
 /// means something else, and the condition would hold for every point.
-pub(super) async fn reject_mistaken_paths<S: Store>(
+async fn reject_mistaken_paths<S: Store>(
     shards: &Shards<'_, S>,
     filter: &Filter,
     verb: &str,

@@ -28,7 +28,7 @@ use super::batch::{ID, checked_ids};
 use super::body::{Changed, parse_change};
 use super::narrowing::Effect;
 use super::points::{WHOLE, parse_filter};
-use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_paths};
+use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::Store;
 use crate::filter::Filter;
 use crate::value;
@@ -137,7 +137,7 @@ impl<S: Store> Update<'_, S> {
     async fn by_filter(&mut self, filter: Option<Filter>) -> Result<(), ApiError> {
         let (mut shards, mut after) = (self.service.primaries(), None);
         if let Some(filter) = &filter {
-            reject_mistaken_paths(&shards, filter, "updated").await?;
+            reject_mistaken_filter(&mut shards, filter, "updated").await?;
         }
         self.filter = filter;
         loop {
