@@ -18,6 +18,7 @@ import socket
 import subprocess
 import threading
 import time
+from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -30,7 +31,9 @@ _parser = argparse.ArgumentParser()
 _parser.add_argument("--control", type=Path)
 _parser.add_argument("--persistent", action="store_true")
 _FILTER_BUGS = ("ignores-prefix", "omits-separator", "ignores-case", "filters-last")
-_parser.add_argument("--bug", choices=("ignores-deletes", "keeps-first-stamp", "keeps-first-value", "shares-rows", "never-exits", *_FILTER_BUGS))
+_WEAR_BUGS = ("wears-by-puts", "wears-by-removals")
+_ROW_BUGS = ("ignores-deletes", "keeps-first-stamp", "keeps-first-value", "shares-rows")
+_parser.add_argument("--bug", choices=(*_ROW_BUGS, "never-exits", *_WEAR_BUGS, *_FILTER_BUGS))
 _options = _parser.parse_args()
 
 #: The stamp and the value of each key.
@@ -86,6 +89,8 @@ class Index:
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
         self._rows: Rows = _shared_rows if _options.bug == "shares-rows" else {}
+        #: Queries miss a key that was put or removed too often.
+        self._wear: Counter[str] = Counter()
         self._config: Any = None
         self._file: Path | None = None
 
@@ -128,6 +133,8 @@ class Index:
 
     def _apply(self, request: dict[str, Any]) -> Any:
         rejected = []
+        if _options.bug in _WEAR_BUGS:
+            self._wear.update(request["remove"] if _options.bug == "wears-by-removals" else [row["key"] for row in request["put"]])
         for row in request["put"]:
             if _action(row["value"]) == "reject":
                 self._rows.pop(row["key"], None)
@@ -161,7 +168,7 @@ class Index:
         if _action(query) == "respond":
             return query["with"]
         rows = sorted(dict(self._rows).items())[: 3 if _options.bug == "filters-last" else None]
-        rows = [row for row in rows if _is_selected(row[0], request)]
+        rows = [row for row in rows if _is_selected(row[0], request) and self._wear[row[0]] <= 64]
         return {"result": [{"key": key, "score": value if type(value) in (int, float) else 0, "value": value} for key, (_, value) in rows]}
 
 

@@ -31,6 +31,14 @@ class Check(unittest.TestCase):
                 done = run_check(self.samples, [*SCRIPTED_INDEX, *arguments], "--seed", "7")
                 self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
                 self.assertIn("passed: ", done.stdout)
+                self.assertNotIn("warning: ", done.stderr)
+
+    def test_index_that_loses_rewritten_rows_gets_a_warning(self) -> None:
+        for bug, how in (("wears-by-puts", "overwritten"), ("wears-by-removals", "deleted and written again")):
+            with self.subTest(bug):
+                done = run_check(self.samples, [*SCRIPTED_INDEX, "--bug", bug], "--rounds", "1", "--seed", "7")
+                self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+                self.assertIn(f"warning: queries miss rows that were {how} 100 times", done.stderr)
 
     def test_example_in_the_python_readme_passes(self) -> None:
         readme = (EXAMPLES.parents[1] / "clients" / "python" / "README.md").read_text("utf-8")

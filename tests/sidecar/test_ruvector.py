@@ -41,6 +41,7 @@ class Guide(unittest.TestCase):
             file.seek(0)
             output = file.read()
         self.assertEqual(bash.returncode, 0, output)
+        self.assertNotIn("warning: queries miss rows", output)
         for shown in re.findall(r"```json\n(.*?)```", page, re.S):
             self.assertIn(shown, output)
 
@@ -86,3 +87,15 @@ class ThreeNodes(SidecarTest):
             sidecar.kill_program()
         wait_for("the new indexes", lambda: api.send("POST", "query", {"query": {"vector": [0, 0, 0]}}).status == 200)
         check_neighbours()
+
+    def test_rows_that_are_written_often_or_share_a_vector_are_found(self) -> None:
+        api, vector = self.cluster.primary(0).api, [50, 50, 50]
+        twins = {f"twin{number}": {"vector": [-50, -50, -50]} for number in range(300)}
+        self.addCleanup(api.delete, ["busy", *twins])
+        api.write(twins)
+        self.assertEqual({hit["key"] for hit in api.query({"vector": [-50, -50, -50], "k": 300}, top=300)}, set(twins))
+        for views in range(100):
+            if views % 2:
+                api.delete(["busy"])
+            api.write({"busy": {"vector": vector, "metadata": views}})
+            self.assertEqual(api.query({"vector": vector, "k": 1}, top=1), [{"key": "busy", "score": 0, "metadata": views}])

@@ -7,6 +7,7 @@
 mod model;
 mod partitions;
 mod results;
+mod rewrites;
 mod samples;
 mod subject;
 
@@ -146,6 +147,10 @@ impl Check<'_> {
                 "each query returned the same with and without rows, so the samples prove nothing: add queries that match the values"
                     .to_owned(),
             ));
+        }
+        self.stage = "in an index whose rows are written many times".to_owned();
+        if let Some(warning) = self.check_rewrites()? {
+            writeln!(io::stderr(), "warning: {warning}").ok();
         }
         let mut filters = "";
         if self.subject.declares_partitions() {

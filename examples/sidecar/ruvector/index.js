@@ -1,5 +1,6 @@
 // Shards Ruvector (docs/start/ruvector.md). Usage: node index.js DIMENSIONS [METRIC]. Those configure the collection `default`.
 // Config: {"dimensions": 3, "metric": "cosine"}. Value: {"vector": [...], "metadata": ...}. Query: {"vector": [...], "k": 10}.
+const { createHash } = require("node:crypto");
 const net = require("node:net");
 const readline = require("node:readline");
 const { VectorDB, isNative } = require("ruvector");
@@ -17,6 +18,8 @@ function checkVector(vector, { dimensions }) {
 }
 
 // One copy of a shard. Each method handles the sidecar's request of that name.
+// Ruvector's graph keeps deleted vectors, and searches miss a vector that it has dozens of times. So each distinct vector is
+// inserted once, under its hash, and never deleted. The rows that have it now are listed beside the graph.
 class Index {
   open({ dir, config }) {
     this.config = config ?? DEFAULT_CONFIG;
@@ -24,7 +27,8 @@ class Index {
     if (!["euclidean", "cosine"].includes(metric)) throw new Error("metric must be euclidean or cosine");
     // Ruvector reserves memory for `maxElements`, but grows beyond it.
     this.db = new VectorDB({ dimensions, metric, storagePath: `memory://${dir}`, hnsw: { maxElements: 1000 } });
-    this.inserted = 0;
+    this.rowsByVector = new Map(); // A vector's hash -> the metadata of its rows, by key.
+    this.vectorByKey = new Map();
   }
 
   // Ruvector can't list its ids. So each index starts empty, and the sidecar sends all rows.
@@ -37,23 +41,37 @@ class Index {
   }
 
   async apply({ put, remove }) {
-    await this.db.deleteMany(remove);
-    // As text, any JSON is valid metadata for Ruvector.
-    const entry = ({ key, value }) => ({ id: key, vector: value.vector, metadata: { json: JSON.stringify(value.metadata) } });
-    await this.db.insertBatch(put.map(entry));
-    this.inserted += put.length;
+    for (const key of [...remove, ...put.map((row) => row.key)]) {
+      this.rowsByVector.get(this.vectorByKey.get(key))?.delete(key);
+      this.vectorByKey.delete(key);
+    }
+    const added = [];
+    for (const { key, value } of put) {
+      const vector = Float32Array.from(value.vector);
+      const id = createHash("sha256").update(vector).digest("base64");
+      if (!this.rowsByVector.has(id)) {
+        this.rowsByVector.set(id, new Map());
+        added.push({ id, vector });
+      }
+      this.rowsByVector.get(id).set(key, value.metadata);
+      this.vectorByKey.set(key, id);
+    }
+    await this.db.insertBatch(added);
   }
 
   async query({ query: { vector, k = 10, ...unknown } }) {
     checkVector(vector, this.config);
     if (!Number.isInteger(k) || k < 1 || k > 10000) throw new Error("k must be from 1 to 10000");
     if (Object.keys(unknown).length > 0) throw new Error("a query has only vector and k");
-    // Deleted and replaced vectors stay in Ruvector's graph, and count toward its k.
+    // Vectors without rows count toward Ruvector's k.
     for (let wanted = k; ; wanted *= 4) {
-      const found = await this.db.search({ vector, k: wanted });
-      if (found.length < k && wanted < this.inserted) continue;
-      const hit = ({ id, score, metadata }) => ({ key: id, score, metadata: metadata?.json && JSON.parse(metadata.json) });
-      return { result: found.slice(0, k).map(hit) };
+      const result = [];
+      for (const { id, score } of await this.db.search({ vector, k: wanted })) {
+        for (const [key, metadata] of this.rowsByVector.get(id)) {
+          if (result.push({ key, score, metadata }) === k) return { result };
+        }
+      }
+      if (wanted >= this.rowsByVector.size) return { result };
     }
   }
 }

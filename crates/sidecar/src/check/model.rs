@@ -27,7 +27,11 @@ pub(super) struct Version {
 
 impl Version {
     pub(super) fn first(value: usize) -> Self {
-        Self { number: 1, value }
+        Self::nth(1, value)
+    }
+
+    pub(super) fn nth(number: u64, value: usize) -> Self {
+        Self { number, value }
     }
 
     pub(super) fn stamp(self) -> String {
