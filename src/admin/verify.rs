@@ -20,6 +20,9 @@ pub(super) struct Verify {
     /// Show this earlier verification, instead of starting one
     #[arg(long, value_name = "VERIFICATION", conflicts_with = "id")]
     show: Option<u64>,
+    /// Also rewrite each copy, so that no deleted or overwritten row stays in its files
+    #[arg(long, conflicts_with = "show")]
+    compact: bool,
     #[command(flatten)]
     wait: Wait,
 }
@@ -29,7 +32,14 @@ impl Verify {
         let get = async |id: u64| cluster.get::<Verification>(&format!("/v1/verifications/{id}")).await;
         let mut json = match self.show {
             Some(id) => get(id).await?.0,
-            None => cluster.write(Method::POST, "/v1/verifications", &json!({ "shard": self.id })).await?,
+            None => {
+                // Older control nodes refuse the field.
+                let mut body = json!({ "shard": self.id });
+                if self.compact {
+                    body["compact"] = true.into();
+                }
+                cluster.write(Method::POST, "/v1/verifications", &body).await?
+            }
         };
         let id = typed::<Verification>(&json)?.id;
         let follow = target.aimed(&format!("ruvector-cluster shards verify --show {id} --wait"));
@@ -49,6 +59,9 @@ impl Verify {
         target.output.print(&json, &View::done(id, &describe(&verification, &follow)))?;
         match verification.status {
             VerificationStatus::Damaged => Err(Failure::new(Exit::Unhealthy, "some damage is not repaired")),
+            VerificationStatus::Incomplete if verification.compact => {
+                Err(Failure::new(Exit::Unhealthy, "some copies may still have deleted rows"))
+            }
             VerificationStatus::Incomplete => {
                 Err(Failure::new(Exit::Unhealthy, "some copies are not verified"))
             }
@@ -61,13 +74,20 @@ fn describe(verification: &Verification, follow: &str) -> String {
     let Verification { id, shard, status, copies, verified_copies, unverified_nodes, .. } = verification;
     let scope = shard.map_or("all shards".to_owned(), |shard| format!("shard {shard}"));
     let amount = |rows: u64, files: u64| format!("{}, {}", counted(rows, "row"), counted(files, "file"));
+    let done = if verification.compact { "verified and compacted" } else { "verified" };
     let mut lines = vec![
         format!("Verification {id} of {scope}: {}", word(status)),
-        format!("Copies verified: {verified_copies} of {copies}"),
+        format!("Copies {done}: {verified_copies} of {copies}"),
         format!("Damage found: {}", amount(verification.found_rows, verification.found_files)),
         format!("Repaired: {}", amount(verification.repaired_rows, verification.repaired_files)),
     ];
-    if !unverified_nodes.is_empty() {
+    if !unverified_nodes.is_empty() && verification.compact {
+        lines.push(format!(
+            "Not {done} on {}: a node is down, has a stalled disk, runs a build that can't compact, or could \
+             not read, compare or compact a copy. Its log says why a compaction failed.",
+            some(unverified_nodes)
+        ));
+    } else if !unverified_nodes.is_empty() {
         lines.push(format!(
             "Not verified on {}: a node is down, has a stalled disk, runs a build that can't verify, or could \
              not read or compare a copy.",

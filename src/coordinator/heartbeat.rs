@@ -17,13 +17,12 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::{
-    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, SlowPeer,
-    Trouble, VerifyRequest,
+    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, SlowPeer, Trouble,
 };
 
 use super::HeartbeatError;
 use super::routine::Observed;
-use super::storage_reports::copies_to_verify;
+use super::storage_reports::{copies_to_verify, request_of};
 use crate::leader_view::{Cause, LeaderView, Now};
 use crate::liveness::{Beat, Committed, Grant};
 use crate::metadata::{Metadata, NodeRow};
@@ -156,7 +155,7 @@ impl<'a> Heartbeat<'a> {
             Some(row.assignments_revision).filter(|latest| *latest > request.installed_revision);
         let verifications =
             state.running_verifications().filter(|row| copies_to_verify(state, row, node) > 0);
-        response.verify = verifications.map(|row| VerifyRequest::new(row.id.0, row.shard)).collect();
+        response.verify = verifications.map(request_of).collect();
         response.slow_nodes = view.liveness.slowness().nodes().take(SlowPeer::MAX_LISTED).cloned().collect();
         response.set_aside = state.set_aside().map(|(aside, _)| aside.clone());
         response.purged = purged;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::CopyIntegrity;
+use ruvector_cluster_protocol::wire::{CopyIntegrity, VerifyRequest};
 
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
@@ -103,7 +103,9 @@ impl StorageReports {
             let progress = requests.into_iter().flatten().find(|progress| progress.id == row.id.0);
             // An assigned copy that the node lacks counts as unverified.
             let copies = progress.map_or(assigned, |progress| progress.copies.max(assigned));
-            let verified = progress.map_or(0, |progress| progress.done.saturating_sub(progress.incomplete));
+            // An older node ignores the request to compact.
+            let obeyed = progress.filter(|progress| progress.compact || !row.compact);
+            let verified = obeyed.map_or(0, |progress| progress.done.saturating_sub(progress.incomplete));
             result.copies = result.copies.saturating_add(copies);
             result.verified_copies = result.verified_copies.saturating_add(verified.min(copies));
             if is_able && progress.is_none_or(|progress| progress.done < progress.copies) {
@@ -123,6 +125,13 @@ impl DamagedFiles<'_> {
     pub(crate) fn are_covered_by(&self, state: &Metadata, row: &VerificationRow) -> bool {
         self.shard.map_or_else(|| copies_to_verify(state, row, self.node) > 0, |shard| row.covers(shard))
     }
+}
+
+/// Returns what heartbeats' responses ask of the data nodes while the verification runs.
+pub(super) fn request_of(row: &VerificationRow) -> VerifyRequest {
+    let mut request = VerifyRequest::new(row.id.0, row.shard);
+    request.compact = row.compact;
+    request
 }
 
 /// Counts the copies that are assigned to `node`, and that the verification covers.

@@ -10,6 +10,8 @@ use super::Metadata;
 
 /// The first command version with [`IntegrityChange`].
 pub(crate) const KNOWS_INTEGRITY: u32 = 8;
+/// The first command version with [`IntegrityChange::Compact`].
+pub(super) const COMPACTS_ON_REQUEST: u32 = 11;
 
 /// The commands about damaged data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +19,8 @@ pub(crate) const KNOWS_INTEGRITY: u32 = 8;
 pub(crate) enum IntegrityChange {
     /// Starts a verification of one shard or of all. Its id is the command's revision.
     Verify { shard: Option<ShardId> },
+    /// Starts a verification that also removes the deleted rows from the copies' files.
+    Compact { shard: Option<ShardId> },
     /// Ends a verification.
     Finish { id: Revision, result: VerificationResult },
     /// Records the counters of a node's copies. Each rise becomes an event.
@@ -100,6 +104,9 @@ pub(crate) struct VerificationResult {
 pub(crate) struct VerificationRow {
     pub(crate) id: Revision,
     pub(crate) shard: Option<ShardId>,
+    /// It was started by [`IntegrityChange::Compact`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) compact: bool,
     pub(crate) created_ms: u64,
     /// What was recorded for its shards while it ran.
     pub(crate) counts: DamageCounts,

@@ -3,12 +3,13 @@
 //! The property: a response for a partition has all of its matching points, and no others. `PROPTEST_RNG_SEED` chooses the changes.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::hashing::hash_of_key;
 use serde_json::{Value, json};
 
-use super::collections::{create, post, split};
+use super::collections::{change, create, post, split};
 use crate::support::process::{Process, program};
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
@@ -205,6 +206,22 @@ impl World {
         }
     }
 
+    /// Without their partition, the ids would spare no point.
+    async fn check_short_ids(&mut self) {
+        self.write("a", LOCAL_IDS.map(str::to_owned).to_vec()).await;
+        let filters = [json!({"$id": {"$nin": ["2"]}}), json!({"$not": {"$id": "2"}})];
+        for (filter, fields) in filters.into_iter().zip([json!({"partition": "a"}), json!({})]) {
+            for (route, body) in [("delete", json!({})), ("update", json!({"set": {"n": 1}}))] {
+                let body = merged(merged(json!({"filter": filter}), &fields), &body);
+                let response = post(&self.nodes[0], "docs", route, body).await;
+                assert_eq!(response.status, 422, "{route} {filter}: {response:?}");
+            }
+        }
+        let whole =
+            json!({"partition": "a", "filter": {"$id": {"$nin": ["a/2", "unused"]}}, "dry_run": true});
+        assert_eq!(self.send("delete", whole).await["deleted"], LOCAL_IDS.len() - 1);
+    }
+
     async fn check_round_trip(&mut self) {
         self.write("a", LOCAL_IDS.map(str::to_owned).to_vec()).await;
         let (dir, addr) = (tempfile::tempdir().unwrap(), self.nodes[0].addr());
@@ -279,8 +296,50 @@ async fn each_route_covers_exactly_the_points_of_its_partition() {
         world.check(&[LARGE.0], shards).await;
     }
     world.check_refusals().await;
+    world.check_short_ids().await;
     world.check_round_trip().await;
     world.delete(LARGE.0).await;
     let all: Vec<String> = world.points.keys().cloned().collect();
     assert_eq!(world.scroll(&json!({}), 500).await, all);
+}
+
+/// Whether a file below `path` has `text`. The node may remove files meanwhile.
+fn is_in_files(path: &Path, text: &str) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| is_in_files(&entry.path(), text)),
+        Err(_) => std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text)),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_removes_a_deleted_tenant_from_the_files_of_all_copies() {
+    let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }).await;
+    let nodes = ["d1", "d2"].map(|name| DataNode::start_for(0, &cluster, name));
+    cluster.wait_for_healthy(2).await;
+    let layout = json!({"num_shards": 1, "replication_factor": 2, "partition_separator": "/"});
+    let shard = create(&cluster, "docs", layout).await;
+    cluster.wait_for_healthy(2).await;
+    let mut world = World { nodes, points: BTreeMap::new(), rng: 1 };
+    let point = |tenant: &str| json!({"id": format!("{tenant}/1"), "vector": [0, 0, 0, 0], "metadata": {"text": format!("text of {tenant}")}});
+    world.send("vectors", json!({"points": [point("acme"), point("globex")]})).await;
+    let copies_with = |world: &World, text: &str| {
+        world.nodes.iter().filter(|node| is_in_files(node.folder(), text)).count()
+    };
+    wait_for("both copies to flush", DEADLINE, async || {
+        let copies = copies_with(&world, "text of acme");
+        if copies == 2 { Ok(()) } else { Err(format!("{copies} of 2 have the text")) }
+    })
+    .await;
+    world.send("delete", json!({"partition": "acme"})).await;
+
+    let started =
+        change(&cluster, "POST", "/v1/verifications", json!({"shard": shard, "compact": true})).await;
+    let ended = wait_for("the verification", DEADLINE, async || {
+        let now: Value = cluster.any().get_as(&format!("/v1/verifications/{}", started["id"])).await?;
+        if now["status"] == "running" { Err(now.to_string()) } else { Ok(now) }
+    })
+    .await;
+    assert_eq!((&ended["status"], &ended["compact"]), (&json!("intact"), &json!(true)), "{ended}");
+    assert_eq!(["text of acme", "text of globex"].map(|text| copies_with(&world, text)), [0, 2]);
+    assert_eq!(world.send("count", json!({})).await["count"], 1);
 }

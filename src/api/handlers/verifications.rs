@@ -19,7 +19,12 @@ use crate::metadata::{Metadata, Op};
 
 /// `POST /v1/verifications`.
 pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<VerificationRequest>) -> HandlerResult {
-    let command = Op::Integrity(IntegrityChange::Verify { shard: write.body.shard });
+    let VerificationRequest { shard, compact, .. } = write.body;
+    let command = Op::Integrity(if compact {
+        IntegrityChange::Compact { shard }
+    } else {
+        IntegrityChange::Verify { shard }
+    });
     let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
     response::json(StatusCode::ACCEPTED, revision, &describe(&app, &app.published(), revision.0)?)
 }

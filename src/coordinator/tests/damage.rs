@@ -101,3 +101,17 @@ fn unfinished_verification_does_not_hold_back_a_later_one() {
     let ended: Vec<bool> = world.metadata.verifications().iter().map(|row| row.result.is_some()).collect();
     assert_eq!(ended, [false, true]);
 }
+
+#[test]
+fn node_that_ignores_the_request_to_compact_counts_as_unverified() {
+    for (compact, verified) in [(false, 0), (true, 1)] {
+        let (mut world, mut observed) = (world(), Observed::default());
+        world.apply(Op::Integrity(IntegrityChange::Compact { shard: None }));
+        let done = json!({"id": world.metadata.revision(), "copies": 1, "done": 1, "compact": compact});
+        report(&mut world, &mut observed, json!({"verifying": [done]}));
+        let ops = due(&world, &observed);
+        commit(&mut world, &mut observed, ops);
+        let result = world.metadata.verifications()[0].result.clone().unwrap();
+        assert_eq!((result.verified_copies, result.unverified_nodes.is_empty()), (verified, compact));
+    }
+}

@@ -23,9 +23,9 @@ const MAX_DAMAGED_COPIES: usize = 128;
 impl Tx<'_> {
     pub(super) fn change_integrity(&mut self, change: &IntegrityChange) -> Result<(), Rejection> {
         match change {
-            IntegrityChange::Verify { shard } => {
+            IntegrityChange::Verify { shard } | IntegrityChange::Compact { shard } => {
                 self.refuse_if_attached(Unsupported::Verification)?;
-                self.start_verification(*shard)?;
+                self.start_verification(*shard, change)?;
             }
             IntegrityChange::Finish { id, result } => self.finish_verification(*id, result),
             IntegrityChange::Record { node, incarnation, copies } => {
@@ -46,7 +46,11 @@ impl Tx<'_> {
         self.changed(id);
     }
 
-    fn start_verification(&mut self, shard: Option<ShardId>) -> Result<(), Rejection> {
+    fn start_verification(
+        &mut self,
+        shard: Option<ShardId>,
+        change: &IntegrityChange,
+    ) -> Result<(), Rejection> {
         self.require_serving()?;
         shard.map(|id| self.shard(id)).transpose()?;
         if self.state.running_verifications().count() >= MAX_RUNNING {
@@ -60,7 +64,8 @@ impl Tx<'_> {
         {
             all.remove(oldest);
         }
-        all.push(VerificationRow { id, shard, created_ms, counts: DamageCounts::default(), result: None });
+        let (compact, counts) = (matches!(change, IntegrityChange::Compact { .. }), DamageCounts::default());
+        all.push(VerificationRow { id, shard, compact, created_ms, counts, result: None });
         self.put_integrity(integrity);
         self.emit(About { shard, ..About::default() }, Message::VerificationStarted { id });
         Ok(())

@@ -3,6 +3,8 @@
 //!
 //! Each node scrubs its own copies, one at a time. A node that is asked for a comparison responds from
 //! memory, since its own scrub checks that against its disk.
+//!
+//! An operator's request may also ask to compact each copy after its scrub.
 
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
@@ -34,6 +36,10 @@ const BACKGROUND: Throttle = Throttle(19);
 const REQUESTED: Throttle = Throttle(1);
 /// A step that was stalled must not delay the scrub by a multiple of that.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// How often a requested compaction is tried while other work is in its way. The pause doubles, to 2 minutes in all.
+const COMPACTION_ATTEMPTS: u32 = 10;
+const FIRST_COMPACTION_PAUSE: Duration = Duration::from_millis(125);
 
 /// An operator's request to verify.
 pub(super) struct Requested {
@@ -76,6 +82,7 @@ impl<S: ShardStore> Integrity<S> {
                 left.retain(|shard| request.shard.is_none_or(|only| only == *shard));
                 let mut progress = VerifyProgress::default();
                 (progress.id, progress.copies) = (request.id, left.len() as u64);
+                progress.compact = request.compact;
                 requests.push(Requested { progress, left });
                 self.new_request.notify_one();
             }
@@ -89,16 +96,17 @@ impl<S: ShardStore> Integrity<S> {
     pub(super) async fn scrub_on_request(&self) {
         loop {
             // The latest request goes first, so that one shard need not wait for all others.
-            let next = self
-                .requests()
-                .iter_mut()
-                .rev()
-                .find_map(|known| Some((known.progress.id, known.left.pop()?)));
-            let Some((id, shard)) = next else {
+            let next =
+                self.requests().iter_mut().rev().find_map(|known| Some((known.progress, known.left.pop()?)));
+            let Some((VerifyProgress { id, compact, .. }, shard)) = next else {
                 self.new_request.notified().await;
                 continue;
             };
-            let is_complete = self.scrub(shard, REQUESTED).await;
+            // The scrub comes first. If it is complete, the copy was in sync, and so has all deletes from before the request.
+            let mut is_complete = self.scrub(shard, REQUESTED).await;
+            if compact {
+                is_complete &= self.compact(shard).await;
+            }
             // A request that was forgotten and listed again has started over.
             let is_waiting = |known: &&mut Requested| {
                 known.progress.id == id
@@ -121,6 +129,27 @@ impl<S: ShardStore> Integrity<S> {
             tracing::info!(copies = shards.len(), incomplete, "scrubbed this node's copies");
             sleep(WAIT).await;
         }
+    }
+
+    /// Removes the deleted rows from a copy's files. Returns whether it did.
+    async fn compact(&self, shard: ShardId) -> bool {
+        let mut why = "writes, a fill, a split, a search or another compaction were in the way".to_owned();
+        for attempt in 0..COMPACTION_ATTEMPTS {
+            let Some(store) = self.copies.store(shard) else { return false };
+            let erased = store.run(Kept::erase_deleted).await;
+            self.copies.maintain_soon(shard);
+            match erased {
+                Some(Ok(true)) => return true,
+                Some(Ok(false)) => sleep(FIRST_COMPACTION_PAUSE * (1_u32 << attempt)).await,
+                Some(Err(StoreError::Missing)) | None => return false,
+                Some(Err(error)) => {
+                    why = with_causes(&error);
+                    break;
+                }
+            }
+        }
+        tracing::warn!(%shard, why, "cannot compact the copy, so its files may still have deleted rows");
+        false
     }
 
     /// Scrubs a copy, and tries to repair it. Returns whether all of it was read and compared.

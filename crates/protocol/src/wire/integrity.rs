@@ -106,6 +106,9 @@ pub struct VerifyRequest {
     /// The shard to verify. If absent, the node verifies all its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<ShardId>,
+    /// Also remove the deleted and overwritten rows from each copy's files. Nodes up to 0.1.15 ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compact: bool,
 }
 
 impl VerifyRequest {
@@ -115,7 +118,7 @@ impl VerifyRequest {
     /// Creates a request for one shard, or for all.
     #[must_use]
     pub fn new(id: u64, shard: Option<ShardId>) -> Self {
-        Self { id, shard }
+        Self { id, shard, compact: false }
     }
 }
 
@@ -133,4 +136,7 @@ pub struct VerifyProgress {
     pub done: u64,
     /// The finished copies that could not be read to the end, or not be compared with every other in-sync copy.
     pub incomplete: u64,
+    /// The node has understood the request's `compact`. `incomplete` then also counts the copies that it could not compact.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compact: bool,
 }

@@ -14,6 +14,9 @@ pub struct VerificationRequest {
     /// The shard to verify. If absent, all shards are verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<ShardId>,
+    /// Also remove the deleted and overwritten rows from each copy's files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compact: bool,
 }
 
 /// The state of a verification. The first variant that applies is used.
@@ -44,6 +47,9 @@ pub struct Verification {
     pub id: u64,
     /// The shard, or null for all shards.
     pub shard: Option<ShardId>,
+    /// Present and true if it compacts the copies. A copy then counts as verified only once it is compacted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compact: bool,
     /// Whether it has ended, and how.
     pub status: VerificationStatus,
     /// When it was requested.
@@ -54,7 +60,7 @@ pub struct Verification {
     pub verified_copies: u64,
     /// Up to 8 data nodes that are still reading.
     pub waiting_for: Vec<NodeId>,
-    /// Up to 8 data nodes that are down, can't verify, or could not read or compare a copy.
+    /// Up to 8 data nodes that are down, can't verify, or could not read, compare or compact a copy.
     pub unverified_nodes: Vec<NodeId>,
     /// The rows that were found damaged or missing while it ran.
     pub found_rows: u64,

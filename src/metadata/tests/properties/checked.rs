@@ -153,7 +153,7 @@ fn is_idempotent(op: &Op) -> bool {
             | CollectionCommand::RegisterKind { .. }
             | CollectionCommand::RegisterPartitions { .. },
         )
-        | Op::Integrity(IntegrityChange::Verify { .. }) => false,
+        | Op::Integrity(IntegrityChange::Verify { .. } | IntegrityChange::Compact { .. }) => false,
         // A second drop restarts the grace period.
         Op::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,
         // Each request of an operator is an event.

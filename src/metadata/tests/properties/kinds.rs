@@ -131,6 +131,7 @@ kinds! { SplitKind of SplitCommand:
 
 kinds! { IntegrityKind of IntegrityChange:
     Verify, 8 = IntegrityChange::Verify { .. },
+    Compact, 11 = IntegrityChange::Compact { .. },
     Finish, 8 = IntegrityChange::Finish { .. },
     Record, 8 = IntegrityChange::Record { .. },
 }

@@ -442,6 +442,7 @@ impl Generator<'_> {
         let shard = self.dice.one_in(2).then(|| self.dice.shard(self.state));
         match kind {
             IntegrityKind::Verify => IntegrityChange::Verify { shard },
+            IntegrityKind::Compact => IntegrityChange::Compact { shard },
             IntegrityKind::Finish => IntegrityChange::Finish {
                 id: self.dice.of(self.state.verifications()).map_or(Revision(1), |row| row.id),
                 result: VerificationResult {

@@ -65,6 +65,11 @@ class Verification:
         return int(self.extra.get("damaged_files", 0))
 
     @property
+    def compact(self) -> bool:
+        """Whether it compacts the copies. A copy then counts as verified only once it is compacted."""
+        return bool(self.extra.get("compact", False))
+
+    @property
     def is_ended(self) -> bool:
         """Whether `status` is final."""
         return self.status != "running"

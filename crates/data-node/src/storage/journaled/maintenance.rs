@@ -1,11 +1,15 @@
 //! Runs the background work of a copy: flushes, new journals and compactions.
 
+use std::io;
+use std::sync::Arc;
+
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
-use super::Kept;
-use super::copy::{Copy, unpoison};
+use super::copy::{Copy, DATABASE, unpoison};
+use super::{Kept, evidence};
 use crate::copies::Idle;
+use crate::disk;
 use crate::replica::store::StoreError;
 use crate::store::ShardStore;
 
@@ -63,6 +67,49 @@ impl<S: ShardStore> Kept<S> {
             tracing::warn!(%dir, error, "compaction failed, so deleted rows still use disk space; retrying later");
         }
         Ok(true)
+    }
+
+    /// Replaces the database with its index, the journal and the manifest, so that no file has a row that was deleted or
+    /// overwritten before this call. Only the keys in the log's tail remain, which replication needs. Returns false if other work
+    /// was in the way, so that a later call may succeed.
+    pub(crate) fn erase_deleted(&self) -> Result<bool, StoreError> {
+        let _maintenance = unpoison(self.maintenance.lock());
+        let copy = self.copy()?;
+        self.remove_trash()?;
+        // A fill retains deleted keys, and the halves of a split have rows of their own.
+        if self.inspect(|content| content.changed.is_none()) != Some(true) {
+            return Ok(false);
+        }
+        if !self.has_space_for(&copy) {
+            return Err(StoreError::Full);
+        }
+        let Some(_compacting) = copy.lock_compaction() else { return Ok(false) };
+        // A long journal would abort the compaction.
+        self.rotate_journal(&copy)?;
+        if !self.compact(&copy)? {
+            return Ok(false);
+        }
+        {
+            let _changing = unpoison(self.actions.lock());
+            if !Arc::ptr_eq(&self.copy()?, &copy) {
+                return Ok(false);
+            }
+            copy.restart_manifest();
+            copy.rebase()?;
+        }
+        copy.release_kept_again();
+        // They may be the last trace of lost rows, so only the operator deletes them.
+        if !evidence::databases(&self.dir)?.is_empty() || disk::exists(&evidence::journal(&self.dir))? {
+            let kept = evidence::dir_of(&self.dir);
+            let why = format!("{} has damaged files: delete it once you no longer need them", kept.display());
+            return Err(io::Error::other(why).into());
+        }
+        // A long search may still read the old database.
+        let path = copy.database_path();
+        let own = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_other =
+            |entry: &disk::Entry| entry.name().starts_with(DATABASE) && !entry.name().starts_with(&*own);
+        Ok(!disk::list(&self.dir)?.iter().any(is_other))
     }
 
     /// Moves the copy into a new database without the deleted rows. Returns whether it did.

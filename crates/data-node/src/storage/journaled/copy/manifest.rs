@@ -81,7 +81,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Lists all rows again, for a new file. No flush or action may be in progress.
-    pub(super) fn restart_manifest(&self) {
+    pub(in crate::storage::journaled) fn restart_manifest(&self) {
         // Readers continue meanwhile. If one finds damage, the new manifest may omit that, and a restart
         // finds it again.
         let listing = unpoison(self.content.read()).list_all();

@@ -185,3 +185,59 @@ fn write_after_failed_replacement_uses_new_journal() {
     drop(store);
     assert_eq!(everything(&open(dir.path())), held);
 }
+
+/// Whether a file below `dir` has `text`.
+fn is_in_files(dir: &Path, text: &str) -> bool {
+    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| {
+        if path.is_dir() {
+            is_in_files(&path, text)
+        } else {
+            String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains(text)
+        }
+    })
+}
+
+#[test]
+fn erasure_leaves_a_deleted_row_in_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    let others = |numbers: std::ops::Range<u64>| {
+        numbers.map(|n| write(1, n, &format!("a-row-that-stays-{n}"), Some(n))).collect::<Vec<_>>()
+    };
+    store.append(&[write(1, 1, "erased-key", Some(1))]).unwrap();
+    // So many rows give the manifest a file.
+    store.append(&others(2..2_000)).unwrap();
+    store.close().unwrap();
+    store.append(&[write(1, 2_000, "erased-key", None)]).unwrap();
+    // These push the delete out of the log's tail.
+    store.append(&others(2_001..3_100)).unwrap();
+    while store.tend(Idle::Yes).unwrap() {}
+    assert!(is_in_files(dir.path(), "erased-key"));
+    let before = everything(&store);
+    // Other tests' copies may be compacted first.
+    while !store.erase_deleted().unwrap() {}
+    assert!(!is_in_files(dir.path(), "erased-key"));
+    drop(store);
+    assert_eq!(everything(&open(dir.path())), before);
+}
+
+#[test]
+fn erasure_is_not_claimed_while_other_files_may_have_the_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    store.append(&[write(1, 1, "a", Some(1)), write(1, 2, "a", None)]).unwrap();
+    let copy = store.copy().unwrap();
+    assert!(!copy.view(None, |_| store.erase_deleted()).unwrap().unwrap(), "a search reads the old database");
+    copy.take_changed();
+    assert!(!store.erase_deleted().unwrap(), "a split is running");
+    copy.stop_tracking();
+
+    evidence::keep_copy(&dir.path().join("7")).unwrap();
+    let mut results = std::iter::repeat_with(|| store.erase_deleted());
+    let error = results.find(|result| !matches!(result, Ok(false))).unwrap().unwrap_err();
+    assert!(ruvector_cluster_protocol::causes::with_causes(&error).contains("7.damaged"), "{error:?}");
+    std::fs::remove_dir_all(dir.path().join("7.damaged")).unwrap();
+    while !store.erase_deleted().unwrap() {}
+}
