@@ -1,8 +1,10 @@
 //! Finds the backups in a target, and reads their files. This module never writes.
+//!
+//! A file that the target refuses, such as an archived one, counts as damage to its backup. Only other failures are a `StoreError`.
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use ruvector_cluster_protocol::ids::CollectionId;
@@ -24,7 +26,7 @@ const PARALLEL_READS: usize = 8;
 pub(crate) struct Scan {
     /// Oldest first.
     pub(crate) folders: Vec<Folder>,
-    /// One for each folder whose header is damaged, or of a later format.
+    /// One for each folder whose header is damaged, unreadable, or of a later format.
     pub(crate) errors: Vec<anyhow::Error>,
     /// Whether the target itself is a backup of version 0.1.12 or older.
     pub(crate) is_format_1: bool,
@@ -67,10 +69,18 @@ pub(crate) async fn scan(store: &Store) -> anyhow::Result<Scan> {
     let (mut scan, root) = (Scan::default(), store.list().await?);
     scan.add(store, String::new(), root.files).await?;
     for name in root.directories.iter().filter(|name| is_backup_id(name)) {
-        scan.add(store, format!("{name}/"), store.child(name).list().await?.files).await?;
+        match store.child(name).list().await {
+            Ok(listing) => scan.add(store, format!("{name}/"), listing.files).await?,
+            Err(error) => scan.errors.push(as_damage(error)?),
+        }
     }
     scan.folders.sort_by(|a, b| (a.header.sequence, &a.header.id).cmp(&(b.header.sequence, &b.header.id)));
     Ok(scan)
+}
+
+/// Turns the refusal of one file into an error of its backup. Fails with any other error.
+fn as_damage(error: StoreError) -> Result<anyhow::Error, StoreError> {
+    if error.is_refusal() { Ok(anyhow!("{error}")) } else { Err(error) }
 }
 
 impl Scan {
@@ -84,7 +94,14 @@ impl Scan {
             return Ok(());
         };
         let name = format!("{prefix}{}", form.header_name());
-        let Some(text) = store.get(&name).await? else { return Ok(()) };
+        let text = match store.get(&name).await {
+            Ok(Some(text)) => text,
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                self.errors.push(as_damage(error)?);
+                return Ok(());
+            }
+        };
         if prefix.is_empty() && format_of(&text) == Some(1) {
             self.is_format_1 = true;
             return Ok(());
@@ -197,7 +214,10 @@ impl Folder {
     }
 
     async fn get(&self, store: &Store, name: &str) -> anyhow::Result<Bytes> {
-        store.get(&self.path(name)).await?.ok_or_else(|| self.damage(store, name, "it is missing"))
+        match store.get(&self.path(name)).await {
+            Ok(found) => found.ok_or_else(|| self.damage(store, name, "it is missing")),
+            Err(error) => Err(as_damage(error)?),
+        }
     }
 
     fn damage(&self, store: &Store, name: &str, cause: &str) -> anyhow::Error {

@@ -52,6 +52,13 @@ pub(crate) struct StoreError {
     cause: BoxError,
 }
 
+impl StoreError {
+    /// Returns whether the target refuses this file, but may serve others. An archived object is an example.
+    pub(crate) fn is_refusal(&self) -> bool {
+        s3::is_refusal(&self.cause) || directory::is_refusal(&self.cause)
+    }
+}
+
 /// The names in one directory, sorted. Some S3 servers still list a directory whose last file was deleted.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {

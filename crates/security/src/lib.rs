@@ -64,4 +64,6 @@ pub const REREAD_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::provider::PROVIDER;
+    #[cfg(feature = "tls12")]
+    pub use crate::provider::tls12::PROVIDER_WITH_TLS12;
 }

@@ -11,6 +11,8 @@ mod signing;
 mod suites;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "tls12")]
+pub(crate) mod tls12;
 
 use std::sync::{Arc, LazyLock};
 
@@ -32,8 +34,9 @@ pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     })
 });
 
-/// `all` verifies certificates. `mapping` verifies handshakes, where rustls refuses the PKCS #1 schemes; they are listed to tell
-/// peers that certificates may use them (RFC 8446, section 4.2.3).
+/// `all` verifies certificates. `mapping` verifies handshakes, where TLS 1.3 refuses the PKCS #1 schemes; they are listed to tell
+/// peers that certificates may use them (RFC 8446, section 4.2.3). Only TLS 1.2 uses a scheme's second algorithm, since its ECDSA
+/// schemes name no curve.
 static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     all: &[
         verify::ECDSA_P256_SHA256,
@@ -52,8 +55,8 @@ static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
         verify::RSA_PKCS1_2048_8192_SHA512_ABSENT_PARAMS,
     ],
     mapping: &[
-        (SignatureScheme::ECDSA_NISTP256_SHA256, &[verify::ECDSA_P256_SHA256]),
-        (SignatureScheme::ECDSA_NISTP384_SHA384, &[verify::ECDSA_P384_SHA384]),
+        (SignatureScheme::ECDSA_NISTP256_SHA256, &[verify::ECDSA_P256_SHA256, verify::ECDSA_P384_SHA256]),
+        (SignatureScheme::ECDSA_NISTP384_SHA384, &[verify::ECDSA_P384_SHA384, verify::ECDSA_P256_SHA384]),
         (SignatureScheme::ED25519, &[verify::ED25519]),
         (SignatureScheme::RSA_PSS_SHA512, &[verify::RSA_PSS_2048_8192_SHA512_LEGACY_KEY]),
         (SignatureScheme::RSA_PSS_SHA384, &[verify::RSA_PSS_2048_8192_SHA384_LEGACY_KEY]),

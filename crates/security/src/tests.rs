@@ -199,6 +199,46 @@ async fn certificate_without_its_key_is_rejected() {
 }
 
 #[tokio::test]
+async fn node_refuses_a_client_with_only_tls_1_2() {
+    let (_out, dir) = init();
+    let (server, _) = node(&dir);
+    let roots = server.state().roots.clone();
+    let name = roots.trust.server_name(NodeKind::Data).try_into().unwrap();
+    let config = rustls::ClientConfig::builder_with_provider(unstable::PROVIDER_WITH_TLS12.clone())
+        .with_protocol_versions(&[&rustls::version::TLS12])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verify::ServerOfKind(roots, NodeKind::Data)))
+        .with_no_client_auth();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let connecting = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp);
+    let (accepted, _open) = tokio::join!(accept(listener.accept().await.unwrap().0, &server), connecting);
+    let error = accepted.unwrap_err().to_string();
+    assert!(error.contains("incompatible"), "{error}");
+}
+
+#[tokio::test]
+async fn node_does_not_offer_tls_1_2() {
+    let (_out, dir) = init();
+    let (node, _) = node(&dir);
+    let shown = node.state().node.clone().unwrap().0;
+    let config = rustls::ServerConfig::builder_with_provider(unstable::PROVIDER_WITH_TLS12.clone())
+        .with_protocol_versions(&[&rustls::version::TLS12])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(shown)));
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri: http::Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let accepting = async move { acceptor.accept(listener.accept().await.unwrap().0).await.map(drop) };
+    let https = Https::new(&node, NodeKind::Data).between_nodes();
+    let (accepted, connected) = tokio::join!(accepting, https.connect(uri));
+    let error = accepted.unwrap_err().to_string();
+    assert!(error.contains("incompatible") && connected.is_err(), "{error}");
+}
+
+#[tokio::test]
 async fn only_nodes_fall_back_to_plaintext_until_enforced() {
     let ((out, dir), listener) = (init(), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let uri: http::Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();

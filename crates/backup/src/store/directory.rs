@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use tempfile::TempPath;
 
 use super::{BoxError, Listing, SHARED_MODE, check_length};
@@ -173,6 +174,11 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+pub(super) fn is_refusal(error: &BoxError) -> bool {
+    let code = error.downcast_ref::<io::Error>().and_then(Errno::from_io_error);
+    code.is_some_and(|code| [Errno::ACCESS, Errno::PERM, Errno::IO, Errno::ISDIR].contains(&code))
 }
 
 pub(super) fn explain(error: io::Error) -> BoxError {

@@ -7,15 +7,21 @@ mod stall;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod trust;
 
 use std::ops::Range;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use http::HeaderMap;
+use md5::{Digest, Md5};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
-use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{
+    BackoffConfig, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
+};
 
 use super::{BoxError, Listing};
 use failure::{Failure, FailureKind};
@@ -29,6 +35,8 @@ const RETRY_FOR: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct Bucket {
     client: AmazonS3,
+    /// Builds clients that share the connections and credentials of `client`.
+    builder: AmazonS3Builder,
     prefix: String,
 }
 
@@ -45,15 +53,33 @@ impl Bucket {
             // Not every server has bulk deletes, and their errors come in a 200 response, which the transport does not filter.
             .with_disable_bulk_delete(true)
             .with_retry(retry);
-        for (key, value) in settings.credentials {
+        for (key, value) in settings.credentials.into_iter().chain(settings.options) {
             builder = builder.with_config(key, value);
         }
-        Ok(Self { client: builder.build()?, prefix: prefix.to_owned() })
+        let client = builder.clone().build()?;
+        let builder = builder.with_credentials(client.credentials().clone());
+        Ok(Self { client, builder, prefix: prefix.to_owned() })
+    }
+
+    /// Returns a client that sends a checksum with `content`, as a bucket with Object Lock requires.
+    ///
+    /// Some servers refuse object_store's own checksums, so the default is Content-MD5. Only the headers of a client are signed.
+    fn uploader(&self, content: &[u8]) -> Result<AmazonS3, BoxError> {
+        let mut headers = HeaderMap::new();
+        if self.builder.get_config_value(&Key::Checksum).is_none() {
+            headers.insert("content-md5", BASE64_STANDARD.encode(Md5::digest(content)).parse()?);
+        }
+        Ok(self
+            .builder
+            .clone()
+            .with_client_options(ClientOptions::new().with_default_headers(headers))
+            .build()?)
     }
 
     pub(super) async fn put(&self, path: &str, content: Bytes) -> Result<(), BoxError> {
         let key = self.key(path)?;
-        self.client.put(&key, content.into()).await.map_err(Failure::from)?;
+        let uploader = self.uploader(&content)?;
+        uploader.put(&key, content.into()).await.map_err(Failure::from)?;
         Ok(())
     }
 
@@ -63,7 +89,8 @@ impl Bucket {
             return Ok(false);
         }
         let key = self.key(path)?;
-        let result = self.client.put_opts(&key, content.clone().into(), PutMode::Create.into()).await;
+        let uploader = self.uploader(&content)?;
+        let result = uploader.put_opts(&key, content.clone().into(), PutMode::Create.into()).await;
         let Err(failure) = result.map_err(Failure::from) else { return Ok(true) };
         match failure.kind {
             // If a response was lost, the retry has found the object of the first attempt.
@@ -116,6 +143,10 @@ impl Bucket {
     fn key(&self, path: &str) -> object_store::Result<Path> {
         Ok(Path::parse(format!("{}/{path}", self.prefix))?)
     }
+}
+
+pub(super) fn is_refusal(error: &BoxError) -> bool {
+    error.downcast_ref::<Failure>().is_some_and(|failure| failure.kind == FailureKind::Refused)
 }
 
 fn if_exists<T>(result: object_store::Result<T>) -> Result<Option<T>, Failure> {

@@ -134,3 +134,14 @@ async fn failed_write_names_the_file_and_leaves_no_temporary_one() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     assert!(explain(rustix::io::Errno::NOSPC.into()).to_string().starts_with("the disk is full"));
 }
+
+#[tokio::test]
+async fn unusable_file_is_a_refusal_and_a_wrong_target_is_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::directory(dir.path());
+    store.put("a/b", "rows".into()).await.unwrap();
+    // Unlike a file's mode, this also stops root.
+    assert!(store.put("a", Bytes::new()).await.unwrap_err().is_refusal());
+    assert!(!Store::directory(&dir.path().join("a/b")).get("c").await.unwrap_err().is_refusal());
+    assert!(directory::is_refusal(&explain(rustix::io::Errno::ACCESS.into())));
+}

@@ -15,7 +15,7 @@ use rustls::{
 };
 
 /// Records after which rustls changes an AES-GCM key; RFC 8446, section 5.5, allows 2^24.5. ChaCha20 has no such limit.
-const AES_GCM_RECORDS: u64 = 1 << 24;
+pub(super) const AES_GCM_RECORDS: u64 = 1 << 24;
 
 macro_rules! suite {
     ($name:ident, $aead:ident, $hash:ident, $records:expr) => {
@@ -39,11 +39,11 @@ pub(super) static ALL: [SupportedCipherSuite; 3] = [
     suite!(TLS13_CHACHA20_POLY1305_SHA256, CHACHA20_POLY1305, SHA256, u64::MAX),
 ];
 
-static SHA256: Sha = Sha(hash::HashAlgorithm::SHA256, &hmac::HMAC_SHA256);
-static SHA384: Sha = Sha(hash::HashAlgorithm::SHA384, &hmac::HMAC_SHA384);
+pub(super) static SHA256: Sha = Sha(hash::HashAlgorithm::SHA256, &hmac::HMAC_SHA256);
+pub(super) static SHA384: Sha = Sha(hash::HashAlgorithm::SHA384, &hmac::HMAC_SHA384);
 
 /// A hash function and its HMAC.
-struct Sha(hash::HashAlgorithm, &'static hmac::Algorithm);
+pub(super) struct Sha(hash::HashAlgorithm, &'static hmac::Algorithm);
 
 impl hash::Hash for Sha {
     fn start(&self) -> Box<dyn hash::Context> {

@@ -12,6 +12,7 @@ use rustls::{ContentType, ProtocolVersion, ServerConfig, ServerConnection, Strea
 use ruvector_cluster_local::skip;
 
 use super::PROVIDER;
+use super::tls12::PROVIDER_WITH_TLS12;
 use crate::certificate::{Certificate, certified};
 
 fn openssl(folder: &Path, arguments: &str) -> Command {
@@ -29,8 +30,9 @@ fn exchange(make_key: &str, client_options: &str) {
     }
     let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
     let key = certified(&Certificate::all_of(&read("cert.pem")).unwrap(), &read("key.pem")).unwrap();
-    let config = ServerConfig::builder_with_provider(PROVIDER.clone())
-        .with_protocol_versions(&[&rustls::version::TLS13])
+    let provider = if client_options.contains("-tls1_2") { &*PROVIDER_WITH_TLS12 } else { &*PROVIDER };
+    let config = ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
@@ -69,6 +71,18 @@ fn openssl_connects_with_each_suite_and_group() {
 }
 
 #[test]
+fn openssl_connects_with_each_suite_of_tls_1_2() {
+    if skip::if_missing(&["openssl"]) {
+        return;
+    }
+    for (make_key, signature) in [(P256, "ECDSA"), ("genrsa -out key.pem 2048", "RSA")] {
+        for cipher in ["AES128-GCM-SHA256", "AES256-GCM-SHA384"] {
+            exchange(make_key, &format!("-tls1_2 -cipher ECDHE-{signature}-{cipher}"));
+        }
+    }
+}
+
+#[test]
 fn openssl_verifies_each_kind_of_key_in_each_encoding() {
     if skip::if_missing(&["openssl"]) {
         return;
@@ -101,6 +115,18 @@ fn a_forged_or_short_record_is_refused() {
         let record =
             InboundOpaqueMessage::new(ContentType::ApplicationData, ProtocolVersion::TLSv1_2, &mut payload);
         let mut decrypter = suite.aead_alg.decrypter([7; 32].into(), [9; 12].into());
+        assert!(matches!(decrypter.decrypt(record, 0), Err(rustls::Error::DecryptError)), "{length} bytes");
+    }
+}
+
+#[test]
+fn a_forged_or_short_record_of_tls_1_2_is_refused() {
+    let rustls::SupportedCipherSuite::Tls12(suite) = PROVIDER_WITH_TLS12.cipher_suites[3] else { panic!() };
+    for length in [0, 7, 23, 24, 100] {
+        let mut payload = vec![0; length];
+        let record =
+            InboundOpaqueMessage::new(ContentType::ApplicationData, ProtocolVersion::TLSv1_2, &mut payload);
+        let mut decrypter = suite.aead_alg.decrypter([7; 32].into(), &[9; 4]);
         assert!(matches!(decrypter.decrypt(record, 0), Err(rustls::Error::DecryptError)), "{length} bytes");
     }
 }

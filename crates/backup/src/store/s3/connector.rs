@@ -1,10 +1,9 @@
 //! Opens connections to S3, directly or through a proxy.
 //!
 //! object_store's own client needs reqwest's TLS features, which this workspace avoids (crates/security/src/provider.rs). This
-//! one uses the cluster's crypto provider, which has only TLS 1.3, and verifies certificates in the usual way.
+//! one uses the cluster's crypto provider, with TLS 1.2 added.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -15,11 +14,10 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, CertificateError, ClientConfig};
 use ruvector_cluster_security::Stream;
-use ruvector_cluster_security::unstable::PROVIDER;
+use ruvector_cluster_security::unstable::PROVIDER_WITH_TLS12;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
@@ -28,6 +26,7 @@ use tower::{Service, ServiceExt};
 use super::failure::{Failure, root_cause};
 use super::settings::Settings;
 use super::stall::StallGuard;
+use super::trust::Trust;
 use crate::store::BoxError;
 
 /// Allows for three lost SYN packets.
@@ -45,9 +44,10 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(settings: &Settings) -> Result<Self, BoxError> {
-        let config = ClientConfig::builder_with_provider(PROVIDER.clone())
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_root_certificates(load_roots(settings.ca_bundle.as_deref())?)
+        let config = ClientConfig::builder_with_provider(PROVIDER_WITH_TLS12.clone())
+            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Trust::load(settings.ca_bundle.as_deref())?))
             .with_no_client_auth();
         let tls = TlsConnector::from(Arc::new(config));
         Ok(Self { tls, proxies: settings.proxies.clone(), stall_timeout: settings.stall_timeout })
@@ -111,35 +111,18 @@ async fn open_tcp(uri: &Uri, proxy: Option<&Intercept>) -> Result<TcpStream, Box
     Ok(stream.into_inner())
 }
 
-fn load_roots(bundle: Option<&Path>) -> Result<RootCertStore, BoxError> {
-    let mut roots = RootCertStore::empty();
-    let Some(bundle) = bundle else {
-        // A system without any can still use http://.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(roots);
-    };
-    let certificates = CertificateDer::pem_file_iter(bundle)
-        .and_then(|certificates| certificates.collect::<Result<Vec<_>, _>>())
-        .map_err(|error| format!("cannot read AWS_CA_BUNDLE ({}): {error}", bundle.display()))?;
-    roots.add_parsable_certificates(certificates);
-    if roots.is_empty() {
-        return Err(format!("AWS_CA_BUNDLE ({}) has no certificate in PEM format", bundle.display()).into());
-    }
-    Ok(roots)
-}
-
 fn handshake_failure(error: &io::Error) -> Failure {
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, PeerIncompatible};
     let cause = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "its certificate is not trusted: set AWS_CA_BUNDLE to the file of its CA, or install the system's CA certificates"
+            "its certificate is not trusted: set AWS_CA_BUNDLE to a file with that certificate or its CA, or install the system's CA certificates"
         }
         Some(InvalidCertificate(_)) => "its certificate is not valid",
         Some(InvalidMessage(_)) => "it does not use TLS: check the scheme and port in AWS_ENDPOINT_URL",
         Some(
             PeerIncompatible(_)
             | AlertReceived(AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure),
-        ) => "it must support TLS 1.3",
+        ) => "it must support TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM",
         _ => return Failure::transient(format!("the TLS handshake failed: {error}")),
     };
     Failure::permanent(format!("{cause} ({error})"))

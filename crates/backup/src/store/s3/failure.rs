@@ -14,6 +14,8 @@ use super::settings::is_region;
 
 /// In a server's message, a longer word may be a token or a signature in any encoding.
 const MAX_WORD_BYTES: usize = 32;
+/// An ARN names a role, a key or an object, whose name has up to 1,024 bytes.
+const MAX_NAME_BYTES: usize = 1_200;
 const MAX_MESSAGE_WORDS: usize = 60;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -31,37 +33,45 @@ pub(super) enum FailureKind {
     /// A conditional write has found an object.
     Exists,
     NotImplemented,
+    /// The server accepts the keys and the bucket, but refuses this request. It may serve other objects.
+    Refused,
     Transient,
     Permanent,
 }
 
 /// What a request to S3 was signed with.
 pub(super) struct Signer {
-    key_id: String,
     region: String,
-    token: Option<String>,
+    secrets: Vec<String>,
 }
 
 impl Signer {
     /// Returns `None` for a request without a signature, which asks for instance credentials.
-    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(super) fn of(headers: &HeaderMap, secret_key: Option<&str>) -> Option<Self> {
         // The header has "Credential=KEY_ID/DATE/REGION/s3/aws4_request".
         let (_, credential) = header(headers, AUTHORIZATION.as_str())?.split_once(" Credential=")?;
         let (scope, _) = credential.split_once("/s3/aws4_request")?;
         let (rest, region) = scope.rsplit_once('/')?;
         let (key_id, _date) = rest.rsplit_once('/')?;
-        let token = header(headers, "x-amz-security-token").map(str::to_owned);
-        Some(Self { key_id: key_id.to_owned(), region: region.to_owned(), token })
+        let secrets = [Some(key_id), secret_key, header(headers, "x-amz-security-token")];
+        Some(Self {
+            region: region.to_owned(),
+            secrets: secrets.into_iter().flatten().map(str::to_owned).collect(),
+        })
     }
 
     /// Shortens a server's text, and removes each word that may be a secret.
     fn redact(&self, text: &str) -> String {
         let is_safe = |word: &str| {
-            word.len() <= MAX_WORD_BYTES
+            let bare = word.trim_start_matches(['"', '\'']);
+            let is_header = bare.starts_with("x-amz-") && !bare.contains([':', '=']);
+            let max_bytes =
+                if is_header || bare.starts_with("arn:") { MAX_NAME_BYTES } else { MAX_WORD_BYTES };
+            word.len() <= max_bytes
                 && !word.contains(char::is_control)
-                && !word.contains(&self.key_id)
-                && self.token.as_ref().is_none_or(|token| !word.contains(token))
+                && !self.secrets.iter().any(|secret| word.contains(secret))
         };
+        let text = text.replace("&quot;", "\"").replace("&#34;", "\"").replace("&#39;", "'");
         let words = text.split_whitespace().take(MAX_MESSAGE_WORDS);
         words.map(|word| if is_safe(word) { word } else { "[hidden]" }).collect::<Vec<_>>().join(" ")
     }
@@ -92,9 +102,14 @@ impl Failure {
             (501, _) | (_, "NotImplemented") => FailureKind::NotImplemented,
             (507, _) => FailureKind::Permanent,
             (408 | 429 | 500.., _)
-            | (_, "RequestTimeout" | "OperationAborted" | "ConditionalRequestConflict") => {
-                FailureKind::Transient
-            }
+            | (
+                _,
+                "RequestTimeout"
+                | "OperationAborted"
+                | "ConditionalRequestConflict"
+                | "ThrottlingException"
+                | "KMS.ThrottlingException",
+            ) => FailureKind::Transient,
             _ => FailureKind::Permanent,
         };
         let Some(signer) = signer else {
@@ -103,17 +118,39 @@ impl Failure {
         let other_region = header(response.headers(), "x-amz-bucket-region")
             .or_else(|| element(body, "Region"))
             .filter(|region| status <= 400 && is_region(region) && *region != signer.region);
-        let cause = match (other_region, known_cause(status, code)) {
-            (Some(region), _) => format!("the bucket is in the region {region}: set AWS_REGION={region}"),
-            (None, Some(cause)) => cause.to_owned(),
-            (None, None) => signer.redact(element(body, "Message").unwrap_or("the request failed")),
+        let (kind, cause) = match (other_region, general_cause(status, code)) {
+            (Some(region), _) => {
+                (kind, format!("the bucket is in the region {region}: set AWS_REGION={region}"))
+            }
+            (None, Some(cause)) => (kind, cause.to_owned()),
+            (None, None) => {
+                let is_refused = kind == FailureKind::Permanent && (400..500).contains(&status);
+                let message = element(body, "Message").filter(|message| !message.is_empty());
+                let message = signer.redact(message.unwrap_or("the request failed"));
+                (if is_refused { FailureKind::Refused } else { kind }, with_advice(code, message))
+            }
         };
         let outcome = signer.redact(&format!("{status} {code}"));
         Self { kind, message: format!("{cause} ({server} responded with {outcome})") }
     }
 }
 
-fn known_cause(status: u16, code: &str) -> Option<&'static str> {
+fn with_advice(code: &str, message: String) -> String {
+    let reason = message.trim_end_matches('.');
+    match code {
+        "AccessDenied" => format!(
+            "access is denied: {reason}; if that names no cause, check s3:ListBucket and s3:GetObject, for a backup also s3:PutObject and \
+             s3:DeleteObject, the permissions for a KMS key, and whether the bucket requires AWS_SERVER_SIDE_ENCRYPTION"
+        ),
+        "InvalidObjectState" => {
+            format!("the file is archived: {reason}; restore the backup's objects in the bucket first")
+        }
+        _ => message,
+    }
+}
+
+/// Describes the failures that concern all objects. The server's own message may quote the request, so it is left out.
+fn general_cause(status: u16, code: &str) -> Option<&'static str> {
     Some(match (status, code) {
         (_, "InvalidAccessKeyId") => {
             "the server does not know the access key: check AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
@@ -129,8 +166,8 @@ fn known_cause(status: u16, code: &str) -> Option<&'static str> {
             "this machine's clock differs from the server's: correct the one that is wrong"
         }
         (_, "NoSuchBucket") => "the bucket does not exist: create it, or correct its name",
-        (_, "AccessDenied") => {
-            "access is denied: reading needs s3:ListBucket and s3:GetObject, and a backup also s3:PutObject and s3:DeleteObject"
+        (_, "SecondLevelDomainForbidden" | "PathStyleDomainForbidden") => {
+            "the server needs the bucket in the host: set AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true"
         }
         (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
             "the server has no space left: free some, or raise the bucket's quota"

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderValue;
 use hyper_util::client::proxy::matcher::Matcher;
 use object_store::aws::AmazonS3ConfigKey as Key;
 use reqwest::Url;
+use ruvector_cluster_process::arguments::switch;
 
 use crate::store::{BoxError, StoreOptions};
 
@@ -30,6 +32,20 @@ const ROLE_VARIABLES: [(Key, &str); 8] = [
     (Key::MetadataEndpoint, "AWS_EC2_METADATA_SERVICE_ENDPOINT"),
 ];
 
+const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
+const KMS_KEY: &str = "AWS_SSE_KMS_KEY_ID";
+const CUSTOMER_KEY: &str = "AWS_SSE_CUSTOMER_KEY_BASE64";
+/// Settings of object_store under its own names, and their values if those are limited. Its `from_env` would also read the settings
+/// that turn off signatures, or that configure an HTTP client which we don't use.
+const PASSED_VARIABLES: [(&str, &[&str]); 6] = [
+    (ENCRYPTION, &["AES256", "aws:kms", "aws:kms:dsse", "sse-c"]),
+    (KMS_KEY, &[]),
+    (CUSTOMER_KEY, &[]),
+    ("AWS_SSE_BUCKET_KEY_ENABLED", &["true", "false", "1", "0"]),
+    ("AWS_CHECKSUM_ALGORITHM", &["SHA256", "CRC64NVME"]),
+    ("AWS_REQUEST_PAYER", &["requester", "true", "false"]),
+];
+
 /// Has no `Debug`, since it holds the keys.
 pub(in crate::store) struct Settings {
     pub(super) bucket: String,
@@ -38,6 +54,10 @@ pub(in crate::store) struct Settings {
     pub(super) region: String,
     /// If this has no keys, object_store fetches instance credentials.
     pub(super) credentials: Vec<(Key, String)>,
+    /// Authorizes the request for a container's credentials. object_store can read that only from a file.
+    pub(super) container_token: Option<HeaderValue>,
+    /// Further settings of object_store.
+    pub(super) options: Vec<(Key, String)>,
     pub(super) ca_bundle: Option<PathBuf>,
     pub(super) proxies: Arc<Matcher>,
     pub(super) retries: usize,
@@ -68,8 +88,13 @@ impl Settings {
         Ok(Self {
             bucket: bucket.to_owned(),
             bucket_url: variables.bucket_url(bucket, &region)?,
+            credentials: variables.credentials(options, &region)?,
             region,
-            credentials: variables.credentials(options)?,
+            container_token: variables
+                .container_token()
+                .filter(|_| options.instance_credentials)
+                .transpose()?,
+            options: variables.options()?,
             ca_bundle: variables.get("AWS_CA_BUNDLE").map(PathBuf::from),
             proxies: Arc::new(variables.proxies()),
             retries: attempts - 1,
@@ -98,17 +123,81 @@ impl Variables<'_> {
     fn bucket_url(&self, bucket: &str, region: &str) -> Result<String, BoxError> {
         // The last is object_store's own name. If it were ignored, requests for a private server would go to Amazon.
         let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-        let Some((name, endpoint)) = self.first(&names) else { return Ok(amazon_url(bucket, region)) };
+        let style = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
+        let is_in_host = self.get(style).map(|text| switch(&text)).transpose();
+        let is_in_host = is_in_host.map_err(|_| format!("{style} must be true or false"))?;
+        let Some((name, endpoint)) = self.first(&names) else {
+            // Amazon prefers the bucket in the host, but its wildcard certificate covers only one DNS label.
+            let is_label = bucket.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'));
+            let host = amazon_host("s3", region);
+            return Ok(if is_label && is_in_host != Some(false) {
+                format!("https://{bucket}.{host}")
+            } else {
+                format!("https://{host}/{bucket}")
+            });
+        };
         let is_usable =
             |url: &Url| matches!(url.scheme(), "http" | "https") && !url.as_str().contains(['@', '?', '#']);
-        let url = Url::parse(&endpoint)
+        let mut url = Url::parse(&endpoint)
             .ok()
             .filter(is_usable)
             .ok_or_else(|| format!("{name} must have the form https://HOST[:PORT] or http://HOST[:PORT]"))?;
-        Ok(format!("{}/{bucket}", url.as_str().trim_end_matches('/')))
+        // An IP address has no room for the bucket.
+        let Some(host) = url.domain().filter(|_| is_in_host == Some(true)) else {
+            return Ok(format!("{}/{bucket}", url.as_str().trim_end_matches('/')));
+        };
+        // object_store expects an endpoint that already has the bucket, and Amazon's SDKs one that doesn't.
+        let host = format!("{bucket}.{}", host.strip_prefix(&format!("{bucket}.")).unwrap_or(host));
+        url.set_host(Some(&host))
+            .map_err(|_| format!("{style} needs a bucket whose name is valid in a host"))?;
+        Ok(url.as_str().trim_end_matches('/').to_owned())
     }
 
-    fn credentials(&self, options: &StoreOptions) -> Result<Vec<(Key, String)>, BoxError> {
+    fn options(&self) -> Result<Vec<(Key, String)>, BoxError> {
+        let mut options = Vec::new();
+        // object_store ignores a key that does not suit the kind of encryption, so the key sets or checks that kind.
+        if let Some((name, _)) = self.first(&[CUSTOMER_KEY, KMS_KEY]) {
+            let kind = if name == KMS_KEY { "aws:kms" } else { "sse-c" };
+            match self.get(ENCRYPTION) {
+                Some(chosen) if chosen.to_lowercase().starts_with(kind) => {}
+                Some(_) => return Err(format!("{name} needs {ENCRYPTION}={kind}").into()),
+                None => options.push((key_of(ENCRYPTION)?, kind.to_owned())),
+            }
+        }
+        for (name, choices) in PASSED_VARIABLES {
+            let Some(value) = self.header_value(name)? else { continue };
+            let choice = choices.iter().find(|choice| choice.eq_ignore_ascii_case(&value));
+            if choice.is_none() && !choices.is_empty() {
+                return Err(format!("{name} must be one of {}", choices.join(", ")).into());
+            }
+            options.push((key_of(name)?, choice.map_or(value, |choice| (*choice).to_owned())));
+        }
+        Ok(options)
+    }
+
+    fn container_token(&self) -> Option<Result<HeaderValue, String>> {
+        let name = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
+        Some(HeaderValue::from_str(&self.get(name)?).map_err(|_| format!("{name} has a control character")))
+    }
+
+    /// Where object_store would differ from Amazon's SDKs, this adds the setting that corrects it.
+    fn role(&self, region: &str) -> Vec<(Key, String)> {
+        let mut role: Vec<_> =
+            ROLE_VARIABLES.into_iter().filter_map(|(key, name)| Some((key, self.get(name)?))).collect();
+        for (source, key, default) in [
+            (Key::WebIdentityTokenFile, Key::StsEndpoint, format!("https://{}", amazon_host("sts", region))),
+            // Without a token file, it would take the machine's role. The transport replaces the empty token.
+            (Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile, "/dev/null".to_owned()),
+        ] {
+            let has = |wanted: Key| role.iter().any(|(key, _)| *key == wanted);
+            if has(source) && !has(key) {
+                role.push((key, default));
+            }
+        }
+        role
+    }
+
+    fn credentials(&self, options: &StoreOptions, region: &str) -> Result<Vec<(Key, String)>, BoxError> {
         match (self.header_value("AWS_ACCESS_KEY_ID")?, self.get("AWS_SECRET_ACCESS_KEY")) {
             (Some(id), Some(secret)) => {
                 let mut keys = vec![(Key::AccessKeyId, id), (Key::SecretAccessKey, secret)];
@@ -117,9 +206,7 @@ impl Variables<'_> {
             }
             (Some(_), None) => Err("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not".into()),
             (None, Some(_)) => Err("AWS_SECRET_ACCESS_KEY is set, but AWS_ACCESS_KEY_ID is not".into()),
-            (None, None) if options.instance_credentials => {
-                Ok(ROLE_VARIABLES.into_iter().filter_map(|(key, name)| Some((key, self.get(name)?))).collect())
-            }
+            (None, None) if options.instance_credentials => Ok(self.role(region)),
             (None, None) => Err("no keys for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (~/.aws is not read), or pass \
                                  --instance-credentials to use the role of this machine or pod"
                 .into()),
@@ -150,12 +237,11 @@ impl Variables<'_> {
     }
 }
 
-fn amazon_url(bucket: &str, region: &str) -> String {
+fn key_of(variable: &str) -> object_store::Result<Key> {
+    variable.to_lowercase().parse()
+}
+
+fn amazon_host(service: &str, region: &str) -> String {
     let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-    // Amazon prefers the bucket in the host, but its wildcard certificate covers only one DNS label.
-    if bucket.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-')) {
-        format!("https://{bucket}.s3.{region}.{domain}")
-    } else {
-        format!("https://s3.{region}.{domain}/{bucket}")
-    }
+    format!("{service}.{region}.{domain}")
 }

@@ -1,5 +1,7 @@
 //! The settings are tested as pure functions, and requests against scripted servers on loopback. tests/s3 has a real server.
 
+mod locked_down;
+
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -64,12 +66,15 @@ async fn listen() -> (TcpListener, String) {
     (listener, url)
 }
 
-/// Responds to a request without a body, and returns that request.
+/// Responds to a request, and returns its head.
 async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), response: &str) -> String {
     let mut request = String::new();
     while !request.ends_with("\r\n\r\n") {
         request.push(stream.read_u8().await.unwrap().into());
     }
+    let length = request.lines().find_map(|line| line.strip_prefix("content-length: "));
+    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+    stream.read_exact(&mut body).await.unwrap();
     stream.write_all(response.as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
     request
@@ -125,6 +130,9 @@ fn bad_variable_is_named_without_its_value() {
         ("AWS_ENDPOINT_URL", "localhost:9000"),
         ("AWS_ENDPOINT_URL_S3", "https://id:MADEUP@s3.test"),
         ("AWS_MAX_ATTEMPTS", "0"),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "MADEUP"),
+        ("AWS_SSE_CUSTOMER_KEY_BASE64", "MADEUP key"),
+        ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "MADEUP"),
     ] {
         assert_fails(with_keys(&[(name, value)]), name);
     }

@@ -5,13 +5,14 @@ use std::fmt;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::header::{PROXY_AUTHORIZATION, USER_AGENT};
+use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{HeaderValue, Response};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use object_store::ClientOptions;
+use object_store::aws::AmazonS3ConfigKey as Key;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
@@ -31,6 +32,9 @@ const AGENT: &str = concat!("ruvector-cluster/", env!("CARGO_PKG_VERSION"));
 pub(super) struct Transport {
     connector: Connector,
     client: Client<Connector, HttpRequestBody>,
+    /// To remove it from error messages.
+    secret_key: Option<String>,
+    container_token: Option<HeaderValue>,
 }
 
 impl Transport {
@@ -40,7 +44,9 @@ impl Transport {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .build(connector.clone());
-        Ok(Self { connector, client })
+        let secret_key = settings.credentials.iter().find(|(key, _)| *key == Key::SecretAccessKey);
+        let secret_key = secret_key.map(|(_, value)| value.clone());
+        Ok(Self { connector, client, secret_key, container_token: settings.container_token.clone() })
     }
 
     /// Reads the whole response, so that a connection that breaks within the body is retried like any other.
@@ -49,6 +55,13 @@ impl Transport {
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
         if let Some(authorization) = self.connector.proxy_authorization(request.uri()) {
             request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
+        }
+        // Only the request for a container's credentials has this header empty, if its token is in no file.
+        if request.headers().get(AUTHORIZATION).is_some_and(HeaderValue::is_empty) {
+            match self.container_token.clone() {
+                Some(token) => request.headers_mut().insert(AUTHORIZATION, token),
+                None => request.headers_mut().remove(AUTHORIZATION),
+            };
         }
         let response = self.client.request(request).await.map_err(|error| no_response(&server, &error))?;
         let (head, body) = response.into_parts();
@@ -74,7 +87,7 @@ fn no_response(server: &str, error: &(dyn Error + 'static)) -> Failure {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let signer = Signer::of(request.headers());
+        let signer = Signer::of(request.headers(), self.secret_key.as_deref());
         self.send(request, signer.as_ref()).await.map_err(|mut failure| {
             if signer.is_none() {
                 failure.message.insert_str(0, "cannot get instance credentials: ");
