@@ -71,6 +71,7 @@ Three control nodes on one machine:
 
 const INSPECT_HELP: &str = "\
 Reads the whole file, verifies every checksum, and checks the invariants of the state.
+Also shows what a new cluster needs again: the settings, the policy, and each data node's zone, rack and labels.
 Exit codes: 0 the backup is usable, 1 it is not (the error gives the cause and the byte offset), 2 invalid flag.";
 
 const RESTORE_HELP: &str = "\

@@ -134,7 +134,7 @@ fn inspect(from: &Path) -> Result<(), Failure> {
         ("active_migrations", state.active_migrations().count().to_string()),
     ];
     let collections = unstable::describe_collections(&state).into_iter().map(|line| ("collection", line));
-    for (name, value) in lines.into_iter().chain(collections) {
+    for (name, value) in lines.into_iter().chain(collections).chain(unstable::describe_setup(&state)) {
         writeln!(stdout, "{name}: {value}").context("cannot write to stdout")?;
     }
     Ok(())

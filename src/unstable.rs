@@ -3,6 +3,7 @@
 
 use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 use ruvector_cluster_raft::{Node, ProposeError};
+use serde_json::{Value, json};
 
 pub use crate::coordinator::for_tools::*;
 use crate::leader_view::LeaderView;
@@ -10,6 +11,7 @@ use crate::metadata::collections::{CollectionCommand, NewCollection, Rules, Sett
 pub use crate::metadata::for_tools::*;
 use crate::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
+use crate::text::quoted;
 
 /// Proposes an entry on the leader, and waits for its outcome.
 ///
@@ -27,6 +29,34 @@ pub fn describe_collections(state: &Metadata) -> Vec<String> {
         format!("{} id=@{} state={phase} shards={shards}{}", row.name, row.id, aliases.unwrap_or_default())
     });
     lines.collect()
+}
+
+/// Describes what an operator must set again in a new cluster, for `snapshot inspect`. Each line has a name, and values in the form
+/// that `settings set`, `rebalance policy set` or a data node's options take.
+pub fn describe_setup(state: &Metadata) -> Vec<(&'static str, String)> {
+    let pairs = |object: Value| {
+        let fields = object.as_object().into_iter().flatten();
+        let settable =
+            fields.filter(|(key, _)| !["revision", "longest_failure_timeout_ms"].contains(&key.as_str()));
+        let pairs = settable.map(|(key, value)| match value {
+            Value::Null => format!("{key}=off"),
+            Value::String(text) => format!("{key}={text}"),
+            _ => format!("{key}={value}"),
+        });
+        pairs.collect::<Vec<_>>().join(" ")
+    };
+    let mut lines =
+        vec![("settings", pairs(json!(state.shown_settings()))), ("policy", pairs(json!(state.policy())))];
+    for node in state.nodes() {
+        let mut words = vec![format!("{} --capacity {}", node.id, node.capacity)];
+        words.extend(node.zone.iter().map(|zone| format!("--zone {}", quoted(zone))));
+        words.extend(node.rack.iter().map(|rack| format!("--rack {}", quoted(rack))));
+        words.extend(
+            node.labels.iter().map(|(key, value)| format!("--label {}", quoted(&format!("{key}={value}")))),
+        );
+        lines.push(("data_node", words.join(" ")));
+    }
+    lines
 }
 
 /// Returns the registration of a data node that holds only named collections.

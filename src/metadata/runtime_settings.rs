@@ -12,7 +12,7 @@
 //! replication factor. Data nodes receive it with their assignments, so no copy serves without knowing it.
 
 use ruvector_cluster_protocol::ids::{Revision, Thousandths};
-use ruvector_cluster_protocol::wire::WithoutQuorum;
+use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
 use super::node::{NodeRow, Verdict};
@@ -132,6 +132,25 @@ pub(super) struct QuorumRow {
 impl Metadata {
     pub(super) fn runtime_settings(&self) -> RuntimeSettingsRow {
         self.tables.settings.row().copied().unwrap_or_default()
+    }
+
+    /// Returns the settings that are in effect, as operators see them.
+    pub(crate) fn shown_settings(&self) -> RuntimeSettings {
+        let mut settings = RuntimeSettings::new(self.without_quorum(), self.settings_revision());
+        settings.replication_factor = Some(self.replication_setting());
+        settings.failure_timeout_ms = Some(self.timeout().timeout_ms);
+        settings.longest_failure_timeout_ms = Some(self.longest_timeout_ms());
+        let restarts = self.restart_settings();
+        settings.stop_grace_ms = Some(restarts.stop_grace_ms(self.policy()));
+        settings.start_limit_ms = Some(restarts.start_limit_ms());
+        settings.start_stall_ms = Some(restarts.start_stall_ms());
+        settings.min_in_sync = Some(self.min_in_sync());
+        settings.memory_watermark = Some(self.memory_watermark());
+        settings.set_aside_slow_nodes = Some(self.sets_aside_slow_nodes());
+        let splits = self.split_policy();
+        (settings.split_bytes, settings.split_hot, settings.split_interval_ms) =
+            (splits.bytes, splits.hot, Some(splits.interval_ms));
+        settings
     }
 
     /// Returns what data nodes that are fenced by copies do once their lease has expired.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use ruvector_cluster_protocol::wire::{PatchSettingsRequest, RuntimeSettings};
+use ruvector_cluster_protocol::wire::PatchSettingsRequest;
 
 use crate::admission::settings::plan_change;
 use crate::api::app::App;
@@ -11,12 +11,12 @@ use crate::api::error::HttpError;
 use crate::api::extract::Write;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Metadata, Op};
+use crate::metadata::{Answer, Op};
 
 /// `GET /v1/settings`.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
     let state = app.read(&params).await?;
-    let settings = settings_of(&state);
+    let settings = state.shown_settings();
     response::tagged(settings.revision, response::ok(state.revision(), &settings))
 }
 
@@ -28,7 +28,7 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     else {
         return Err(HttpError::unexpected("a change of settings"));
     };
-    let mut settings = settings_of(&app.published());
+    let mut settings = app.published().shown_settings();
     settings.without_quorum = request.without_quorum.unwrap_or(settings.without_quorum);
     settings.replication_factor = request.replication_factor.or(settings.replication_factor);
     settings.failure_timeout_ms = request.failure_timeout_ms.or(settings.failure_timeout_ms);
@@ -43,22 +43,4 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     settings.split_interval_ms = request.split_interval_ms.or(settings.split_interval_ms);
     settings.revision = of_settings;
     response::tagged(of_settings, response::ok(revision, &settings))
-}
-
-fn settings_of(state: &Metadata) -> RuntimeSettings {
-    let mut settings = RuntimeSettings::new(state.without_quorum(), state.settings_revision());
-    settings.replication_factor = Some(state.replication_setting());
-    settings.failure_timeout_ms = Some(state.timeout().timeout_ms);
-    settings.longest_failure_timeout_ms = Some(state.longest_timeout_ms());
-    let restarts = state.restart_settings();
-    settings.stop_grace_ms = Some(restarts.stop_grace_ms(state.policy()));
-    settings.start_limit_ms = Some(restarts.start_limit_ms());
-    settings.start_stall_ms = Some(restarts.start_stall_ms());
-    settings.min_in_sync = Some(state.min_in_sync());
-    settings.memory_watermark = Some(state.memory_watermark());
-    settings.set_aside_slow_nodes = Some(state.sets_aside_slow_nodes());
-    let splits = state.split_policy();
-    (settings.split_bytes, settings.split_hot, settings.split_interval_ms) =
-        (splits.bytes, splits.hot, Some(splits.interval_ms));
-    settings
 }

@@ -25,13 +25,17 @@ async fn dead_former_leader_is_listed_and_replaced_by_one_command() {
 async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
     let mut world = World::start(3, 3).await;
     wait_for("a write", DEADLINE, async || world.nodes[0].write("a", [1.0; 4]).await).await;
+    world.until("nodes set d1 --zone eu --label disk=ssd", 0, &["d1"]).await;
+    world.until("settings set stop_grace_ms=7m", 0, &[]).await;
+    world.until("rebalance policy set max_migrations=5", 0, &[]).await;
     world.until("snapshot save daily", 0, &["Saved and verified"]).await;
     world.until("status", 0, &["Last backup: 2"]).await;
     world.cluster.kill(0);
     world.cluster.kill(1);
     world.until("status", 4, &["no_leader", "n1 at", "n2 at", "d3", "the last state known to n3"]).await;
     world.run("snapshot save daily", 4, &["nothing was done"]).await;
-    world.run("snapshot inspect daily", 0, &["data_nodes: 3"]).await;
+    let shown = ["data_nodes: 3", "--zone eu", "disk=ssd", "stop_grace_ms=420000", "max_migrations=5"];
+    world.run("snapshot inspect daily", 0, &shown).await;
     world.run("debug bundle bundle.json", 0, &["incomplete for n1, n2"]).await;
     let bundle: Value =
         serde_json::from_slice(&std::fs::read(world.cluster.folder().join("bundle.json")).unwrap()).unwrap();
