@@ -366,6 +366,35 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: ruvector_cluster_node_collection_request_duration_seconds_count{cluster="c",collection="bad",operation="search"}
+        values: 0+50x15
+      - series: ruvector_cluster_node_collection_request_duration_seconds_count{cluster="c",collection="bad",operation="write"}
+        values: 0+50x15
+      - series: ruvector_cluster_node_collection_errors_total{cluster="c",collection="bad",operation="search",cause="overloaded"}
+        values: 0+4x15
+      - series: ruvector_cluster_node_collection_errors_total{cluster="c",collection="bad",operation="write",cause="server"}
+        values: 0+4x15
+      - series: ruvector_cluster_node_collection_request_duration_seconds_count{cluster="c",collection="good",operation="search"}
+        values: 0+1000x15
+      - series: ruvector_cluster_node_collection_errors_total{cluster="c",collection="good",operation="search",cause="server"}
+        values: 0+10x15
+      - series: ruvector_cluster_node_collection_errors_total{cluster="c",collection="good",operation="search",cause="client"}
+        values: 0+100x15
+      - series: ruvector_cluster_node_collection_errors_total{cluster="c",collection="good",operation="search",cause="cancelled"}
+        values: 0+100x15
+    alert_rule_test:
+      - {alertname: RuvectorDataRequestsFailing, eval_time: 9m, exp_alerts: []}
+      - alertname: RuvectorDataRequestsFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, collection: bad}
+            exp_annotations:
+              summary: "Data nodes fail or shed over 5% of the requests for collection bad"
+              remedy: ruvector-cluster health
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#data-requests-failing
+
+  - interval: 1m
+    input_series:
       - series: ruvector_cluster_last_backup_timestamp_seconds{cluster="bad"}
         values: 0x2300
       - series: ruvector_cluster_last_backup_timestamp_seconds{cluster="good"}

@@ -211,6 +211,18 @@ groups:
           remedy: ruvector-cluster status
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#requests-failing
 
+      # For each collection, so that a busy one doesn't hide the failures of another.
+      - alert: RuvectorDataRequestsFailing
+        expr: |
+          sum by (cluster, collection) (rate(ruvector_cluster_node_collection_errors_total{cause=~"server|overloaded"}[5m]))
+            / sum by (cluster, collection) (rate(ruvector_cluster_node_collection_request_duration_seconds_count[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Data nodes fail or shed over 5% of the requests for collection {{ $labels.collection }}"
+          remedy: ruvector-cluster health
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#data-requests-failing
+
       # A control node forgets its last backup when it restarts. The range covers such restarts.
       - alert: RuvectorBackupOld
         expr: time() - max by (cluster) (max_over_time(ruvector_cluster_last_backup_timestamp_seconds[36h])) > 36 * 3600
