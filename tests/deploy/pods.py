@@ -17,6 +17,7 @@ from harness import BIN, CLI, DEADLINE_S, DEPLOY, Case, Endpoint, endpoint, run,
 FOLDER = DEPLOY / "kubernetes"
 KUSTOMIZATION = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
 MANIFESTS = [each for name in KUSTOMIZATION["resources"] for each in yaml.safe_load_all((FOLDER / name).read_text())]
+RESTORE_JOB = yaml.safe_load((FOLDER / "restore.yaml").read_text())
 NAMESPACE = "vectors"
 # As docs/operating/deploy.md creates them.
 SECRETS = {"ruvector-cluster-control": "sec/control/*", "ruvector-cluster-join": "sec/join.json", "ruvector-cluster-backup": "access.json"}
@@ -42,6 +43,7 @@ class Pod:
             folder, secret = self.dir / volume["name"], volume["secret"]
             for file in case.dir.glob(SECRETS[secret["secretName"]]):
                 run("install", "-D", f"-m{secret['defaultMode']:o}", f"-g{group}", file, folder / "..data" / file.name)
+                (folder / file.name).unlink(missing_ok=True)
                 (folder / file.name).symlink_to(f"..data/{file.name}")
 
     def command(self):
@@ -128,6 +130,7 @@ class Pods(Case):
             self.schedule(moved)
             wait_for("the vector", lambda: data.text("/v1/vectors/a"))
         self.check_backup()
+        self.check_restore(data)
 
     def check_backup(self):
         self.write("access.json", run(CLI, "tokens", "create", "backup", "--role", "admin", "--access", self.dir / "sec/admin.json"))
@@ -141,6 +144,17 @@ class Pods(Case):
         run(CLI, "snapshot", "inspect", "--from", *metadata.dir.glob("backups/*.snapshot"))
         run(BIN / "vector-node", "backups", "verify", data.dir / "backups/data")
         self.assertEqual(len(list(data.dir.glob("backups/data/*/run.json"))), 1)
+
+    def check_restore(self, node):
+        spec = RESTORE_JOB["spec"]["template"]["spec"]
+        (container,) = spec["containers"]
+        for options in [[], ["--collection=default", "--missing"]]:
+            node.text("/v1/vectors/a", "DELETE", status=204)
+            # The name gives it the volume of the backup's container.
+            pod = Pod(self, "data", spec, {**container, "args": container["args"] + options})
+            pod.start(next(self.numbers))
+            self.assertEqual(pod.process.wait(DEADLINE_S), 0, options)
+            wait_for("the restored vector", lambda: node.text("/v1/vectors/a"))
 
 
 if __name__ == "__main__":

@@ -55,7 +55,7 @@ class Image(Case):
 
 class Kubernetes(Case):
     def test_the_manifests_fit_the_strict_schema(self):
-        for manifest in pods.MANIFESTS:
+        for manifest in [*pods.MANIFESTS, pods.RESTORE_JOB]:
             kubernetes_validate.validate(manifest, "1.31", strict=True)
         with self.assertRaises(kubernetes_validate.ValidationError):
             kubernetes_validate.validate({**pods.MANIFESTS[0], "spec": {"clusterIp": "None"}}, "1.31", strict=True)
@@ -74,6 +74,11 @@ class Kubernetes(Case):
         self.assertEqual([container["image"] for container in spec["containers"]], [f"ruvector-cluster:{version}", f"vector-node:{version}"])
         self.assertEqual(spec["volumes"][0]["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"])
         self.assertFalse(spec["enableServiceLinks"])
+
+    def test_a_restore_job_has_the_current_image_and_runs_only_on_request(self):
+        (container,) = pods.RESTORE_JOB["spec"]["template"]["spec"]["containers"]
+        self.assertEqual(container["image"], f"ruvector-cluster:{run(CLI, '--version').split()[1]}")
+        self.assertEqual(pods.of_kind("Job"), [])
 
     def test_control_pods_are_spread_over_zones(self):
         (spec,) = (one["spec"] for one in pods.of_kind("StatefulSet") if one["metadata"]["name"] == "ruvector-cluster")
