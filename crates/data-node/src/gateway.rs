@@ -29,6 +29,7 @@ mod search;
 pub(crate) mod server_state;
 mod slow_search;
 mod stale;
+mod tenant;
 pub(crate) mod traffic;
 mod unavailable;
 mod write;
@@ -206,7 +207,7 @@ impl<S: ShardStore> Gateway<S> {
         reachability: Reachability,
     ) -> io::Result<Self> {
         let cores = limits::cores();
-        let (threads, limits) = (StoreThreads::start(cores)?, Limits::new());
+        let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
         Ok(Self {
             node,
             router,
@@ -217,7 +218,7 @@ impl<S: ShardStore> Gateway<S> {
             server_state,
             reachability,
             limits,
-            accounts: Accounts::new(cores),
+            accounts: Accounts::default(),
             slow_search_ms: AtomicU64::new(slow_search::DEFAULT_THRESHOLD_MS),
         })
     }
@@ -246,7 +247,7 @@ impl<S: ShardStore> Gateway<S> {
         if !key.is_empty() {
             scope.check_key(key)?;
         }
-        let _permit = self.account(scope.id()).limits.reads.take()?;
+        let _permit = self.limits.reads.take(self.tenant_of_keys(scope, std::iter::once(&**key)))?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
         let mut damage = DamageReports::default();

@@ -9,8 +9,8 @@
 //! its limit. Linearizable requests may use up their permits while they wait for a failed copy. So *stale* reads and searches,
 //! which accept outdated data and need not wait, have limits of their own. Forwarded requests of all kinds share one limit.
 //!
-//! Those limits on clients' requests apply to each collection, and the node admits half as many again in total. So the requests
-//! that wait for a broken collection leave permits for the others.
+//! Each limit is what a lone tenant gets. The node admits half as many again in total, and divides them fairly ([`shares`]). So
+//! the requests of a busy partition, or those that wait for a dead shard or node, leave permits for the others.
 //!
 //! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
 //! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits
@@ -18,20 +18,22 @@
 //! copy's storage.
 
 mod bodies;
+mod permits;
+mod shares;
 mod threads;
 pub(crate) mod turns;
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
 use crate::gateway::request_error::RequestError;
-use crate::peers::PEER_PATH;
+use crate::peers::{Consistency, PEER_PATH};
 use bodies::Budgets;
 pub use bodies::ReceivedBody;
 pub(crate) use bodies::{decode_json, discard, receive};
+pub use permits::{Permit, Permits};
+pub use shares::Tenant;
+pub use threads::SEARCH_NICENESS;
 pub(crate) use threads::{SearchThreads, StoreThreads};
 
 /// How long a request waits for a permit before it is rejected. Clients should retry after the same time.
@@ -52,94 +54,68 @@ const LOOK_UPS: usize = 64;
 
 /// The limit on keys being written across all requests: three of the reference data node's largest batches. With more, all of
 /// them would time out.
-const HELD_KEYS: u32 = 32_768;
+const HELD_KEYS: usize = 32_768;
+/// The most permits that one request takes. So the largest batch is accepted, even beside other tenants' writes.
+const MAX_PERMITS_PER_REQUEST: usize = HELD_KEYS / 4 * 3;
 
-/// A permit for one kind of request, released on drop.
-#[derive(Debug)]
-pub(crate) struct Permit {
-    _own: OwnedSemaphorePermit,
-    _shared: OwnedSemaphorePermit,
-}
-
-/// A bounded pool of permits for one kind of request. Together with its *siblings*, it has half as many again.
-#[derive(Clone)]
-pub(crate) struct Permits {
-    own: Arc<Semaphore>,
-    shared: Arc<Semaphore>,
-    count: usize,
+/// The permits for one kind of request, which is rejected without one.
+pub(crate) struct Limit {
+    permits: Permits,
     what: &'static str,
 }
 
-impl Permits {
+impl Limit {
     fn new(count: usize, what: &'static str) -> Self {
-        let [own, shared] = [count, count + count / 2].map(|count| Arc::new(Semaphore::new(count)));
-        Self { own, shared, count, what }
-    }
-
-    fn sibling(&self) -> Self {
-        Self { own: Arc::new(Semaphore::new(self.count)), ..self.clone() }
+        Self { permits: Permits::new(count), what }
     }
 
     /// Acquires a permit without waiting.
     ///
     /// # Errors
-    /// [`RequestError::Overloaded`] if all are taken.
-    pub(crate) fn take(&self) -> Result<Permit, RequestError> {
-        self.take_for(1)
+    /// [`RequestError::Overloaded`] if the tenant has its share.
+    pub(crate) fn take(&self, tenant: Tenant) -> Result<Permit, RequestError> {
+        self.take_for(tenant, 1)
     }
 
-    /// Acquires one permit for each of `keys`, capped at the size of the pool.
+    /// Acquires one permit for each of `keys`, up to [`MAX_PERMITS_PER_REQUEST`].
     ///
     /// # Errors
-    /// [`RequestError::Overloaded`] if fewer are free.
-    pub(crate) fn take_for(&self, keys: usize) -> Result<Permit, RequestError> {
-        let count = u32::try_from(keys).unwrap_or(HELD_KEYS).min(HELD_KEYS);
-        let take = |pool: &Arc<Semaphore>| {
-            pool.clone().try_acquire_many_owned(count).map_err(|_| RequestError::Overloaded(self.what))
-        };
-        Ok(Permit { _own: take(&self.own)?, _shared: take(&self.shared)? })
+    /// [`RequestError::Overloaded`] if they exceed the tenant's share.
+    pub(crate) fn take_for(&self, tenant: Tenant, keys: usize) -> Result<Permit, RequestError> {
+        let count = keys.min(MAX_PERMITS_PER_REQUEST);
+        self.permits.try_acquire(tenant, count).ok_or(RequestError::Overloaded(self.what))
     }
 
-    /// Waits for a permit, in FIFO order.
+    /// Waits for a permit.
     ///
     /// # Errors
-    /// [`RequestError::Overloaded`] if none is free within [`PERMIT_WAIT`].
-    pub(crate) async fn take_waiting(&self) -> Result<Permit, RequestError> {
-        let free = tokio::time::timeout(PERMIT_WAIT, self.acquire()).await;
+    /// [`RequestError::Overloaded`] if the tenant gets none within [`PERMIT_WAIT`].
+    pub(crate) async fn take_waiting(&self, tenant: Tenant) -> Result<Permit, RequestError> {
+        let free = tokio::time::timeout(PERMIT_WAIT, self.permits.acquire(tenant)).await;
         free.ok().flatten().ok_or(RequestError::Overloaded(self.what))
-    }
-
-    async fn acquire(&self) -> Option<Permit> {
-        // The own permit comes first, so that a pool's queue never delays its siblings.
-        let own = self.own.clone().acquire_owned().await.ok()?;
-        Some(Permit { _own: own, _shared: self.shared.clone().acquire_owned().await.ok()? })
     }
 }
 
 /// The permits of the searches that are running.
 pub(crate) struct Running {
-    pub(crate) short: Permits,
+    pub(crate) short: Limit,
     long: Permits,
 }
 
 impl Running {
     fn new(cores: usize) -> Self {
         Self {
-            short: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
-            long: Permits::new(LONG_SEARCHES_PER_CORE * cores, "searches"),
+            short: Limit::new(SEARCHES_PER_CORE * cores, "searches"),
+            long: Permits::new(LONG_SEARCHES_PER_CORE * cores),
         }
-    }
-
-    fn sibling(&self) -> Self {
-        Self { short: self.short.sibling(), long: self.long.sibling() }
     }
 
     /// Runs a search under a `permit` for a short one. If it lasts, it passes that on, and counts as long. It may
     /// have much work, or wait for a primary.
-    pub(crate) async fn run<T>(&self, permit: Permit, search: impl Future<Output = T>) -> T {
+    pub(crate) async fn run<T>(&self, tenant: Tenant, permit: Permit, search: impl Future<Output = T>) -> T {
         let holding = async {
             tokio::time::sleep(LONG_SEARCH).await;
-            let _long = self.long.acquire().await;
+            let _long = self.long.acquire(tenant).await;
             drop(permit);
             std::future::pending().await
         };
@@ -151,64 +127,47 @@ impl Running {
     }
 }
 
-/// The limits on clients' requests for one collection.
-pub(crate) struct ClientLimits {
-    pub(crate) searches: Permits,
+/// The limits of a node.
+pub(crate) struct Limits {
+    pub(crate) searches: Limit,
     /// Held while shards are being searched, but not between two attempts.
     pub(crate) running_searches: Running,
-    pub(crate) reads: Permits,
-    pub(crate) stale_searches: Permits,
+    pub(crate) reads: Limit,
+    pub(crate) stale_searches: Limit,
     pub(crate) running_stale_searches: Running,
-    pub(crate) stale_reads: Permits,
-    pub(crate) writes: Permits,
+    pub(crate) stale_reads: Limit,
+    pub(crate) writes: Limit,
     /// One permit for each key being written.
-    pub(crate) keys: Permits,
-}
-
-impl ClientLimits {
-    /// Creates the limits for a machine with `cores` cores.
-    pub(crate) fn new(cores: usize) -> Self {
-        Self {
-            searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
-            running_searches: Running::new(cores),
-            reads: Permits::new(HELD_REQUESTS, "reads"),
-            stale_searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
-            running_stale_searches: Running::new(cores),
-            stale_reads: Permits::new(HELD_REQUESTS, "reads"),
-            writes: Permits::new(HELD_REQUESTS, "writes"),
-            keys: Permits::new(HELD_KEYS as usize, "writes"),
-        }
-    }
-
-    /// Creates the limits for another collection of the same node.
-    pub(crate) fn sibling(&self) -> Self {
-        Self {
-            searches: self.searches.sibling(),
-            running_searches: self.running_searches.sibling(),
-            reads: self.reads.sibling(),
-            stale_searches: self.stale_searches.sibling(),
-            running_stale_searches: self.running_stale_searches.sibling(),
-            stale_reads: self.stale_reads.sibling(),
-            writes: self.writes.sibling(),
-            keys: self.keys.sibling(),
-        }
-    }
-}
-
-/// The limits that all collections of a node share.
-pub(crate) struct Limits {
-    pub(crate) look_ups: Permits,
+    pub(crate) keys: Limit,
+    pub(crate) look_ups: Limit,
     /// Requests that other nodes forward for their clients.
-    forwarded: Permits,
+    forwarded: Limit,
     pub(crate) budgets: Budgets,
 }
 
 impl Limits {
-    pub(crate) fn new() -> Self {
+    /// Creates the limits for a machine with `cores` cores.
+    pub(crate) fn new(cores: usize) -> Self {
         Self {
-            look_ups: Permits::new(LOOK_UPS, "requests for unknown collections"),
-            forwarded: Permits::new(HELD_REQUESTS, "forwarded requests"),
+            searches: Limit::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
+            running_searches: Running::new(cores),
+            reads: Limit::new(HELD_REQUESTS, "reads"),
+            stale_searches: Limit::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
+            running_stale_searches: Running::new(cores),
+            stale_reads: Limit::new(HELD_REQUESTS, "reads"),
+            writes: Limit::new(HELD_REQUESTS, "writes"),
+            keys: Limit::new(HELD_KEYS, "writes"),
+            look_ups: Limit::new(LOOK_UPS, "requests for unknown collections"),
+            forwarded: Limit::new(HELD_REQUESTS, "forwarded requests"),
             budgets: Budgets::default(),
+        }
+    }
+
+    /// Returns the limits on the searches that are held, and on those that run.
+    pub(crate) fn of_searches(&self, consistency: Consistency) -> (&Limit, &Running) {
+        match consistency {
+            Consistency::Linearizable => (&self.searches, &self.running_searches),
+            Consistency::Stale => (&self.stale_searches, &self.running_stale_searches),
         }
     }
 
@@ -217,7 +176,11 @@ impl Limits {
     /// # Errors
     /// [`RequestError::Overloaded`].
     pub(crate) fn answer(&self, path: &str) -> Result<Option<Permit>, RequestError> {
-        if is_message(path) { Ok(None) } else { self.forwarded.take().map(Some) }
+        if is_message(path) {
+            return Ok(None);
+        }
+        // The body is not decoded yet, but the path of a read or write names its shard.
+        self.forwarded.take(Tenant::new((), (), path, ())).map(Some)
     }
 }
 

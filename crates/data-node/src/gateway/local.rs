@@ -8,7 +8,7 @@ use std::time::Duration;
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::hashing::Partition;
-use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, ShardId};
 
 use super::limits::SearchThreads;
 use crate::copies::{Blocking, Outcome};
@@ -19,9 +19,10 @@ use crate::storage::journaled::Kept;
 use crate::storage::node_store::NodeCopies;
 use crate::store::ShardStore;
 
-/// A query, and the partition that it is limited to.
+/// A query, and the collection and partition that it is limited to.
 pub(super) struct ScopedQuery<Q> {
     pub(super) query: Q,
+    pub(super) collection: CollectionId,
     pub(super) partition: Option<Partition>,
 }
 

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
 use ruvector_cluster_protocol::hashing::{Partition, PartitionHash};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
@@ -22,10 +22,10 @@ use super::damaged_rows::DamageReports;
 use super::local::{self, ScopedQuery};
 use super::piece::Piece;
 use super::slow_search::{NodeWaits, SearchTimer};
-use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
+use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, tenant};
 use crate::copies::{CopyStore as _, Outcome};
 use crate::gateway::fence::Scope;
-use crate::gateway::limits::PERMIT_WAIT;
+use crate::gateway::limits::{PERMIT_WAIT, Tenant};
 use crate::gateway::request_error::{GatewayError, RequestError};
 use crate::peers::peer_error::PeerError;
 use crate::peers::read_outcome::ReadOutcome;
@@ -271,26 +271,28 @@ impl<S: ShardStore> Gateway<S> {
         options: &SearchOptions,
     ) -> Result<Searched<S::Found>, RequestError> {
         options.keys.iter().flatten().try_for_each(|key| scope.check_key(key))?;
-        let limits = &self.account(scope.id()).limits;
-        let (held, running) = match options.consistency() {
-            Consistency::Linearizable => (&limits.searches, &limits.running_searches),
-            Consistency::Stale => (&limits.stale_searches, &limits.running_stale_searches),
-        };
-        let _permit = held.take()?;
-        let mut timer = SearchTimer::start(self, scope.id());
+        let (held, running) = self.limits.of_searches(options.consistency());
         let mut attempts = Attempts::new(scope, &self.server_state);
-        let scoped = Arc::new(ScopedQuery { query, partition: scope.partition.clone() });
-        let (mut routes, mut pending) = Routes::start(&*self.map(&attempts).await?, scope, options)?;
+        let (tenant, mut routes, mut pending) = {
+            let map = self.map(&attempts).await?;
+            let (routes, shards) = Routes::start(&map, scope, options)?;
+            (tenant::of_search(&map, scope, shards.iter().copied()), routes, shards)
+        };
+        let _permit = held.take(tenant)?;
+        let mut timer = SearchTimer::start(self, scope.id());
+        let scoped =
+            Arc::new(ScopedQuery { query, collection: scope.id(), partition: scope.partition.clone() });
         let (mut found, mut sources) = (Vec::new(), Vec::new());
         while !pending.is_empty() && !attempts.is_over() {
-            let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
+            let waiting = running.short.take_waiting(tenant);
+            let Ok(permit) = timeout_at(attempts.deadline, waiting).await else { break };
             let permit = permit?;
             let asked = self.by_node(&pending, options, &mut routes, &mut attempts)?;
             timer.attempts += 1;
             let calls = asked
                 .values()
                 .map(|shards| self.search_node(shards, &scoped, options, &attempts, &timer.waits));
-            let answers = running.run(permit, join_all(calls)).await;
+            let answers = running.run(tenant, permit, join_all(calls)).await;
             for (shards, answer) in asked.values().zip(answers) {
                 for (shard, body) in routes.record(shards, answer?, &mut attempts) {
                     found.push(body);
@@ -393,7 +395,8 @@ impl<S: ShardStore> Gateway<S> {
         let options =
             SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None, piece: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
-        let scoped = Arc::new(ScopedQuery { query, partition });
+        let collection = fence.as_ref().map_or(CollectionId::DEFAULT, |fence| fence.collection);
+        let scoped = Arc::new(ScopedQuery { query, collection, partition });
         let ids: Vec<ShardId> = shards.iter().map(|(shard, _)| *shard).collect();
         self.collections()
             .fenced_for(&ids, fence.as_ref(), || {
@@ -412,7 +415,8 @@ impl<S: ShardStore> Gateway<S> {
         deadline: Instant,
     ) -> Vec<ReadOutcome<S::Found>> {
         let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
-        let (threads, query) = (self.threads.search(), &scoped.query);
+        let tenant = Tenant::new((), scoped.collection, (), &scoped.partition);
+        let (threads, query) = (self.threads.search(tenant), &scoped.query);
         let each = shards.into_iter().map(|(shard, epoch)| {
             let routed = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
             let search = local::search(&self.copies, &threads, routed, scoped.clone(), consistency, max_wait);
@@ -475,7 +479,6 @@ impl<S: ShardStore> Gateway<S> {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_protocol::ids::CollectionId;
     use ruvector_cluster_protocol::wire::CollectionRecord;
     use serde_json::json;
 

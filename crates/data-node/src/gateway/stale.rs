@@ -34,7 +34,7 @@ impl<S: ShardStore> Gateway<S> {
     /// [`RequestError`].
     pub(crate) async fn read_stale(&self, scope: &Scope, key: &Key) -> Result<PointRead, RequestError> {
         scope.check_key(key)?;
-        let _permit = self.account(scope.id()).limits.stale_reads.take()?;
+        let _permit = self.limits.stale_reads.take(self.tenant_of_keys(scope, std::iter::once(&**key)))?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
         let mut damage = DamageReports::default();

@@ -68,9 +68,9 @@ impl<S: ShardStore> Gateway<S> {
             BatchError::new(error, points.iter().map(|write| write.key.clone()).collect(), Vec::new())
         };
         points.iter().try_for_each(|write| scope.check_key(&write.key)).map_err(refused)?;
-        let account = self.account(scope.id());
-        let _permit = account.limits.writes.take().map_err(refused)?;
-        let _keys = account.limits.keys.take_for(points.len()).map_err(refused)?;
+        let tenant = self.tenant_of_keys(scope, points.iter().map(|write| &*write.key));
+        let _permit = self.limits.writes.take(tenant).map_err(refused)?;
+        let _keys = self.limits.keys.take_for(tenant, points.len()).map_err(refused)?;
         let _reserved =
             bytes_of(&points).and_then(|bytes| self.limits.budgets.write(bytes)).map_err(refused)?;
         if points.is_empty() {

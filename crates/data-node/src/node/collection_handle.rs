@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState};
 use tokio::time::timeout;
 
 use crate::gateway::fence::Scope;
+use crate::gateway::limits::Tenant;
 use crate::node::{DataNode, GatewayError, RequestError};
 use crate::storage::collections::options_of;
 use crate::store::ShardStore;
@@ -42,7 +43,7 @@ impl<S: ShardStore> DataNode<S> {
         if !is_name && CollectionId::from_reference(name).is_none() {
             return Err(no_collection(name));
         }
-        let _permit = self.inner.gateway.limits.look_ups.take_waiting().await?;
+        let _permit = self.inner.gateway.limits.look_ups.take_waiting(Tenant::new((), (), (), name)).await?;
         let resolved = timeout(RESOLVE_WITHIN, Box::pin(self.resolve_linearizably(name))).await;
         resolved.unwrap_or_else(|_| Err(outdated(name)))
     }

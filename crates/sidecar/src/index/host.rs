@@ -1,6 +1,5 @@
 //! Holds what the indexes of a node share: the program, the limits on background calls, and the connections for validation.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::{Arc, LazyLock, Weak};
@@ -8,10 +7,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use ruvector_cluster_data_node::unstable::{Permit, Permits, Tenant};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::recurring::Recurring;
 use serde_json::value::RawValue;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use super::{Collection, Index};
 use crate::now_ms;
@@ -34,9 +34,7 @@ pub(super) static CORES: LazyLock<usize> =
 pub(crate) struct Indexes {
     pub(crate) program: Arc<Program>,
     pub(crate) rejected_rows: Counter,
-    validations: Arc<Semaphore>,
-    /// Has the collections with requests in validation.
-    validations_by_collection: Mutex<BTreeMap<CollectionId, Arc<Semaphore>>>,
+    validations: Permits,
     /// A thousand indexes that were all rebuilt at once would slow each other down beyond the timeout.
     pub(super) opens: Semaphore,
     pub(super) batches: Semaphore,
@@ -51,7 +49,7 @@ impl Indexes {
     pub(crate) fn new(program: Arc<Program>) -> Arc<Self> {
         let (rejected_rows, all, idle_validators, rejections) = Default::default();
         let (validations, opens, batches) = (
-            Arc::new(Semaphore::new(2 * MAX_VALIDATIONS)),
+            Permits::new(MAX_VALIDATIONS),
             Semaphore::new(MAX_OPENS as usize),
             Semaphore::new((*CORES).clamp(2, 8)),
         );
@@ -59,7 +57,6 @@ impl Indexes {
             program,
             rejected_rows,
             validations,
-            validations_by_collection: Mutex::default(),
             opens,
             batches,
             queries: Semaphore::new(*CORES * QUERIES_PER_CORE),
@@ -98,16 +95,8 @@ impl Indexes {
     }
 
     /// Waits until a request of `collection` may be validated.
-    pub(crate) async fn validation_permits(
-        &self,
-        collection: CollectionId,
-    ) -> Option<[OwnedSemaphorePermit; 2]> {
-        let own = {
-            let mut all = self.validations_by_collection.lock();
-            all.retain(|_, permits| Arc::strong_count(permits) > 1);
-            all.entry(collection).or_insert_with(|| Arc::new(Semaphore::new(MAX_VALIDATIONS))).clone()
-        };
-        Some([own.acquire_owned().await.ok()?, self.validations.clone().acquire_owned().await.ok()?])
+    pub(crate) async fn validation_permits(&self, collection: CollectionId) -> Option<Permit> {
+        self.validations.acquire(Tenant::new(collection, (), (), ())).await
     }
 
     /// Asks the program whether it can index `values`. Blocks.

@@ -1,6 +1,7 @@
 mod node;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -14,6 +15,10 @@ const MIB: usize = 1 << 20;
 const CLIENTS: &str = "/v1/vectors";
 const WRITES: &str = "/peer/v1/shards/3/writes";
 const MESSAGES: &str = "/peer/v1/shards/3/messages";
+
+fn tenant(partition: &str) -> Tenant {
+    Tenant::new((), (), (), partition)
+}
 
 /// Returns a stream of `count` pieces of 1 MiB, and counts them as they are consumed.
 fn pieces(count: usize, taken: &AtomicUsize) -> impl Stream<Item = io::Result<Bytes>> {
@@ -47,18 +52,44 @@ async fn oversized_body_is_drained_and_rejected() {
 /// Without this limit, thirty concurrent batches of tiny points are all admitted, and all time out.
 #[test]
 fn key_limit_rejects_large_batches_but_not_small_writes() {
-    let limits = ClientLimits::new(1);
+    let limits = Limits::new(1);
     let mut held: Vec<Permit> = Vec::new();
     let refused = loop {
-        match limits.keys.take_for(10_000) {
+        match limits.keys.take_for(tenant("a"), 10_000) {
             Ok(place) => held.push(place),
             Err(refused) => break refused,
         }
     };
     assert_eq!((held.len(), refused.status()), (3, StatusCode::TOO_MANY_REQUESTS));
-    assert!(limits.keys.take_for(1).is_ok());
+    assert!(limits.keys.take_for(tenant("a"), 1).is_ok());
     drop(held);
-    assert!(limits.keys.take_for(1_000_000).is_ok(), "one that is larger than all is taken alone");
+    assert!(
+        limits.keys.take_for(tenant("a"), 1_000_000).is_ok(),
+        "one that is larger than all is taken alone"
+    );
+    let _other = limits.keys.take_for(tenant("b"), 1_000).unwrap();
+    assert!(limits.keys.take_for(tenant("a"), 1_000_000).is_ok(), "and beside another tenant");
+}
+
+#[test]
+fn collection_at_its_limit_leaves_permits_for_the_others() {
+    let limits = Limits::new(1);
+    let take_all = |collection: u32| {
+        let tenant = Tenant::new(collection, collection, (), ());
+        std::iter::from_fn(|| limits.searches.take(tenant).ok()).collect::<Vec<_>>()
+    };
+    let held = [1, 1, 2, 3].map(take_all);
+    assert_eq!(held.each_ref().map(Vec::len), [64, 0, 22, 7]);
+    drop(held);
+    assert_eq!(take_all(3).len(), 64);
+}
+
+#[test]
+fn requests_forwarded_to_one_shard_leave_permits_for_the_others() {
+    let limits = Limits::new(1);
+    let held: Vec<_> = std::iter::from_fn(|| limits.answer(WRITES).ok()).collect();
+    assert_eq!(held.len(), HELD_REQUESTS);
+    assert!(limits.answer("/peer/v1/shards/4/writes").is_ok() && limits.answer("/peer/v1/search").is_ok());
 }
 
 #[tokio::test]
@@ -118,11 +149,11 @@ async fn truncated_body_is_an_error() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_permit_is_bounded() {
-    let permits = Permits::new(1, "searches");
-    let held = permits.take().unwrap();
-    assert_eq!(permits.take().unwrap_err(), RequestError::Overloaded("searches"));
-    assert_eq!(permits.take_waiting().await.unwrap_err(), RequestError::Overloaded("searches"));
-    let (next, ()) = tokio::join!(permits.take_waiting(), async { drop(held) });
+    let permits = Limit::new(1, "searches");
+    let held = permits.take(tenant("a")).unwrap();
+    assert_eq!(permits.take(tenant("a")).err().unwrap(), RequestError::Overloaded("searches"));
+    assert_eq!(permits.take_waiting(tenant("a")).await.err().unwrap(), RequestError::Overloaded("searches"));
+    let (next, ()) = tokio::join!(permits.take_waiting(tenant("a")), async { drop(held) });
     assert!(next.is_ok());
 }
 
@@ -136,7 +167,7 @@ async fn job<T: Send + 'static>(
 #[tokio::test]
 async fn cancelled_search_is_skipped_and_reads_do_not_wait() {
     let threads = StoreThreads::start(1).unwrap();
-    let (first, second) = (threads.search(), threads.search());
+    let (first, second) = (threads.search(tenant("a")), threads.search(tenant("a")));
     let (release, released) = std::sync::mpsc::channel::<()>();
     let running = job(&first, move || released.recv().unwrap_or_default());
     let begun = Arc::new(AtomicBool::new(false));
@@ -152,14 +183,14 @@ async fn cancelled_search_is_skipped_and_reads_do_not_wait() {
     assert_eq!(threads.read(async { tokio::task::spawn_blocking(|| 7).await.unwrap() }).await, 7);
     release.send(()).unwrap();
     running.await.unwrap();
-    assert_eq!(job(&threads.search(), || 8).await, Some(8));
+    assert_eq!(job(&threads.search(tenant("a")), || 8).await, Some(8));
     assert!(!begun.load(Ordering::SeqCst));
 }
 
 #[tokio::test]
 async fn endless_search_lets_others_run_and_ends_with_its_request() {
     let threads = StoreThreads::start(2).unwrap();
-    let (long, (end, mut ended)) = (threads.search(), tokio::sync::mpsc::unbounded_channel());
+    let (long, (end, mut ended)) = (threads.search(tenant("a")), tokio::sync::mpsc::unbounded_channel());
     let jobs = std::iter::repeat_n(end, 8).map(|end| {
         job(&long, move || {
             while turns::keep_searching() {
@@ -170,7 +201,7 @@ async fn endless_search_lets_others_run_and_ends_with_its_request() {
     });
     let others = async {
         for n in 0..3 {
-            assert_eq!(job(&threads.search(), move || n).await, Some(n));
+            assert_eq!(job(&threads.search(tenant("a")), move || n).await, Some(n));
         }
     };
     tokio::select! {
@@ -186,7 +217,7 @@ async fn endless_search_lets_others_run_and_ends_with_its_request() {
 #[tokio::test]
 async fn search_of_many_shards_lets_others_run_between_them() {
     let (threads, finished) = (StoreThreads::start(1).unwrap(), Arc::new(AtomicUsize::new(0)));
-    let (long, short) = (threads.search(), threads.search());
+    let (long, short) = (threads.search(tenant("a")), threads.search(tenant("a")));
     let (release, released) = std::sync::mpsc::channel::<()>();
     let rank = move || finished.fetch_add(1, Ordering::SeqCst);
     let slow = job(&long, move || released.recv().map(|()| std::thread::sleep(turns::SLICE)));
@@ -198,7 +229,7 @@ async fn search_of_many_shards_lets_others_run_between_them() {
 #[tokio::test]
 async fn search_that_waits_for_another_process_holds_no_core() {
     let threads = StoreThreads::start(1).unwrap();
-    let (waiting, other) = (threads.search(), threads.search());
+    let (waiting, other) = (threads.search(tenant("a")), threads.search(tenant("a")));
     let (respond, response) = std::sync::mpsc::channel::<()>();
     let wait = move || {
         turns::release_core();
@@ -209,20 +240,50 @@ async fn search_that_waits_for_another_process_holds_no_core() {
 }
 
 #[tokio::test]
+async fn search_does_not_wait_for_the_searches_of_another_tenant() {
+    let threads = StoreThreads::start(1).unwrap();
+    let [running, queued, quiet] = ["a", "a", "b"].map(|name| threads.search(tenant(name)));
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let ended = tokio::join!(
+        job(&running, move || released.recv_timeout(Duration::from_secs(30)).is_ok()),
+        job(&queued, || true),
+        job(&quiet, move || release.send(()).is_ok()),
+    );
+    assert_eq!(ended, (Some(true), Some(true), Some(true)));
+}
+
+#[tokio::test]
+async fn abandoned_waiters_keep_no_permit() {
+    let permits = Permits::new(1);
+    let held = permits.acquire(tenant("a")).await;
+    let mut waiters: Vec<_> = (0..1_000).map(|_| Box::pin(permits.acquire(tenant("a")))).collect();
+    for waiter in &mut waiters {
+        assert!(futures::poll!(waiter).is_pending());
+    }
+    // The first gives up after its permit was sent, and the others before.
+    waiters.truncate(1);
+    drop(held);
+    assert!(permits.try_acquire(tenant("a"), 1).is_none());
+    drop(waiters);
+    assert!(permits.try_acquire(tenant("a"), 1).is_some());
+}
+
+#[tokio::test]
 async fn panic_in_a_search_frees_its_core() {
     let threads = StoreThreads::start(1).unwrap();
-    assert_eq!(job(&threads.search(), || panic!("a damaged file")).await, None::<()>);
-    assert_eq!(job(&threads.search(), || 8).await, Some(8));
+    assert_eq!(job(&threads.search(tenant("a")), || panic!("a damaged file")).await, None::<()>);
+    assert_eq!(job(&threads.search(tenant("a")), || 8).await, Some(8));
 }
 
 #[tokio::test(start_paused = true)]
 async fn long_searches_let_short_ones_start_up_to_a_limit() {
     let (running, mut searches) = (Arc::new(Running::new(1)), tokio::task::JoinSet::new());
     for _ in 0..LONG_SEARCHES_PER_CORE + SEARCHES_PER_CORE {
-        let (permit, running) = (running.short.take_waiting().await.unwrap(), running.clone());
-        searches.spawn(async move { running.run(permit, std::future::pending::<()>()).await });
+        let (permit, running) = (running.short.take_waiting(tenant("a")).await.unwrap(), running.clone());
+        searches.spawn(async move { running.run(tenant("a"), permit, std::future::pending::<()>()).await });
     }
-    running.short.take_waiting().await.unwrap_err();
+    assert!(running.short.take_waiting(tenant("a")).await.is_err());
+    assert!(running.short.take(tenant("b")).is_ok(), "another tenant waits for none of them");
     searches.shutdown().await;
-    assert_eq!(running.run(running.short.take().unwrap(), async { 7 }).await, 7);
+    assert_eq!(running.run(tenant("a"), running.short.take(tenant("a")).unwrap(), async { 7 }).await, 7);
 }

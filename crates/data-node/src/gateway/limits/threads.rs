@@ -12,15 +12,17 @@ use std::sync::Arc;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::Tenant;
 use super::turns::{Scheduler, Search, Turn};
 
 /// Read threads per core. Some of them wait for the disk.
 const READS_PER_CORE: usize = 4;
 /// How many long searches can pause on all cores at once. Each needs a spare thread per core.
 const PAUSED_SEARCHES: usize = 16;
+/// Threads for the searches that run beyond one per core: at most half as many again, or this many.
+const EXTRA_SEARCHES: usize = 4;
 /// The nice increment of search threads. Under contention, a search gets a third of another thread's CPU time.
-#[cfg(target_os = "linux")]
-const SEARCH_NICENESS: i32 = 5;
+pub const SEARCH_NICENESS: i32 = 5;
 
 /// A runtime with a bounded number of blocking threads.
 struct Pool(Option<Runtime>);
@@ -70,15 +72,19 @@ impl StoreThreads {
     /// If the system can't start the threads.
     pub(crate) fn start(cores: usize) -> io::Result<Self> {
         Ok(Self {
-            searching: Pool::start("searches", cores * (1 + PAUSED_SEARCHES), lower_priority)?,
+            searching: Pool::start(
+                "searches",
+                cores * (2 + PAUSED_SEARCHES) + EXTRA_SEARCHES,
+                lower_priority,
+            )?,
             scheduler: Scheduler::new(cores, cores * PAUSED_SEARCHES),
             reading: Pool::start("reads", cores * READS_PER_CORE, || {})?,
         })
     }
 
     /// Starts a search of any number of shards.
-    pub(crate) fn search(&self) -> SearchThreads<'_> {
-        SearchThreads { pool: &self.searching, search: Search::new(self.scheduler.clone()) }
+    pub(crate) fn search(&self, tenant: Tenant) -> SearchThreads<'_> {
+        SearchThreads { pool: &self.searching, search: Search::new(self.scheduler.clone(), tenant) }
     }
 
     /// Runs a read.

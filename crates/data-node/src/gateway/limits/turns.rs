@@ -1,9 +1,12 @@
 //! Shares the cores between searches, round robin.
 //!
-//! A search has one *job* for each of its shards on this node. Jobs wait for a core in one queue, in the
-//! order of arrival. Once the jobs of a search have run for [`SLICE`], its waiting jobs move to the back.
+//! A search has one *job* for each of its shards on this node. A tenant's jobs wait for a core in the order of
+//! arrival. Once the jobs of a search have run for [`SLICE`], its waiting jobs move to the back.
 //! A job that alone runs for that long pauses in [`View::keep_searching`], and moves there too. So a short
-//! search waits for about one slice of each long search, however large that is.
+//! search waits for about one slice of each long search of its tenant, however large that is.
+//!
+//! The cores are [`Permits`]. While one tenant has them all, another's job starts anyway, and the operating
+//! system divides the time. So it doesn't wait for a scan that can't pause.
 //!
 //! Invariant: paused jobs precede the other jobs of their search. So a search has at most one started job
 //! per core, apart from those that have called [`release_core`].
@@ -11,14 +14,14 @@
 //! Caveat: a paused job keeps its thread. If no spare thread is left, a job doesn't pause.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::{Permit, Permits, Tenant};
 use crate::store::View;
 
 /// Most searches take less, so they run in the order of arrival, without a pause.
@@ -31,36 +34,23 @@ thread_local! {
 
 /// The cores of a node.
 pub(super) struct Scheduler {
-    queue: Mutex<Queue>,
+    cores: Permits,
     spare_threads: Arc<Semaphore>,
-}
-
-/// No job waits while a core is free.
-struct Queue {
-    free_cores: usize,
-    jobs: VecDeque<Job>,
-}
-
-struct Job {
-    search: Arc<Search>,
-    grant: oneshot::Sender<Core>,
 }
 
 /// The state that the jobs of one search share.
 pub(super) struct Search {
     scheduler: Arc<Scheduler>,
+    tenant: Tenant,
     /// The time that its jobs have run since they last moved to the back.
     used: Mutex<Duration>,
     is_cancelled: AtomicBool,
 }
 
-/// The right to run. On drop, it passes to the first waiting job.
-struct Core(Option<Arc<Scheduler>>);
-
 /// A job's time on a core.
 pub(crate) struct Turn {
     search: Arc<Search>,
-    core: Option<Core>,
+    core: Option<Permit>,
     /// Replaces the core after [`release_core`].
     spare_thread: Option<OwnedSemaphorePermit>,
     began: Instant,
@@ -68,71 +58,29 @@ pub(crate) struct Turn {
 
 impl Scheduler {
     pub(super) fn new(cores: usize, spare_threads: usize) -> Arc<Self> {
-        let queue = Mutex::new(Queue { free_cores: cores, jobs: VecDeque::new() });
-        Arc::new(Self { queue, spare_threads: Arc::new(Semaphore::new(spare_threads)) })
-    }
-
-    /// Takes the first waiting job. If there is none, counts a core as free.
-    fn next_job(&self) -> Option<Job> {
-        let mut queue = lock(&self.queue);
-        let job = queue.jobs.pop_front();
-        queue.free_cores += usize::from(job.is_none());
-        job
-    }
-}
-
-impl Queue {
-    fn move_to_back(&mut self, search: &Arc<Search>) {
-        // The sort is stable.
-        self.jobs.make_contiguous().sort_by_key(|job| Arc::ptr_eq(&job.search, search));
+        Arc::new(Self { cores: Permits::new(cores), spare_threads: Arc::new(Semaphore::new(spare_threads)) })
     }
 }
 
 impl Search {
-    pub(super) fn new(scheduler: Arc<Scheduler>) -> Arc<Self> {
-        Arc::new(Self { scheduler, used: Mutex::default(), is_cancelled: AtomicBool::new(false) })
+    pub(super) fn new(scheduler: Arc<Scheduler>, tenant: Tenant) -> Arc<Self> {
+        Arc::new(Self { scheduler, tenant, used: Mutex::default(), is_cancelled: AtomicBool::new(false) })
     }
 
     /// Waits for a core for one job.
     pub(super) async fn turn(self: &Arc<Self>) -> Option<Turn> {
-        let core = match self.core_or_enqueue() {
-            Ok(core) => core,
-            Err(granted) => granted.await.ok()?,
-        };
+        let core = self.scheduler.cores.acquire_tagged(self.tenant, self.tag()).await?;
         Some(Turn { search: self.clone(), core: Some(core), spare_thread: None, began: Instant::now() })
     }
 
-    fn core_or_enqueue(self: &Arc<Self>) -> Result<Core, oneshot::Receiver<Core>> {
-        let mut queue = lock(&self.scheduler.queue);
-        if queue.free_cores > 0 {
-            queue.free_cores -= 1;
-            return Ok(Core(Some(self.scheduler.clone())));
-        }
-        // Abandoned jobs must not grow the queue, even while all cores are stuck on a disk.
-        if queue.jobs.len() == queue.jobs.capacity() {
-            queue.jobs.retain(|job| !job.grant.is_closed());
-        }
-        let (grant, granted) = oneshot::channel();
-        queue.jobs.push_back(Job { search: self.clone(), grant });
-        Err(granted)
+    /// Distinguishes the jobs of this search from those of all others that exist.
+    fn tag(&self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 
     /// Asks the started jobs to stop. Their results must not be used afterwards.
     pub(super) fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
-    }
-}
-
-impl Drop for Core {
-    fn drop(&mut self) {
-        let Some(scheduler) = self.0.take() else { return };
-        while let Some(job) = scheduler.next_job() {
-            match job.grant.send(Self(Some(scheduler.clone()))) {
-                Ok(()) => return,
-                // The job was abandoned. Emptying its core avoids a recursion.
-                Err(mut unused) => unused.0 = None,
-            }
-        }
     }
 }
 
@@ -153,18 +101,9 @@ impl Turn {
 
     /// Blocks until the waiting searches have had their turns.
     fn pause(&mut self) {
-        let Scheduler { queue, spare_threads } = &*self.search.scheduler;
+        let Scheduler { cores, spare_threads } = &*self.search.scheduler;
         let Ok(_thread) = spare_threads.try_acquire() else { return };
-        let (grant, granted) = oneshot::channel();
-        let mut queue = lock(queue);
-        if queue.jobs.iter().all(|job| Arc::ptr_eq(&job.search, &self.search)) {
-            return;
-        }
-        queue.jobs.push_front(Job { search: self.search.clone(), grant });
-        queue.move_to_back(&self.search);
-        drop(queue);
-        drop(self.core.take());
-        self.core = granted.blocking_recv().ok();
+        self.core = self.core.take().and_then(|core| cores.reacquire_blocking(core, self.search.tag()));
     }
 }
 
@@ -174,7 +113,7 @@ impl Drop for Turn {
         *used += self.began.elapsed();
         if *used >= SLICE {
             *used = Duration::ZERO;
-            lock(&self.search.scheduler.queue).move_to_back(&self.search);
+            self.search.scheduler.cores.move_to_back(self.search.tenant, self.search.tag());
         }
     }
 }
