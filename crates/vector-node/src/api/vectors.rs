@@ -7,6 +7,7 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::DataNode;
+use ruvector_cluster_data_node::unstable::Tenant;
 use ruvector_cluster_server::http::{ApiError, Batch, parse_with, read_row, requested_epoch, with_epoch};
 use serde::Deserialize;
 
@@ -47,7 +48,12 @@ pub(super) async fn write_points<S: Store>(
 pub(super) async fn wait_for_indexer<S: Store>(service: &Service<S>, batch: &Batch) -> Result<(), ApiError> {
     let Some(indexer) = service.options.indexer() else { return Ok(()) };
     let vectors = batch.rows().count() as u64 * u64::from(replication_factor(&service.node));
-    if indexer.admit(vectors).await {
+    // A batch of several partitions counts for one of them.
+    let tenant = || {
+        let partition = || service.node.partition_separator()?.partition_of(batch.keys().first()?).ok();
+        Tenant::new((), service.node.collection_id(), (), partition())
+    };
+    if indexer.admit(tenant, vectors).await {
         return Ok(());
     }
     let backlog = indexer.backlog();

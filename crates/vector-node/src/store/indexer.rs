@@ -8,8 +8,13 @@
 //!
 //! Each thread works on one shard at a time. If fewer shards have work than there are cores, they share the idle cores.
 //!
+//! A split waits for the indexes of its halves, and the shards that split are often the busiest. So the halves have threads of
+//! their own, which get as much CPU time as searches do.
+//!
 //! The same threads rebuild graphs. Searches don't scan the vectors that wait for that, so those don't cause
 //! throttling.
+
+mod pacing;
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -18,35 +23,31 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ruvector_cluster_data_node::unstable::{SEARCH_NICENESS, Tenant};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
 use super::memory::Memory;
+use pacing::{MAX_BACKLOG, Pacing};
 
-/// Above this backlog, a node accepts vectors only as fast as it indexes them.
-const MAX_BACKLOG: u64 = 100_000;
-/// How many vectors of past indexing may pay for later writes, so that small writes don't wait for each step of the indexer.
-const MAX_CREDIT: u64 = 1_024;
-/// How long a write waits for the indexer before it is refused.
-const MAX_WAIT: Duration = Duration::from_secs(5);
-const ADMIT_POLL: Duration = Duration::from_millis(10);
 /// How long a thread sleeps if no shard has work.
 const IDLE_POLL: Duration = Duration::from_millis(200);
 /// How long indexing pauses for a cut. Despite their low priority, busy threads delay each step of it.
 const PAUSE_MS: u64 = 300;
-/// The nice increment of the threads. Under contention, they get a third of the CPU time of a search.
-#[cfg(target_os = "linux")]
+/// The nice increment of the threads, except those for halves. Under contention, they get a third of the CPU time of a search.
 const NICENESS: i32 = 10;
+/// One for each half of a split.
+const THREADS_FOR_HALVES: usize = 2;
+
+/// Shards that no thread is working on, in the order of their turns.
+type Queue = Mutex<VecDeque<Weak<Memory>>>;
 
 /// The indexer of one node. Its threads end when it is dropped.
 #[derive(Default)]
 pub(crate) struct Indexer {
-    /// The shards that no thread is working on, in the order of their turns.
-    queue: Mutex<VecDeque<Weak<Memory>>>,
+    shards: Queue,
+    halves: Queue,
     pub(super) counts: Arc<Counts>,
-    /// The next paced write waits until [`Counts::added`] reaches this value.
-    due: tokio::sync::Mutex<u64>,
-    /// The value of [`Counts::added`] at which the indexer has made up for all forwarded writes.
-    forwarded_due: Mutex<u64>,
+    pacing: Pacing,
 }
 
 /// Sums over all shards of a node.
@@ -61,9 +62,9 @@ pub(super) struct Counts {
     /// All vectors that were ever added to a graph, except in the halves of a split.
     pub(super) added: AtomicU64,
     paused_until_ms: AtomicU64,
-    /// The indexer's threads, and those of them that are sleeping.
-    threads: AtomicUsize,
-    idle: AtomicUsize,
+    cores: usize,
+    /// The indexer's threads that are not sleeping.
+    busy: AtomicUsize,
 }
 
 /// Allows a shard to hold its vectors in memory twice, while it rebuilds its graph.
@@ -90,8 +91,12 @@ impl Counts {
 
     /// Returns how many threads may work on one shard now: its own, and its share of the idle ones.
     pub(super) fn threads_for_shard(&self) -> usize {
-        let (all, idle) = (self.threads.load(Ordering::Relaxed), self.idle.load(Ordering::Relaxed));
-        all.checked_div(all.saturating_sub(idle)).unwrap_or(1)
+        self.cores.checked_div(self.busy.load(Ordering::Relaxed)).unwrap_or(1).max(1)
+    }
+
+    /// Whether writes are paced.
+    fn is_behind(&self) -> bool {
+        self.backlog.load(Ordering::Relaxed) > MAX_BACKLOG
     }
 
     pub(super) fn pause(&self) {
@@ -100,34 +105,50 @@ impl Counts {
 
     /// Indexing never pauses while writes wait for it.
     pub(super) fn is_paused(&self, now_ms: u64) -> bool {
-        now_ms < self.paused_until_ms.load(Ordering::Relaxed)
-            && self.backlog.load(Ordering::Relaxed) <= MAX_BACKLOG
+        now_ms < self.paused_until_ms.load(Ordering::Relaxed) && !self.is_behind()
     }
 }
 
 impl Indexer {
-    /// Starts a thread for each core.
+    /// Starts a thread for each core, and those for halves.
     pub(super) fn start() -> std::io::Result<Arc<Self>> {
-        let indexer = Arc::new(Self::default());
-        for _ in 0..std::thread::available_parallelism().map_or(1, NonZeroUsize::get) {
-            let (indexer, counts) = (Arc::downgrade(&indexer), indexer.counts.clone());
-            counts.threads.fetch_add(1, Ordering::Relaxed);
-            std::thread::Builder::new().name("indexer".to_owned()).spawn(move || run(&indexer, &counts))?;
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let indexer =
+            Arc::new(Self { counts: Arc::new(Counts { cores, ..Counts::default() }), ..Self::default() });
+        for _ in 0..cores {
+            indexer.spawn(NICENESS, |indexer| &indexer.shards)?;
+        }
+        for _ in 0..THREADS_FOR_HALVES.min(cores) {
+            indexer.spawn(SEARCH_NICENESS, |indexer| &indexer.halves)?;
         }
         Ok(indexer)
     }
 
+    fn spawn(self: &Arc<Self>, niceness: i32, queue: fn(&Self) -> &Queue) -> std::io::Result<()> {
+        let (indexer, counts) = (Arc::downgrade(self), self.counts.clone());
+        let run = move || {
+            lower_priority(niceness);
+            counts.busy.fetch_add(1, Ordering::Relaxed);
+            while let Some(had_work) = indexer.upgrade().map(|indexer| indexer.round_of(queue(&indexer))) {
+                if !had_work {
+                    counts.busy.fetch_sub(1, Ordering::Relaxed);
+                    std::thread::sleep(IDLE_POLL);
+                    counts.busy.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        };
+        std::thread::Builder::new().name("indexer".to_owned()).spawn(run).map(drop)
+    }
+
+    /// Queues a shard for its next turn.
     pub(super) fn register(&self, shard: &Arc<Memory>) {
-        self.queue.lock().push_back(Arc::downgrade(shard));
+        let queue = if shard.is_half.load(Ordering::Relaxed) { &self.halves } else { &self.shards };
+        queue.lock().push_back(Arc::downgrade(shard));
     }
 
     /// Returns the number of vectors that wait for an index, or for a rebuilt one.
     pub(crate) fn backlog(&self) -> u64 {
-        self.unindexed() + self.counts.to_reindex.load(Ordering::Relaxed)
-    }
-
-    fn unindexed(&self) -> u64 {
-        self.counts.backlog.load(Ordering::Relaxed)
+        self.counts.backlog.load(Ordering::Relaxed) + self.counts.to_reindex.load(Ordering::Relaxed)
     }
 
     /// Returns the number of vectors that are in an index.
@@ -136,67 +157,57 @@ impl Indexer {
     }
 
     /// Waits until the node may accept a write that adds `vectors` to the cluster, counting every copy. Returns false if that
-    /// takes too long. With a large backlog, a write waits until the node has indexed as many vectors as the previous one added.
-    /// So writes continue while a node rebuilds its indexes, but they don't outpace it.
-    pub(crate) async fn admit(&self, vectors: u64) -> bool {
-        if self.unindexed() <= MAX_BACKLOG {
-            return true;
-        }
-        let added = || self.counts.added.load(Ordering::Relaxed);
-        let turn = async {
-            let mut due = self.due.lock().await;
-            while self.unindexed() > MAX_BACKLOG && added() < *due {
-                tokio::time::sleep(ADMIT_POLL).await;
-            }
-            *due = (*due).clamp(added().saturating_sub(MAX_CREDIT), added()) + vectors;
-        };
-        tokio::time::timeout(MAX_WAIT, turn).await.is_ok()
+    /// takes too long. So writes continue while a node rebuilds its indexes, but they don't outpace it.
+    pub(crate) async fn admit(&self, tenant: impl FnOnce() -> Tenant, vectors: u64) -> bool {
+        self.pacing.admit(&self.counts, tenant, vectors).await
     }
 
-    /// Whether the node accepts `vectors` that another node forwards. That node paces its clients by its own backlog, which usually
-    /// suffices, but not if it has no index or no shards. So these writes may get ahead of the indexer by [`MAX_BACKLOG`] vectors.
+    /// Whether the node accepts `vectors` that another node forwards.
     pub(super) fn admit_forwarded(&self, vectors: u64) -> bool {
-        let mut due = self.forwarded_due.lock();
-        let added = self.counts.added.load(Ordering::Relaxed);
-        let ahead = if self.unindexed() > MAX_BACKLOG { due.saturating_sub(added) } else { 0 };
-        if ahead < MAX_BACKLOG {
-            *due = added + ahead + vectors;
-        }
-        ahead < MAX_BACKLOG
+        self.pacing.admit_forwarded(&self.counts, vectors)
     }
 
-    /// Gives each shard one turn. Returns whether any had work.
-    pub(super) fn round(&self) -> bool {
-        let (mut had_work, turns) = (false, self.queue.lock().len());
+    /// Gives each shard in `queue` one turn. Returns whether any had work.
+    fn round_of(&self, queue: &Queue) -> bool {
+        let (mut had_work, turns) = (false, queue.lock().len());
         for _ in 0..turns {
-            let next = self.queue.lock().pop_front();
+            let next = queue.lock().pop_front();
             if let Some(shard) = next.and_then(|shard| shard.upgrade()) {
                 had_work |= shard.maintain();
                 self.register(&shard);
             }
+            self.pacing.settle(&self.counts);
         }
         had_work
     }
+
+    /// Gives each shard a turn on this thread. Returns whether any had work.
+    #[cfg(test)]
+    pub(super) fn round(&self) -> bool {
+        self.round_of(&self.shards) | self.round_of(&self.halves)
+    }
 }
 
-fn run(indexer: &Weak<Indexer>, counts: &Counts) {
-    // Only on Linux is the priority a property of the thread.
+/// Only on Linux is the priority a property of the thread.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has a use for it"))]
+fn lower_priority(niceness: i32) {
     #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::nice(NICENESS) {
+    if let Err(error) = rustix::process::nice(niceness) {
         tracing::debug!(%error, "cannot lower the priority of the indexer");
-    }
-    while let Some(had_work) = indexer.upgrade().map(|indexer| indexer.round()) {
-        if !had_work {
-            counts.idle.fetch_add(1, Ordering::Relaxed);
-            std::thread::sleep(IDLE_POLL);
-            counts.idle.fetch_sub(1, Ordering::Relaxed);
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ruvector_cluster_matrix::Precision;
+
     use super::*;
+    use crate::metric::Metric;
+    use crate::store::footprint::Share;
+    use crate::store::memory::Indexing;
+    use crate::store::postings::PointTerms;
+    use crate::store::table::Table;
+    use crate::store::vector::Encoded;
 
     #[test]
     fn a_pause_ends_by_itself_or_once_writes_wait() {
@@ -209,12 +220,12 @@ mod tests {
 
     #[test]
     fn busy_shards_share_the_idle_cores() {
-        let counts = Counts { threads: 8.into(), ..Counts::default() };
-        let threads = [7, 6, 5, 0].map(|idle| {
-            counts.idle.store(idle, Ordering::Relaxed);
+        let counts = Counts { cores: 8, ..Counts::default() };
+        let threads = [1, 2, 3, 8, 10].map(|busy| {
+            counts.busy.store(busy, Ordering::Relaxed);
             counts.threads_for_shard()
         });
-        assert_eq!((threads, Counts::default().threads_for_shard()), ([8, 4, 2, 1], 1));
+        assert_eq!((threads, Counts::default().threads_for_shard()), ([8, 4, 2, 1, 1], 1));
     }
 
     #[test]
@@ -231,34 +242,28 @@ mod tests {
         );
     }
 
+    /// Searches may leave the threads of low priority almost no CPU time. Here those get none at all.
     #[test]
-    fn forwarded_writes_cannot_outpace_the_indexer_forever() {
-        let indexer = Indexer::default();
-        let Counts { backlog, added, .. } = &*indexer.counts;
-        let admitted = || (0..1_000).take_while(|_| indexer.admit_forwarded(1_000)).count();
-        backlog.store(MAX_BACKLOG * 10, Ordering::Relaxed);
-        assert_eq!(admitted(), 100);
-        added.store(3_000, Ordering::Relaxed);
-        assert_eq!(admitted(), 3);
-        backlog.store(MAX_BACKLOG, Ordering::Relaxed);
-        assert_eq!(admitted(), 1_000);
-    }
+    fn halves_of_a_split_are_indexed_without_the_threads_of_low_priority() {
+        let (indexer, dir) = (Indexer::default(), tempfile::tempdir().unwrap());
+        let [whole, half] = ["whole", "half"].map(|name| {
+            let (metric, precision) = (Metric::Euclidean, Precision::F32);
+            let mut table = Table::new(2, metric, precision);
+            for n in 0..600 {
+                let vector = Encoded::of(&[n as f32, 1.0], metric, precision);
+                table.insert(n.to_string().into(), &vector, PointTerms::of(b""), None);
+            }
+            let indexing = Indexing::new(dir.path().join(name), 1, indexer.counts.clone());
+            let memory = Arc::new(Memory::new(table, Some(indexing), Share::of(Arc::default())));
+            memory.is_half.store(name == "half", Ordering::Relaxed);
+            indexer.register(&memory);
+            memory
+        });
+        while indexer.round_of(&indexer.halves) {}
+        assert_eq!((whole.backlog(), half.backlog()), (600, 0));
 
-    #[tokio::test(start_paused = true)]
-    async fn large_backlog_paces_writes_to_the_speed_of_the_indexer() {
-        let indexer = Indexer::default();
-        let Counts { backlog, added, .. } = &*indexer.counts;
-        backlog.store(MAX_BACKLOG, Ordering::Relaxed);
-        assert!(indexer.admit(30_000).await && indexer.admit(30_000).await);
-
-        backlog.store(MAX_BACKLOG * 10, Ordering::Relaxed);
-        assert!(indexer.admit(30_000).await, "no write waits for its own vectors");
-        added.store(29_999, Ordering::Relaxed);
-        assert!(!indexer.admit(1).await);
-        added.store(30_000, Ordering::Relaxed);
-        assert!(indexer.admit(30_000).await);
-
-        backlog.store(0, Ordering::Relaxed);
-        assert!(indexer.admit(1).await);
+        half.is_half.store(false, Ordering::Relaxed);
+        indexer.round_of(&indexer.halves);
+        assert_eq!((indexer.shards.lock().len(), indexer.halves.lock().len()), (2, 0), "the split has ended");
     }
 }

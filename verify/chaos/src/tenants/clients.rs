@@ -5,7 +5,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ruvector_cluster_witness::poll::until_ok;
@@ -13,7 +12,6 @@ use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::vectors::VectorClient;
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use super::ledger::Ledger;
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
@@ -32,10 +30,6 @@ const SMALL_POINTS: usize = 20;
 const POINTS_PER_BATCH: usize = 100;
 /// More than a small tenant usually has.
 const HITS: usize = 40;
-/// A client pauses for this multiple of its last request's duration. Otherwise, on a slow machine, the clients starve the threads
-/// that index the halves of a split.
-const PAUSE_FACTOR: u32 = 4;
-const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// The number of requests by kind and outcome.
 pub(super) type Counts = BTreeMap<(&'static str, &'static str), u64>;
@@ -103,9 +97,7 @@ impl<'a> Clients<'a> {
             let tenant =
                 self.rng.pick(&SMALL).copied().filter(|_| self.rng.per_mille(600)).unwrap_or(DOMINANT);
             if let Some(request) = self.rng.pick(self.requests_of(tenant)) {
-                let started = Instant::now();
                 self.send(tenant, *request).await.ok();
-                sleep(MAX_PAUSE.min(started.elapsed() * PAUSE_FACTOR)).await;
             }
             self.rng.wait_ms(0, 60).await;
         }
