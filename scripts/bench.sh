@@ -14,7 +14,7 @@
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory and disk; exits with 1 on a miss
-#   scripts/bench.sh tenants      a tenant's search at 4 and 64 shards, beside a filter here and in pgvector; exits with 1 on a miss
+#   scripts/bench.sh tenants      a tenant's search at 4 and 64 shards, against a filter and pgvector, and beside a noisy tenant; exits with 1 on a miss
 #   scripts/bench.sh operations   the cost of restarts, moves and splits under a searching client, at two sizes; exits with 1 on a miss
 #   scripts/bench.sh backups      the time, CPU time and memory of backups and restores, at 4 and 512 shards; exits with 1 on a miss
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
@@ -35,6 +35,7 @@
 #                                   which may be .xz files (availability)
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
 #                                 or restarts, moves and splits (operations), or backups and restores (backups), from version 0.1.12 on
+#                                 or the part neighbour, from version 0.1.15 on (tenants)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, writes, searches, stale, hand-over, slow-cpu, slow-link,
 #                                   slow-disk, all-slow and far-zone; slow is the last five and 2 minutes of overload, without TLS
@@ -49,6 +50,7 @@
 #                                   builds, which needs --compare
 #                                 or of move, split, restart, restart-small and rolling; data only loads the directories that are
 #                                   kept between runs (operations)
+#                                 or of cost and neighbour (tenants)
 #   --seeds N                     the number of seeds of each simulation, by default 20; a day or a week gets a tenth (planner)
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #                                 or pgvector or none (tenants)
@@ -56,6 +58,7 @@
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
 #   --vectors N,...               the numbers of vectors, by default 100000 (search), 200000 (backups) or 10000,100000 (sidecar)
 #                                 or of indexed ones, by default 20000,200000 (operations), or one tenant's, by default 1000 (tenants)
+#   --noisy-vectors N             the vectors that the noisy tenant searches, by default 60000; it imports 5 times as many (tenants)
 #   --small-vectors N,...         the numbers of unindexed vectors of restart-small, by default 500000,5000000 (operations)
 #   --cache-dir DIR               where vectors and loaded directories are kept, by default target/bench-search (operations, backups,
 #                                 tenants)
@@ -98,7 +101,7 @@ while [ $# -gt 0 ]; do
             ;;
         "report "*) fail "report takes only --bin-dir; to use $1, name one benchmark" ;;
         "split "*) split+=("$1" "$2") ;;
-        "availability --compare" | "search --compare" | "operations --compare" | "backups --compare")
+        "availability --compare" | "search --compare" | "operations --compare" | "backups --compare" | "tenants --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
             done

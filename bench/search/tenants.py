@@ -1,6 +1,7 @@
 """Measures one tenant's search in a small collection and in a large one: with `partition`, with a filter, and in pgvector.
 
 Each of them has its own server. All run at once and take turns, so they meet the same noise.
+The second part, with a noisy tenant, is in `neighbours`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Protocol
 
 import numpy as np
 
-from . import dataset, usage
+from . import dataset, neighbours, usage
 from .cluster import NODES, Cluster, running_one_node
 from .costs import MIN_RECALL, ROUNDS, Contender, take_turns
 from .dataset import QUERIES, SOURCES, Dataset, Floats
@@ -28,6 +29,7 @@ from .testbed import BUILD_TIMEOUT_S_PER_VECTOR
 _COLLECTION = "points"
 _TENANTS_PER_SHARD = 10
 _MAX_CPU_GROWTH = 1.3
+_COST, _NEIGHBOUR = "cost", "neighbour"
 _PARTITION, _FILTER, _PGVECTOR = "partition", "filter", "pgvector"
 
 
@@ -150,7 +152,12 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--shards", type=partial(numbers, least=1), default=[4, 64])
     parser.add_argument("--rounds", type=partial(number, least=1), default=ROUNDS)
     parser.add_argument("--peers", choices=[_PGVECTOR, "none"], default=_PGVECTOR)
+    parser.add_argument("--only", type=lambda text: text.split(","), default=[_COST, _NEIGHBOUR])
+    parser.add_argument("--noisy-vectors", type=partial(number, least=K), default=60_000)
+    parser.add_argument("--compare", type=Path)
     options = parser.parse_args()
+    if not set(options.only) <= {_COST, _NEIGHBOUR}:
+        parser.error(f"--only takes {_COST}, {_NEIGHBOUR} or both")
     for name in ("ruvector-cluster", "vector-node"):
         if not (options.bin_dir / name).is_file():
             parser.error(f"--bin-dir {options.bin_dir} has no {name}")
@@ -158,6 +165,22 @@ def _parse() -> argparse.Namespace:
 
 
 def _run(options: argparse.Namespace) -> bool:
+    results = [run(options) for part, run in ((_COST, _run_cost), (_NEIGHBOUR, _run_neighbour)) if part in options.only]
+    return all(results)
+
+
+def _run_neighbour(options: argparse.Namespace) -> bool:
+    builds = [Build("measured", options.bin_dir), *([Build("compared", options.compare)] if options.compare else [])]
+    report = Report(f"A quiet tenant with {builds[0].version()}", builds[1].version() if options.compare else "Compared build")
+    report.note(f"Random vectors of {options.dimensions} dimensions. The noisy tenant's searches are exact")
+    report.note("One data node holds all shards, and a second one forwards. In the same collection, both tenants share a shard")
+    findings = neighbours.measure(builds, options.work_dir, options.noisy_vectors, options.dimensions, options.rounds)
+    for finding in guarded(_NEIGHBOUR, findings):
+        report.add(f"{options.noisy_vectors:,}", finding)
+    return report.finish()
+
+
+def _run_cost(options: argparse.Namespace) -> bool:
     report = Report(f"A tenant's search with {Build('measured', options.bin_dir).version()}", "Against `partition`")
     report.note(f"Vectors of {options.dimensions} dimensions: {SOURCES['synthetic']}")
     report.note("One control node and one data node. The CPU time of both includes their idle work")
