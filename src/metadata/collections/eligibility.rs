@@ -5,6 +5,7 @@ use std::fmt;
 
 use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
+use ruvector_cluster_protocol::unstable::{BrokenRule, Labelled, broken_rule};
 use serde::{Deserialize, Serialize};
 
 use super::CollectionRow;
@@ -87,16 +88,13 @@ impl Rules {
 
     /// Returns the first rule that excludes the node.
     fn exclusion(&self, state: &Metadata, node: &NodeRow) -> Option<Exclusion> {
-        let matching = |label: &String, values: &BTreeSet<String>| {
-            state.value_for_rules(node, label).filter(|own| values.contains(*own))
-        };
-        if let Some((label, values)) =
-            self.require.iter().find(|(label, values)| matching(label, values).is_none())
-        {
-            return Some(Exclusion::Requires { label: label.clone(), values: values.clone() });
-        }
-        self.exclude.iter().find_map(|(label, values)| {
-            Some(Exclusion::Excludes { label: label.clone(), value: matching(label, values)?.clone() })
+        Some(match broken_rule(&self.require, &self.exclude, state.labelled(node))? {
+            BrokenRule::Requires(label, values) => {
+                Exclusion::Requires { label: label.clone(), values: values.clone() }
+            }
+            BrokenRule::Excludes(label, value) => {
+                Exclusion::Excludes { label: label.clone(), value: value.clone() }
+            }
         })
     }
 }
@@ -104,8 +102,13 @@ impl Rules {
 impl Metadata {
     /// Returns the value that a rule on `label` sees. A label named `zone` or `rack` takes precedence over the node's location.
     pub(crate) fn value_for_rules<'a>(&self, node: &'a NodeRow, label: &str) -> Option<&'a String> {
-        let location = || node.location(label).filter(|_| self.command_version() >= MATCHES_LOCATIONS);
-        node.labels.get(label).or_else(location)
+        self.labelled(node).value(label)
+    }
+
+    fn labelled<'a>(&self, node: &'a NodeRow) -> Labelled<'a> {
+        let location =
+            |level: &str| node.location(level).filter(|_| self.command_version() >= MATCHES_LOCATIONS);
+        Labelled { labels: &node.labels, zone: location("zone"), rack: location("rack") }
     }
 
     /// Returns why `node` must not receive a copy of `collection`, whatever its liveness, intent and capacity.
