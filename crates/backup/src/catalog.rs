@@ -1,7 +1,10 @@
 //! Presents the backups of a target in one form, whatever their format. A collection consists of *parts*, which have a bounded
-//! size, and can be read in any order. This module never writes.
+//! size, and can be read in any order. Its submodules decide which backups are retained, and which are restored. It never writes.
 
 mod format_1;
+pub(crate) mod history;
+pub(crate) mod retention;
+pub(crate) mod select;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -29,8 +32,8 @@ pub(crate) struct Catalog {
     pub(crate) folders: Vec<Folder>,
     /// One for each backup whose header can't be read.
     pub(crate) errors: Vec<anyhow::Error>,
-    /// Whether all of those are older than every readable backup, so that they hide nothing newer.
-    are_errors_old: bool,
+    /// The ids of those backups, ascending. An id begins with its time.
+    pub(crate) unreadable: Vec<String>,
     /// The files of the backup at the target's root, if that has format 1.
     point_files: BTreeMap<CollectionId, PointFile>,
 }
@@ -67,17 +70,9 @@ impl Catalog {
                 Err(error) => errors.push(error),
             }
         }
-        let mut are_errors_old = false;
-        if let Some(oldest) = folders.first().filter(|oldest| !errors.is_empty() && !oldest.prefix.is_empty())
-        {
-            // An id begins with its time.
-            let is_harmless = |name: &String| {
-                *name < oldest.header.id || folders.iter().any(|folder| folder.header.id == *name)
-            };
-            are_errors_old =
-                store.list().await?.directories.iter().filter(|name| is_backup_id(name)).all(is_harmless);
-        }
-        Ok(Self { store, folders, errors, are_errors_old, point_files })
+        let unreadable =
+            if errors.is_empty() { Vec::new() } else { unreadable_ids(&store, &folders).await? };
+        Ok(Self { store, folders, errors, unreadable, point_files })
     }
 
     /// Returns the backups that `filter` allows, oldest first. Fails if the target has none, not even a damaged one.
@@ -102,10 +97,6 @@ impl Catalog {
     pub(crate) fn history(&self, filter: &Filter) -> anyhow::Result<Vec<&Folder>> {
         for error in &self.errors {
             ensure!(!self.folders.is_empty(), "{error:#}");
-            ensure!(
-                filter.backup.is_some() || self.are_errors_old,
-                "{error:#}; remove that backup, or choose one with --backup ID"
-            );
             print_line(&format!("warning: {error:#}"));
         }
         let newest: BTreeMap<&String, &Folder> =
@@ -116,7 +107,16 @@ impl Catalog {
                 "it has backups of several clusters: choose one with --cluster from:{all}"
             )));
         }
-        Ok(newest.into_values().flat_map(|folder| self.up_to(folder)).collect())
+        let Some(last) = newest.into_values().next() else { return Ok(Vec::new()) };
+        let id = &last.header.id;
+        let are_errors_older =
+            self.errors.is_empty() || self.unreadable.last().is_some_and(|other| other < id);
+        ensure!(
+            filter.backup.is_some() || are_errors_older,
+            "a backup that can't be read may be the newest: repair or remove it, or choose the newest readable one with \
+             `--backup {id}`"
+        );
+        Ok(self.up_to(last))
     }
 
     /// Returns the earlier backups of the same cluster, and then `last`.
@@ -177,6 +177,14 @@ impl Part {
             Self::Span(span) => span.sum.bytes,
         }
     }
+}
+
+/// Returns the ids of the directories in a series that are not among its readable `folders`, ascending.
+pub(crate) async fn unreadable_ids(store: &Store, folders: &[Folder]) -> anyhow::Result<Vec<String>> {
+    let mut ids = store.list().await?.directories;
+    ids.retain(|name| is_backup_id(name) && folders.iter().all(|folder| folder.header.id != *name));
+    ids.sort();
+    Ok(ids)
 }
 
 /// Returns a collection's backup in `folder`, if that is complete.

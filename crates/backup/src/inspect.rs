@@ -30,7 +30,8 @@ pub(crate) enum Command {
     },
     /// Reads all files of the backups in a target, and reports each one that is damaged or missing.
     ///
-    /// Also fails if a collection of the newest backup is not complete in any backup.
+    /// Also fails if a collection of the newest backup is not complete in any backup, or if the backup in --backup lacks one
+    /// that its run should have saved.
     #[command(after_help = EXIT_CODES)]
     Verify {
         /// Verify only this collection: its name, an alias or @ID in the backup. May be repeated.
@@ -179,6 +180,24 @@ mod tests {
             assert_eq!(report.problems, problems);
             assert_eq!(list::json(&catalog)["backups"][0]["is_complete"], problems == 0);
             assert!(list::table(&catalog).lines().nth(2).unwrap().contains("incomplete"));
+        }
+    }
+
+    #[tokio::test]
+    async fn named_backup_without_its_files_is_a_problem_unless_its_run_skipped_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let [_, second] = [1, 2].map(|n| write_backup(dir.path(), n, &[rows(0..2)]));
+        for name in ["1.json", "1.plan.json"] {
+            fs::remove_file(second.join(name)).unwrap();
+        }
+        let mut catalog = catalog_of(dir.path()).await;
+        let header = catalog.folders[1].header.clone();
+        let filter = Filter { backup: Some(header.id), cluster: None };
+        for (reused, problems) in
+            [(None, 1), (Some(Vec::new()), 1), (Some(vec![header.collections[0].id]), 0)]
+        {
+            catalog.folders[1].header.reused = reused;
+            assert_eq!(verify::verify(&catalog, &filter, &[], PACE, "row").await.unwrap().problems, problems);
         }
     }
 

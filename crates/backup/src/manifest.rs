@@ -1,12 +1,13 @@
 //! The manifests of a backup. Their JSON is a released format: fields are never renamed or removed, and a change that older builds
-//! must not ignore raises [`FORMAT`]. A manifest is written once, and never changed.
+//! must not ignore raises [`FORMAT`]. Only a header is ever replaced, when a collection is dropped before it is saved.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use ruvector_cluster_protocol::hashing::Lineage;
-use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::ids::{CollectionId, Revision};
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,24 @@ pub(crate) struct Header {
     /// The values of `--collection`, sorted. Empty for a backup of all collections.
     pub(crate) requested: Vec<String>,
     pub(crate) collections: Vec<CollectionRecord>,
+    /// With `--collection`, the cluster's other collections. Older releases don't record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) others: Option<Vec<Other>>,
+    /// In a series, the collections that the run skipped, or resumed in an earlier backup. Older releases don't record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reused: Option<Vec<CollectionId>>,
+    /// In a series, each earlier backup's id with a collection that was far smaller in its next backup.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) before_losses: BTreeSet<(String, CollectionId)>,
+}
+
+/// A collection that existed when a backup of others began.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Other {
+    pub(crate) id: CollectionId,
+    pub(crate) created: Revision,
+    /// Its name, and then its aliases.
+    pub(crate) names: Vec<String>,
 }
 
 /// A collection in a backup.
@@ -92,6 +111,9 @@ pub(crate) struct Totals {
     pub(crate) bytes: u64,
     /// The number of rows that `--skip-lost` has left out.
     pub(crate) lost: u64,
+    /// When the last row had been read. Older releases don't record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_at: Option<Time>,
 }
 
 /// A file of rows. `bytes` and `crc32` cover all of it.
@@ -113,6 +135,28 @@ pub(crate) struct FileSum {
     pub(crate) crc32: u32,
 }
 
+impl Header {
+    /// Whether the cluster had the collection when the backup began. `None` if the header doesn't say.
+    pub(crate) fn had(&self, record: &CollectionRecord) -> Option<bool> {
+        let listed = self.collections.iter().map(|one| (one.id, one.created));
+        let others = self.others.iter().flatten().map(|one| (one.id, one.created));
+        let is_found = listed.chain(others).any(|one| one == (record.id, record.created));
+        (is_found || self.requested.is_empty() || self.others.is_some()).then_some(is_found)
+    }
+
+    /// Whether the run meant to save the collection into this backup. `None` if the header doesn't say.
+    pub(crate) fn meant_to_save(&self, id: CollectionId) -> Option<bool> {
+        self.reused.as_ref().map(|reused| !reused.contains(&id))
+    }
+}
+
+impl Other {
+    pub(crate) fn of(record: &CollectionRecord) -> Self {
+        let names = [&record.name].into_iter().chain(&record.aliases).cloned().collect();
+        Self { id: record.id, created: record.created, names }
+    }
+}
+
 impl FileSum {
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self { bytes: bytes.len() as u64, crc32: crc32fast::hash(bytes) }
@@ -124,6 +168,7 @@ impl std::ops::AddAssign for Totals {
         self.rows += other.rows;
         self.bytes += other.bytes;
         self.lost += other.lost;
+        self.ended_at = self.ended_at.max(other.ended_at);
     }
 }
 
@@ -202,7 +247,11 @@ pub(crate) fn format_of(text: &[u8]) -> Option<u32> {
     serde_json::from_slice::<Version>(text).ok().map(|version| version.format)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: use another copy of the backup, or another backup")]
+pub(crate) struct Damaged(String);
+
 /// Returns the error for a damaged file of a backup.
 pub(crate) fn damaged(shown: impl Display, cause: &str) -> anyhow::Error {
-    anyhow!("{shown} is damaged ({cause}): use another copy of the backup, or another backup")
+    Damaged(format!("{shown} is damaged ({cause})")).into()
 }

@@ -2,7 +2,7 @@
 //! application that uses an alias never sees a part of a collection.
 //!
 //! Invariants:
-//! - All files and all existing collections are checked before the first change.
+//! - All files and all existing collections are checked before the first change, and all obstacles are reported together.
 //! - The rows that an existing collection lacks are listed before the first write, and no others are written. So a later delete
 //!   of a row that it had stays in effect.
 //! - A primary writes a listed row only if it is still absent, or still lost with the listed stamp. So no write is overwritten.
@@ -19,8 +19,8 @@
 mod compare;
 mod destination;
 mod list;
+mod obstacles;
 mod partition;
-mod select;
 mod source;
 mod tally;
 mod target;
@@ -30,26 +30,32 @@ mod write;
 
 use std::path::PathBuf;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::AliasChange;
 
+use crate::catalog::history::is_far_smaller;
+use crate::catalog::select::{self, Choice, Request};
 use crate::catalog::{Catalog, Filter};
 use crate::client::{Endpoint, collection_name};
 use crate::cluster::Cluster;
 use crate::folder::Form;
 use crate::kind::Kind;
+use crate::manifest::Damaged;
 use crate::pace::Pace;
 use crate::progress::{counted, print_line};
 use crate::store::{self, Store, StoreOptions};
 use crate::{UsageError, until_signal};
-use compare::OtherRows;
+use compare::{OtherData, OtherRows};
 use destination::{Nodes, TooOld};
 use list::List;
-use select::{Choice, Request};
+use obstacles::Obstacles;
 use source::Source;
 use tally::Tally;
 use target::Target;
+
+/// How many earlier backups an error offers.
+const NAMED_BACKUPS: usize = 3;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -108,8 +114,16 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
     let catalog = until_signal(read).await.map_err(refused)?;
     let (cluster, mut jobs) = until_signal(prepare(kind, &catalog, &options)).await.map_err(refused)?;
     let result = until_signal(carry_out(&cluster, &mut jobs)).await;
+    let choices = || jobs.iter().map(|job| &job.source.choice);
     let tally = result.map_err(|error| {
-        anyhow!("{failed}: {error:#}\nthe restore is incomplete; the same command resumes it")
+        let newest = choices().map(|choice| choice.folder).max_by_key(|folder| folder.header.sequence);
+        let pin = newest.filter(|folder| folder.form == Form::Series && options.filter.backup.is_none());
+        let pin = pin
+            .map(|folder| format!(", with `--backup {}` once the series has a newer one", folder.header.id));
+        anyhow!(
+            "{failed}: {error:#}\nthe restore is incomplete; the same command resumes it{}",
+            pin.unwrap_or_default()
+        )
     })?;
     ensure!(
         tally.unreadable == 0,
@@ -117,7 +131,12 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
          `ruvector-cluster health` reports them as repaired or lost",
         counted(tally.unreadable, &format!("unreadable {}", kind.noun()))
     );
-    let choices = || jobs.iter().map(|job| &job.source.choice);
+    ensure!(
+        tally.refused == 0,
+        "{failed}: the data nodes refused {}, listed above, and have all others: once they accept those, \
+         run the command again, with --missing if the collection is in use",
+        counted(tally.refused, kind.noun())
+    );
     let rows = if options.missing {
         format!("brought back {}", counted(tally.restored, kind.noun()))
     } else {
@@ -129,7 +148,8 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
         );
     }
     let oldest = choices().map(|choice| choice.folder.header.began_at).min();
-    let time = oldest.map(|time| format!(", as of {time}")).unwrap_or_default();
+    let end = choices().filter_map(|choice| choice.totals.ended_at).max().map(|time| format!(" to {time}"));
+    let time = oldest.map(|time| format!(", as of {time}{}", end.unwrap_or_default())).unwrap_or_default();
     let partition =
         options.partition.as_ref().map(|name| format!(" of the partition {name:?}")).unwrap_or_default();
     print_line(&format!(
@@ -145,48 +165,68 @@ async fn prepare<'a>(
     catalog: &'a Catalog,
     options: &Options,
 ) -> anyhow::Result<(Cluster, Vec<Job<'a>>)> {
-    let connect = Cluster::connect(kind, &options.endpoint);
+    let (connect, mut obstacles) = (Cluster::connect(kind, &options.endpoint), Obstacles::default());
     let (choices, cluster) = if options.missing {
         let cluster = connect.await?;
-        (choose(kind, catalog, options, Some(&cluster))?, cluster)
+        (choose(kind, catalog, options, Some(&cluster), &mut obstacles)?, cluster)
     } else {
-        (choose(kind, catalog, options, None)?, connect.await?)
+        let choices = choose(kind, catalog, options, None, &mut obstacles)?;
+        (choices, connect.await.map_err(|error| obstacles.ending_with(error))?)
     };
     let mut planned = Vec::new();
     for choice in choices {
-        let target = Target::choose(&cluster, &choice).await?;
-        let aliases = target::missing_aliases(&cluster, &choice.name, &choice.aliases)?;
+        let target = Target::choose(&cluster, &choice, &mut obstacles).await?;
+        let aliases = target::missing_aliases(&cluster, &choice.name, &choice.aliases, &mut obstacles);
         planned.push((choice, target, aliases));
     }
-    let mut jobs = Vec::new();
+    obstacles.preview();
+    let (mut jobs, mut has_rows) = (Vec::new(), false);
     for (choice, target, aliases) in planned {
-        let source = Source::open(catalog, choice, options.pace, kind.noun()).await?;
-        if matches!(target, Target::New(_)) && source.has_spread_partition().await? {
-            print_line(&format!(
-                "warning: a partition that was spread starts in one shard of {}, and the restore does not wait for splits: if it \
-                 needs more than a quarter of a node's free memory or disk, lower split_interval_ms and pass --max-rate",
-                source.choice.name
-            ));
-        }
-        jobs.push(Job { source, target, aliases, list: None });
+        let remedy =
+            choice.earlier.first().map(|older| format!("; `--backup {}` uses an older one", older.id));
+        let explain = |error: anyhow::Error| match &remedy {
+            Some(remedy) if error.is::<Damaged>() => anyhow!("{error:#}{remedy}"),
+            Some(_) | None => error,
+        };
+        let opened = Source::open(catalog, choice, options.pace, kind.noun()).await;
+        has_rows |= !opened.as_ref().is_ok_and(|source| source.choice.totals.rows == 0);
+        let Some(source) = obstacles.check(opened.map_err(explain))? else { continue };
+        let list =
+            obstacles.check(list_rows(&cluster, target.as_ref(), &source, options).await.map_err(explain))?;
+        jobs.extend(target.zip(list).map(|(target, list)| Job { source, target, aliases, list }));
     }
-    if let Some(partition) = &options.partition {
-        ensure!(
-            jobs.iter().any(|job| job.source.choice.totals.rows > 0),
+    if let Some(partition) = options.partition.as_ref().filter(|_| !has_rows && obstacles.is_empty()) {
+        obstacles.add(format!(
             "the backup has no {} of the partition {partition:?}: check the name, or choose an earlier backup with --backup",
             kind.noun()
-        );
+        ));
     }
-    for Job { source, target, list, .. } in &mut jobs {
-        *list = match *target {
-            Target::Existing { id, .. } if options.missing => {
-                Some(list_missing(&cluster, id, source, options).await?)
+    obstacles.into_result().map(|()| (cluster, jobs))
+}
+
+/// Verifies the files, and lists what `target` lacks. It is `None` if the cluster can't take the collection.
+async fn list_rows(
+    cluster: &Cluster,
+    target: Option<&Target>,
+    source: &Source<'_>,
+    options: &Options,
+) -> anyhow::Result<Option<List>> {
+    match target {
+        Some(&Target::Existing { id, .. }) if options.missing => {
+            list_missing(cluster, id, source, options).await.map(Some)
+        }
+        Some(&Target::Existing { id, .. }) => list_rest(cluster, id, source, options).await,
+        Some(Target::New(_)) | None => {
+            if target.is_some() && source.has_spread_partition().await? {
+                print_line(&format!(
+                    "warning: a partition that was spread starts in one shard of {}, and the restore does not wait for splits: if \
+                     it needs more than a quarter of a node's free memory or disk, lower split_interval_ms and pass --max-rate",
+                    source.choice.name
+                ));
             }
-            Target::Existing { id, .. } => list_rest(&cluster, id, source, options).await?,
-            Target::New(_) => source.verify().await.map(|()| None)?,
-        };
+            source.verify().await.map(|()| None)
+        }
     }
-    Ok((cluster, jobs))
 }
 
 /// Chooses a backup of each collection, and prints which. `serving` is the cluster, with `--missing`.
@@ -195,6 +235,7 @@ fn choose<'a>(
     catalog: &'a Catalog,
     options: &Options,
     serving: Option<&Cluster>,
+    obstacles: &mut Obstacles,
 ) -> anyhow::Result<Vec<Choice<'a>>> {
     let mut filter = options.filter.clone();
     // A plain restore has no such default: a new, empty cluster may already have added a backup of itself to the series.
@@ -209,22 +250,38 @@ fn choose<'a>(
         partition: options.partition.as_deref(),
         is_pinned: filter.backup.is_some(),
         serving: serving.map(|cluster| cluster.collections.iter().map(|one| &one.record).collect()),
+        unreadable: catalog.unreadable.last().map(String::as_str),
     };
-    let selection = select::select(&catalog.history(&filter)?, &request)?;
+    let history = catalog.history(&filter)?;
+    if let Some((cluster, last)) = serving.zip(history.last())
+        && cluster.id != last.header.cluster_id
+    {
+        print_line(&format!(
+            "warning: the backup is of another cluster, {}, and this is {}: --missing adds every {} that this one lacks",
+            last.header.cluster_id,
+            cluster.id,
+            kind.noun()
+        ));
+    }
+    let selection = select::select(&history, &request)?;
+    selection.obstacles.into_iter().for_each(|obstacle| obstacles.add(obstacle));
     for warning in &selection.warnings {
         print_line(&format!("warning: {warning}"));
     }
-    for Choice { folder, name, totals, without_loss, fuller, .. } in &selection.choices {
+    for Choice { folder, name, totals, without_loss, fuller, is_far_smaller: is_far, .. } in
+        &selection.choices
+    {
         if folder.form == Form::Series {
+            let end = totals.ended_at.map(|time| format!(" to {time}")).unwrap_or_default();
             print_line(&format!(
-                "{name}: using the backup {} of {}",
+                "{name}: using the backup {} of {}{end}",
                 folder.header.id, folder.header.began_at
             ));
         }
         if let Some((id, rows)) = fuller {
-            let rows = counted(*rows, kind.noun());
+            let (rows, level) = (counted(*rows, kind.noun()), if *is_far { "warning: " } else { "" });
             print_line(&format!(
-                "{name}: an earlier backup has {rows} instead of {}: `--backup {id}`",
+                "{level}{name}: an earlier backup has {rows} instead of {}: `--backup {id}`",
                 totals.rows
             ));
         }
@@ -245,24 +302,40 @@ async fn list_rest(
     source: &Source<'_>,
     options: &Options,
 ) -> anyhow::Result<Option<List>> {
-    let Choice { folder, saved, name, fuller, .. } = &source.choice;
-    // A scheduled backup may have saved the half-filled collection. A resume must not take that for the whole.
-    if let Some((earlier, _)) = fuller
-        && options.filter.backup.is_none()
-        && (&folder.header.cluster_id, saved.collection.id) == (&cluster.id, id)
-    {
-        bail!(
-            "the newest backup of {name} is smaller than an earlier one, and may have been made during an unfinished restore: \
-             choose with `--backup {earlier}` or `--backup {}`",
-            folder.header.id
-        );
-    }
-    let nodes = Nodes::of(cluster, id).await?;
+    let (choice, nodes) = (&source.choice, Nodes::of(cluster, id).await?);
+    let is_pinned = options.filter.backup.is_some();
     let mut list = List::temporary(options.work_dir.as_deref(), source.origin());
     match compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await {
-        Err(error) if error.is::<TooOld>() && nodes.is_empty().await? => source.verify().await.map(|()| None),
-        listed => listed.map(|()| Some(list)),
+        Err(error) if error.is::<TooOld>() && nodes.is_empty().await? => {
+            return source.verify().await.map(|()| None);
+        }
+        Err(error) if error.is::<OtherData>() && !is_pinned && !choice.earlier.is_empty() => {
+            // A restore creates its collection, so the backups that list it are newer than the one that the restore began with.
+            let (mut earlier, target) = (choice.earlier.clone(), cluster.find(&choice.name));
+            earlier
+                .sort_by_key(|header| target.is_some_and(|target| header.had(&target.record) == Some(true)));
+            let options = Vec::from_iter(
+                earlier.iter().take(NAMED_BACKUPS).map(|one| format!("`--backup {}`", one.id)),
+            );
+            return Err(anyhow!(
+                "{error}; to resume a restore that began before the newest backup, name the one that it used, such as {}",
+                options.join(" or ")
+            ));
+        }
+        listed => listed?,
     }
+    // A scheduled backup may have saved the half-filled collection. A resume must not take that for the whole.
+    let is_original = (&choice.folder.header.cluster_id, choice.saved.collection.id) == (&cluster.id, id);
+    if let Some((earlier, _)) = choice.fuller.filter(|_| choice.is_far_smaller && is_original && !is_pinned) {
+        ensure!(
+            !list.is_empty(),
+            "{} lacks nothing of its newest backup, but that is far smaller than an earlier one, and may have been made after a \
+             loss or during an unfinished restore: choose with `--backup {earlier}` or `--backup {}`",
+            choice.name,
+            choice.folder.header.id
+        );
+    }
+    Ok(Some(list))
 }
 
 /// Lists the rows that the collection `id` lacks, or opens the list of an unfinished `--missing`. Either verifies the files.
@@ -313,7 +386,14 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>]) -> anyhow::Result<Ta
         let nodes = if list.is_some() { nodes } else { nodes.found_empty() };
         let written = write::write_rows(source, &nodes, list.as_mut()).await;
         let tally = written.with_context(|| format!("cannot write to {}", source.choice.name))?;
-        if tally.unreadable > 0 {
+        let rows = source.choice.totals.rows;
+        let is_partial = tally.unreadable > 0 || is_far_smaller(rows.saturating_sub(tally.refused), rows);
+        if is_partial && !aliases.is_empty() {
+            let name = &source.choice.name;
+            print_line(&format!(
+                "warning: {name} is incomplete, so it does not get its aliases: {}",
+                aliases.join(", ")
+            ));
             aliases.clear();
         }
         total += tally;

@@ -19,7 +19,6 @@
 mod draft;
 mod ledger;
 mod removal;
-mod retention;
 mod run;
 mod series;
 mod single;
@@ -37,15 +36,19 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Time};
 use tokio::time::{Duration, timeout};
 
+use crate::catalog::history::names_of;
+use crate::catalog::retention::Limits;
+use crate::catalog::unreadable_ids;
 use crate::client::{Endpoint, collection_name};
 use crate::cluster::{Cluster, OtherKind};
 use crate::kind::Kind;
-use crate::manifest::{Header, new_backup_id};
+use crate::manifest::{Header, Other, new_backup_id};
 use crate::pace::Pace;
 use crate::progress::print_line;
 use crate::store::{Store, StoreOptions, Target};
 use crate::{folder, until_signal};
 use run::Run;
+use series::Series;
 
 /// How many collections that are being created are awaited at once.
 const PARALLEL_WAITS: usize = 32;
@@ -55,7 +58,7 @@ const BRIEF_WAIT: Duration = Duration::from_secs(8);
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// A directory, or s3://BUCKET/PREFIX with the usual AWS_* variables. Without --keep, it must be new or empty, or hold an
-    /// interrupted backup.
+    /// interrupted backup or a series. A series then gets one more backup, and loses none.
     #[arg(value_name = "TARGET")]
     target: Target,
     /// Save only this collection: its name, an alias or @ID. May be repeated. By default, all collections are saved.
@@ -65,9 +68,16 @@ pub(crate) struct Options {
     #[arg(long)]
     skip_lost: bool,
     /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection. Older ones are removed
-    /// only once the new one is complete. If TARGET is too full for that, delete its oldest directories.
+    /// only once the new one is complete. If TARGET is too full for that, delete its oldest directories. The last backup before
+    /// each large loss of rows is spared.
     #[arg(long, value_name = "N", value_parser = keep)]
     keep: Option<NonZeroUsize>,
+    /// Remove the backups of purged collections once they are this old, such as 30d. By default, they stay.
+    #[arg(long = "keep-purged", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
+    keep_purged_ms: Option<u64>,
+    /// Remove the backups from before large losses once they are this old, such as 90d. By default, they stay.
+    #[arg(long = "keep-spared", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
+    keep_spared_ms: Option<u64>,
     /// Leave out each collection whose newest backup in the series is complete, and began within this time, such as 12h.
     #[arg(long = "skip-recent", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
     skip_recent_ms: Option<u64>,
@@ -99,7 +109,7 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
     let mut requested = options.collections;
     requested.sort();
     requested.dedup();
-    let began_at = Time::from_timestamp_millis(i64::try_from(SystemClock.wall_ms())?).unwrap_or_default();
+    let began_at = now();
     let store = Store::open(&options.target, &options.store)?;
     let cluster = Cluster::connect(kind, &options.endpoint).await?;
     let collections = select(&cluster, &requested).await?;
@@ -112,22 +122,43 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
     }
     let _lock = store.lock().await?;
     let scan = folder::scan(&store).await?;
+    let unreadable =
+        if scan.errors.is_empty() { Vec::new() } else { unreadable_ids(&store, &scan.folders).await? };
+    // A header may become readable again, and must then still count as older. No earlier sequence exceeds the clock.
+    let floor = if scan.errors.is_empty() { 1 } else { SystemClock.wall_ms() };
+    let all = || cluster.collections.iter().map(|one| &one.record);
+    let others = all().filter(|record| !collections.iter().any(|chosen| chosen.id == record.id));
+    let others = (!requested.is_empty()).then(|| others.map(Other::of).collect());
+    let limits = Limits {
+        now: began_at,
+        purged_ms: options.keep_purged_ms,
+        spared_ms: options.keep_spared_ms,
+        names_in_use: all().flat_map(names_of).cloned().collect(),
+    };
     let header = Header {
         id: new_backup_id(began_at)?,
-        sequence: scan.folders.last().map_or(1, |newest| newest.header.sequence.saturating_add(1)),
+        sequence: scan.folders.last().map_or(0, |newest| newest.header.sequence.saturating_add(1)).max(floor),
         cluster_id: cluster.id.clone(),
         program: kind.program().to_owned(),
         began_at,
         requested,
         collections,
+        others,
+        ..Header::default()
     };
     let on_lost = if options.skip_lost { OnLost::Skip } else { OnLost::Fail };
     // The run's map is newer than the scan, so a collection that it lacks is gone, and not merely new.
-    let run = Run::start(cluster, store, options.pace, on_lost).await?;
-    match options.keep {
-        Some(keep) => series::back_up(run, scan, header, keep, options.skip_recent_ms).await,
-        None => single::back_up(run, scan, header).await,
+    let run = Run::start(cluster, store, options.pace, on_lost, &header).await?;
+    let is_series = !unreadable.is_empty() || scan.folders.iter().any(|folder| !folder.prefix.is_empty());
+    if options.keep.is_none() && !is_series {
+        return single::back_up(run, scan, header).await;
     }
+    let series = Series::open(run.store.clone(), scan, &header.cluster_id)?.with(limits, unreadable);
+    series::back_up(run, series, header, options.keep, options.skip_recent_ms).await
+}
+
+fn now() -> Time {
+    i64::try_from(SystemClock.wall_ms()).ok().and_then(Time::from_timestamp_millis).unwrap_or_default()
 }
 
 /// Returns the `requested` collections, or all if none is requested.

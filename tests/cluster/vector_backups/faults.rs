@@ -168,3 +168,22 @@ async fn backup_never_continues_in_a_new_collection_of_the_same_name() {
     assert_eq!(outdated.iter().find(|file| file.exists()), None);
     assert!(!backup.join(format!("{old}.plan.json")).exists() && !backup.join("unfinished.json").exists());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_leaves_out_a_collection_that_is_dropped_meanwhile() {
+    let kind = Kind::VectorNode;
+    let (cluster, nodes) = start(kind, &[0]).await;
+    let (scratch, backup) = (create(&cluster, "scratch", json!({})).await, cluster.folder().join("backup"));
+    create(&cluster, "docs", json!({"num_shards": 1})).await;
+    kind.write(&nodes[0].api(), "scratch", &keys(0..MANY), "old").await;
+    kind.write(&nodes[0].api(), "docs", &prefixed("d"), "old").await;
+    let command = paused_backup(kind, &backup, &format!("--url {}", nodes[0].addr())).await;
+    change(&cluster, "DELETE", "/v1/collections/scratch", json!({})).await;
+    settled(&cluster, &format!("@{scratch}")).await;
+    command.resume();
+    let output = ends_with(0, command).await;
+    assert!(output.contains("scratch is left out"), "{output}");
+    assert!(row_files(&backup.join(scratch.to_string())).is_empty());
+    let output = kind.run(0, "backups verify", &backup, "").await;
+    assert!(output.contains(&format!("is intact: {SAMPLE} points")), "{output}");
+}

@@ -44,7 +44,9 @@ async fn refused_restore_changes_nothing() {
     kind.write(&nodes[0].api(), "v1", &keys(20..21), "new").await;
     refuses(1, "", r#"other data than the backup, such as the point "v00020""#).await;
     point_alias(&cluster, Some("v1"), "wide").await;
-    refuses(1, "", "refers to wide in the cluster").await;
+    for cause in ["2 obstacles", "refers to wide in the cluster", "other data than the backup"] {
+        refuses(1, "", cause).await;
+    }
 
     let file = row_files(&backup.join(id.to_string())).remove(0);
     let intact = std::fs::read(&file).unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{kill_primary, last_backup_at, list, start, url_of};
-use crate::cluster::collections::create;
+use crate::cluster::collections::{change, create, settled};
 use crate::support::kind::{Kind, keys};
 use crate::support::{DEADLINE, wait_for};
 
@@ -97,4 +97,60 @@ async fn keep_removes_only_the_older_backups_of_its_own_cluster() {
     let output = KIND.run(0, "restore", &series, &format!("{url} --as older --backup {older}")).await;
     assert!(output.contains(&older), "{output}");
     assert_eq!((KIND.count(&api, "newest").await, KIND.count(&api, "older").await), (3, 2));
+    let output =
+        KIND.run(0, "restore", &series, &format!("{} --missing --cluster {own}", url_of(&other))).await;
+    assert!(output.contains("the backup is of another cluster"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn series_keeps_the_last_good_backup_and_removes_nothing_without_a_flag() {
+    let (cluster, nodes) = start(KIND, &[0]).await;
+    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    let back_up = async |options: &str| KIND.run(0, "backup", &series, &format!("{url} {options}")).await;
+    create(&cluster, "docs", json!({"num_shards": 1})).await;
+    KIND.write(&api, "docs", &keys(0..20), "old").await;
+    back_up("--keep 1").await;
+    back_up("").await;
+    assert_eq!(complete_backups(&series, "docs").await, [20, 20]);
+    let good = list(KIND, &series).await.remove(1);
+    assert!(good["ended_at"].is_string(), "{good}");
+    let pin = format!("--backup {}", good["id"].as_str().unwrap());
+
+    KIND.delete(&api, "docs", &keys(0..20)).await;
+    back_up("--keep 1").await;
+    assert!(KIND.run(1, "restore", &series, &url).await.contains(&pin));
+    KIND.write(&api, "docs", &keys(20..50), "new").await;
+    back_up("--keep 1").await;
+    assert!(back_up("--keep 1").await.contains(&pin));
+    assert_eq!(complete_backups(&series, "docs").await, [20, 30]);
+    back_up("--keep 1 --keep-spared 1ms").await;
+    assert_eq!(complete_backups(&series, "docs").await, [30]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_that_meets_a_newer_backup_names_the_one_that_resumes_it() {
+    let (cluster, nodes) = start(KIND, &[0]).await;
+    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    let (saving, restoring) = (format!("{url} --keep 7"), format!("{url} --collection docs --as copy"));
+    create(&cluster, "docs", json!({"num_shards": 1})).await;
+    KIND.write(&api, "docs", &keys(0..20), "old").await;
+    KIND.run(0, "backup", &series, &saving).await;
+    let pin = format!("--backup {}", list(KIND, &series).await[0]["id"].as_str().unwrap());
+    KIND.run(0, "restore", &series, &restoring).await;
+    KIND.delete(&api, "copy", &keys(10..20)).await;
+    KIND.write(&api, "docs", &keys(0..20), "new").await;
+    for _ in 0..2 {
+        KIND.run(0, "backup", &series, &saving).await;
+    }
+    let output = KIND.run(1, "restore", &series, &restoring).await;
+    assert!(output.contains(&format!("such as `{pin}`")), "{output}");
+    KIND.run(0, "restore", &series, &format!("{restoring} {pin}")).await;
+    assert_eq!(KIND.count(&api, "copy").await, 20);
+
+    // A dropped collection may come back, so its backups stay.
+    let id = settled(&cluster, "copy").await["id"].take();
+    change(&cluster, "DELETE", "/v1/collections/copy", json!({})).await;
+    settled(&cluster, &format!("@{id}")).await;
+    KIND.run(0, "backup", &series, &format!("{saving} --keep-purged 1ms")).await;
+    assert_eq!(complete_backups(&series, "copy").await, [10, 10]);
 }

@@ -115,7 +115,7 @@ impl PointFile {
             layout: Layout(layout.into()),
             token: format!("{:08x}", self.crc32),
         };
-        let totals = Totals { rows: self.points, bytes: self.bytes, lost: self.lost };
+        let totals = Totals { rows: self.points, bytes: self.bytes, lost: self.lost, ended_at: None };
         Entry { saved, totals: self.is_complete.then_some(totals) }
     }
 

@@ -1,5 +1,7 @@
 //! Tests the reading of both formats, and builds backups for the tests of `restore` and `backups`.
 
+mod model;
+
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -76,7 +78,7 @@ pub(crate) fn write_backup(target: &Path, number: u32, segments: &[Vec<Row>]) ->
         builder.append(piece, None, &Page { rows: rows.clone(), ..Page::default() }).unwrap();
         let (bytes, segment, _) = builder.finish(saved.segment_name("cd", piece as u64)).unwrap();
         fs::write(directory.join(&segment.file), bytes).unwrap();
-        content.totals += Totals { rows: segment.rows, bytes: segment.bytes, lost: 0 };
+        content.totals += Totals { rows: segment.rows, bytes: segment.bytes, ..Totals::default() };
         content.segments.push(segment);
     }
     put(&directory, RUN, &header);
@@ -212,5 +214,7 @@ async fn damaged_header_blocks_only_if_it_may_hide_a_newer_backup() {
     fs::remove_file(oldest.join(RUN)).unwrap();
     assert_eq!(read_all(dir.path()).await.unwrap(), rows(0..1));
     fs::remove_file(newest.join(RUN)).unwrap();
-    assert!(error_of(read_all(dir.path()).await).contains("--backup"));
+    assert!(error_of(read_all(dir.path()).await).contains("--backup 19700101T000000Z-000002"));
+    write_backup(dir.path(), 4, &[rows(0..1)]);
+    assert_eq!(catalog_of(dir.path()).await.history(&Filter::default()).unwrap().len(), 2);
 }

@@ -1,14 +1,14 @@
 //! Describes the backups of a target, as a table or as JSON. This module does no I/O.
 
-use ruvector_cluster_protocol::wire::CollectionRecord;
+use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 use serde_json::{Value, json};
 
 use crate::catalog::Catalog;
 use crate::folder::{Folder, Form};
 use crate::manifest::Totals;
 
-const HEADINGS: [&str; 9] =
-    ["BACKUP", "CLUSTER", "BEGAN", "COLLECTION", "STATE", "ROWS", "SKIPPED", "BYTES", "SNAPSHOT"];
+const HEADINGS: [&str; 10] =
+    ["BACKUP", "CLUSTER", "BEGAN", "COLLECTION", "STATE", "ROWS", "SKIPPED", "BYTES", "SNAPSHOT", "ENDED"];
 
 /// A collection in a backup.
 struct Listed<'a> {
@@ -46,15 +46,18 @@ pub(super) fn json(catalog: &Catalog) -> Value {
         json!({
             "name": record.name, "id": record.id, "aliases": record.aliases, "state": state, "is_complete": totals.is_some(),
             "rows": totals.map(|all| all.rows), "skipped": totals.map(|all| all.lost), "bytes": totals.map(|all| all.bytes),
+            "ended_at": totals.and_then(|all| all.ended_at),
         })
     };
     let backup = |folder: &Folder| {
         let (header, listed) = (&folder.header, collections_of(folder));
         let is_complete = listed.iter().all(|one| one.totals.is_some());
         let collections: Vec<Value> = listed.iter().map(collection).collect();
+        let ended_at = listed.iter().filter_map(|one| one.totals?.ended_at).max();
         json!({
             "id": header.id, "cluster_id": header.cluster_id, "began_at": header.began_at, "kind": header.program,
             "is_complete": is_complete, "has_snapshot": folder.has_snapshot, "collections": collections,
+            "ended_at": ended_at,
         })
     };
     json!({"backups": Vec::from_iter(catalog.folders.iter().map(backup)), "errors": errors(catalog)})
@@ -84,11 +87,13 @@ pub(super) fn table(catalog: &Catalog) -> String {
 
 fn cells(folder: &Folder, name: &str, state: &str, totals: Option<Totals>) -> [String; HEADINGS.len()] {
     let header = &folder.header;
-    let began = header.began_at.format("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let format = |time: Time| time.format("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let began = format(header.began_at);
+    let ended = totals.and_then(|all| all.ended_at).map_or_else(|| "-".to_owned(), format);
     let numbers = totals.map(|all| [all.rows, all.lost, all.bytes].map(|number| number.to_string()));
     let [rows, skipped, bytes] = numbers.unwrap_or_else(|| ["-"; 3].map(str::to_owned));
     let snapshot = if folder.has_snapshot { "yes" } else { "no" };
     // A manifest is input, so its text must not control the terminal.
-    [header.id.as_str(), &header.cluster_id, &began, name, state, &rows, &skipped, &bytes, snapshot]
+    [header.id.as_str(), &header.cluster_id, &began, name, state, &rows, &skipped, &bytes, snapshot, &ended]
         .map(|cell| cell.escape_default().to_string())
 }

@@ -62,15 +62,24 @@ pub(super) async fn verify(
         for record in folder.header.collections.iter().filter(is_selected) {
             // A restore takes a collection from an earlier backup if this one did not complete it.
             let used = history.iter().rev().find_map(|&other| Some((other, complete_in(other, record)?)));
+            // An older header doesn't say what its run skipped, so only the loss of all collections is certain.
+            let is_empty = || folder.entries.iter().all(|entry| entry.totals.is_none());
+            let is_lacking = complete_in(folder, record).is_none()
+                && folder.header.meant_to_save(record.id).unwrap_or_else(is_empty);
             if let Some((_, error)) = folder.damaged.iter().find(|(id, _)| *id == record.id) {
                 verifier.problem(error);
+            } else if is_lacking && filter.backup.is_some() {
+                let label = label(folder, record);
+                verifier.problem(&anyhow!("the backup of {label} is incomplete, or its files were removed"));
             } else if let Some((other, (saved, totals))) = used
                 && (other.prefix == folder.prefix || filter.backup.is_some())
             {
                 verifier.verify_collection(other, saved, totals).await?;
             } else if is_newest && used.is_none() {
                 verifier.problem(&anyhow!("the backup of {} is incomplete", label(folder, record)));
-            } else if folder.entries.iter().any(|entry| entry.saved.collection.id == record.id) {
+            } else if (is_newest && is_lacking)
+                || folder.entries.iter().any(|entry| entry.saved.collection.id == record.id)
+            {
                 print_line(&format!(
                     "warning: the backup of {} is incomplete, and was not verified",
                     label(folder, record)

@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
 use ruvector_cluster_protocol::hashing::hash_of_key;
 use ruvector_cluster_server::raw::{Key, RowPage, RowState, digest_of};
@@ -30,6 +30,10 @@ pub(super) enum OtherRows {
     Allowed,
     Refused,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct OtherData(String);
 
 struct Comparison<'a, D> {
     source: &'a Source<'a>,
@@ -140,12 +144,13 @@ impl<D: Destination> Comparison<'_, D> {
     fn other_data(&self, key: &str) -> anyhow::Error {
         let Source { choice, noun, .. } = self.source;
         let remedy = if choice.partition.is_some() { "delete the partition" } else { "drop or empty it" };
-        anyhow!(
+        let text = format!(
             "{} has other data than the backup, such as the {noun} {key:?}: {remedy}, add only what it lacks with \
              --missing, or {}",
             choice.name,
             other_name(choice.saved)
-        )
+        );
+        OtherData(text).into()
     }
 }
 

@@ -160,6 +160,11 @@ impl List {
         &self.seal.origin
     }
 
+    /// Whether no row is missing.
+    pub(super) fn is_empty(&self) -> bool {
+        self.seal.bytes == 0
+    }
+
     pub(super) fn is_sealed(&self) -> bool {
         self.state == State::Sealed
     }

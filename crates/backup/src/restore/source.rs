@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 
 use super::list::Origin;
 use super::partition::may_hold;
-use super::select::Choice;
+use crate::catalog::select::Choice;
 use crate::catalog::{Catalog, Part};
 use crate::kind::Row;
 use crate::manifest::{Plan, plan_name};

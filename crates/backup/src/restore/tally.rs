@@ -16,6 +16,9 @@ pub(super) struct Tally {
     pub(super) changed: u64,
     /// Damaged, but not known to be lost. They are never written.
     pub(super) unreadable: u64,
+    /// The data nodes found them invalid.
+    #[serde(default)]
+    pub(super) refused: u64,
 }
 
 impl Tally {
@@ -26,6 +29,7 @@ impl Tally {
             (self.replaced, format!("; {}", counted(self.replaced, &format!("replaced lost {noun}")))),
             (self.changed, format!("; {} changed meanwhile", self.changed)),
             (self.unreadable, format!("; {} unreadable", self.unreadable)),
+            (self.refused, format!("; {} refused", self.refused)),
         ];
         remarks.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect()
     }
@@ -38,5 +42,6 @@ impl std::ops::AddAssign for Tally {
         self.present += other.present;
         self.changed += other.changed;
         self.unreadable += other.unreadable;
+        self.refused += other.refused;
     }
 }

@@ -1,17 +1,18 @@
 //! Checks whether the cluster can take a collection of a backup, and creates that collection.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::unstable::{Labelled, broken_rule};
 use ruvector_cluster_protocol::wire::{
     CollectionRecord, CollectionState, CreateCollectionRequest, DEFAULT_COLLECTION, Intent, Node,
 };
 use serde_json::{Value, json};
 
-use super::select::Choice;
+use super::obstacles::Obstacles;
+use crate::catalog::select::Choice;
 use crate::cluster::{Cluster, OtherKind};
 use crate::kind::Layout;
 use crate::manifest::Saved;
@@ -33,31 +34,43 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// Fails if the cluster can't take the rows of `choice` under its name. Changes nothing.
-    pub(super) async fn choose(cluster: &Cluster, choice: &Choice<'_>) -> anyhow::Result<Self> {
+    /// Returns `None`, and adds the causes to `obstacles`, if the cluster can't take the rows of `choice`. Changes nothing.
+    pub(super) async fn choose(
+        cluster: &Cluster,
+        choice: &Choice<'_>,
+        obstacles: &mut Obstacles,
+    ) -> anyhow::Result<Option<Self>> {
         let (saved, name) = (choice.saved, choice.name.as_str());
         let Some(record) = cluster.find(name).map(|existing| &existing.record) else {
-            ensure!(
-                name != DEFAULT_COLLECTION,
-                "no data node holds `default`: start them with {}, or {}",
-                saved.layout.flags(),
-                other_name(saved)
-            );
-            check_nodes(cluster, saved).await?;
-            let mut request = plan_creation(saved, name, &cluster.nodes)?;
-            if choice.partition.is_some() && name != saved.collection.name {
-                // A copy of one partition would leave all other shards empty.
-                request.num_shards = Some(1);
+            let fits = obstacles.check(check_nodes(cluster, saved).await)?;
+            if name == DEFAULT_COLLECTION {
+                let (flags, remedy) = (saved.layout.flags(), other_name(saved));
+                obstacles.add(format!("no data node holds `default`: start them with {flags}, or {remedy}"));
+                return Ok(None);
             }
-            return Ok(Self::New(Box::new(request)));
+            let request = obstacles.check(plan_creation(saved, name, &cluster.nodes))?;
+            return Ok(fits.and(request).map(|mut request| {
+                if choice.partition.is_some() && name != saved.collection.name {
+                    // A copy of one partition would leave all other shards empty.
+                    request.num_shards = Some(1);
+                }
+                Self::New(Box::new(request))
+            }));
         };
-        ensure!(
-            record.name == name,
-            "{name} is an alias of {}: remove it, or {}",
-            record.name,
-            other_name(saved)
-        );
-        check_separator(record, choice)?;
+        if record.name != name {
+            obstacles.add(format!(
+                "{name} is an alias of {}: remove it, or {}",
+                record.name,
+                other_name(saved)
+            ));
+            return Ok(None);
+        }
+        let fits = obstacles.check(check_separator(record, choice))?;
+        Ok(fits.and(obstacles.check(Self::existing(cluster, record, saved).await)?))
+    }
+
+    async fn existing(cluster: &Cluster, record: &CollectionRecord, saved: &Saved) -> anyhow::Result<Self> {
+        let name = &record.name;
         if record.state == CollectionState::Creating {
             require_creation(cluster, record).await?;
         }
@@ -157,24 +170,26 @@ fn other_layout(layout: &Layout, saved: &Saved) -> String {
     )
 }
 
-/// Returns the `aliases` that the collection `name` lacks. Fails if another one has any, since a restore never takes a name away.
+/// Returns the `aliases` that the collection `name` lacks. It is an obstacle if another one has any, since
+/// a restore never takes a name away.
 pub(super) fn missing_aliases(
     cluster: &Cluster,
     name: &str,
     aliases: &[String],
-) -> anyhow::Result<Vec<String>> {
+    obstacles: &mut Obstacles,
+) -> Vec<String> {
     let mut missing = Vec::new();
     for alias in aliases {
         match cluster.find(alias).map(|owner| &owner.record.name) {
             None => missing.push(alias.clone()),
             Some(owner) if owner == name => {}
-            Some(owner) => bail!(
+            Some(owner) => obstacles.add(format!(
                 "{alias} is an alias of {name} in the backup, but refers to {owner} in the cluster: free that name, or \
                  restore {name} without its aliases with `--collection {name} --as {name}`"
-            ),
+            )),
         }
     }
-    Ok(missing)
+    missing
 }
 
 /// Describes each setting of `present` that is not as in `saved`. Compares only the config fields that both have.
@@ -259,12 +274,10 @@ fn plan_creation(saved: &Saved, name: &str, nodes: &[Node]) -> anyhow::Result<Cr
 
 /// Predicts the check that the control nodes make when they create a collection.
 fn is_eligible(node: &Node, CollectionRecord { placement, .. }: &CollectionRecord) -> bool {
-    let has = |(label, values): (&String, &BTreeSet<String>)| {
-        node.labels.get(label).is_some_and(|value| values.contains(value))
-    };
+    let labelled = Labelled { labels: &node.labels, zone: node.zone.as_ref(), rack: node.rack.as_ref() };
     let keeps_copies =
         node.capacity.0 > 0 && matches!(node.intent, Intent::Schedulable | Intent::Maintenance);
-    keeps_copies && placement.require.iter().all(has) && !placement.exclude.iter().any(has)
+    keeps_copies && broken_rule(&placement.require, &placement.exclude, labelled).is_none()
 }
 
 #[cfg(test)]
@@ -273,7 +286,7 @@ mod tests {
     use crate::catalog::tests::error_of;
 
     #[test]
-    fn new_collection_has_no_more_copies_than_eligible_nodes() {
+    fn new_collection_has_no_more_copies_than_nodes_that_match_by_label_zone_or_rack() {
         let node = |labels: Value| -> Node {
             let fields = json!({
                 "id": "d", "addr": "d:1", "store_id": "s", "labels": labels, "capacity": 1, "status": "alive",
@@ -291,6 +304,14 @@ mod tests {
         assert_eq!((request.replication_factor, request.min_in_sync), (Some(1), Some(1)));
         assert_eq!(request.placement, saved.collection.placement);
         assert!(error_of(plan_creation(&saved, "docs", &nodes[..2])).contains("label the nodes"));
+
+        let mut nodes = [json!({}), json!({}), json!({}), json!({"zone": "us"})].map(node);
+        nodes.iter_mut().for_each(|node| node.zone = Some("eu".to_owned()));
+        nodes[0].rack = Some("r1".to_owned());
+        saved.collection.placement =
+            serde_json::from_value(json!({"require": {"zone": ["eu"]}, "exclude": {"rack": ["r1"]}}))
+                .unwrap();
+        assert_eq!(plan_creation(&saved, "docs", &nodes).unwrap().replication_factor, Some(2));
     }
 
     #[test]

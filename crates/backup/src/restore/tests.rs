@@ -15,6 +15,7 @@ use super::source::{BATCH_ROWS, batches};
 use super::write::write_rows;
 use super::*;
 use crate::catalog::tests::{PACE, catalog_of, error_of, rows, write_backup};
+use crate::client::RequestError;
 use crate::kind::Row;
 
 #[derive(Default)]
@@ -22,6 +23,8 @@ struct Memory {
     rows: RefCell<BTreeMap<Key, RowState>>,
     /// A write with this key fails.
     failing: Cell<Option<&'static str>>,
+    /// A write with one of these keys is refused as invalid.
+    invalid: Vec<&'static str>,
 }
 
 impl Memory {
@@ -46,6 +49,11 @@ impl Destination for Memory {
 
     async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>> {
         ensure!(rows.iter().all(|row| Some(&*row.key) != self.failing.get()), "unavailable");
+        if rows.iter().any(|row| self.invalid.iter().any(|key| **key == *row.key)) {
+            let (status, detail) =
+                (http::StatusCode::UNPROCESSABLE_ENTITY, "empty; nothing was written".to_owned());
+            return Err(RequestError::Rejected { status, detail }.into());
+        }
         let mut skipped = Vec::new();
         for MissingRow { key, value, lost_at } in rows {
             if self.get(&key) == lost_at.map_or(RowState::Absent, |stamp| RowState::Lost { stamp }) {
@@ -220,4 +228,14 @@ fn batch_is_bounded_by_count_and_bytes() {
     let large = Row { key: "k".to_owned(), value: vec![0; 1 << 20].into() };
     assert_eq!(sizes(&[large.clone(), large.clone(), large]), [2, 1]);
     assert!(sizes(&[]).is_empty());
+}
+
+#[tokio::test]
+async fn invalid_rows_are_left_out_and_stop_no_other() {
+    let (_dir, catalog) = backup_of(&[rows(0..BATCH_ROWS + 1)]).await;
+    let source = source_of(&catalog).await;
+    let memory = Memory { invalid: vec!["k0", "k7", "k8", "k1000"], ..Memory::default() };
+    let tally = write_rows(&source, &memory, None).await.unwrap();
+    assert_eq!(tally, Tally { restored: 997, refused: 4, ..Tally::default() });
+    assert_eq!((memory.rows.borrow().len(), memory.get("k7")), (997, RowState::Absent));
 }

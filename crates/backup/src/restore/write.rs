@@ -7,12 +7,12 @@ use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_server::raw::{Key, MissingRow, RowState, digest_of};
 
-use super::destination::Destination;
+use super::destination::{Destination, is_invalid};
 use super::list::{List, Marks, Missing};
 use super::source::{Source, batches, bytes_of};
 use super::tally::Tally;
 use crate::kind::Row;
-use crate::progress::Progress;
+use crate::progress::{Progress, print_line};
 
 /// The requests in flight for each part. The nodes parse one while they replicate and sync the other.
 const BATCHES_IN_FLIGHT: usize = 2;
@@ -66,11 +66,12 @@ impl<'a, D: Destination> Writer<'a, D> {
         self.source.limiter.take(part.bytes().saturating_sub(bytes_of(rest))).await;
         // The results come in order, so a mark covers only rows whose requests have ended.
         let mut results = stream::iter(batches(rest))
-            .map(|batch| self.write_batch(batch, &missing))
+            .map(|batch| self.write_valid(batch, &missing))
             .buffered(BATCHES_IN_FLIGHT);
         while let Some(tally) = results.try_next().await? {
-            mark.handled += tally.restored + tally.changed + tally.unreadable;
-            mark.unreadable += tally.unreadable;
+            // A resume does not send a refused row again, but must still end with the advice to repeat the command.
+            mark.handled += tally.restored + tally.changed + tally.unreadable + tally.refused;
+            mark.unreadable += tally.unreadable + tally.refused;
             self.marks.set(missing.part, mark)?;
             *self.tally.borrow_mut() += tally;
             self.progress.borrow_mut().advance(tally.restored as usize, None);
@@ -78,8 +79,29 @@ impl<'a, D: Destination> Writer<'a, D> {
         Ok(())
     }
 
-    async fn write_batch(&self, batch: &[Row], missing: &Missing) -> anyhow::Result<Tally> {
+    /// One invalid row refuses a whole request. Such a request is halved until the row is alone, which is then reported.
+    async fn write_valid(&self, batch: &[Row], missing: &Missing) -> anyhow::Result<Tally> {
         self.source.limiter.take(bytes_of(batch)).await;
+        let (mut pending, mut tally) = (vec![batch], Tally::default());
+        while let Some(rows) = pending.pop() {
+            match (self.write_batch(rows, missing).await, rows) {
+                (Ok(written), _) => tally += written,
+                (Err(error), _) if !is_invalid(&error) => return Err(error),
+                (Err(error), [Row { key, .. }]) => {
+                    let (name, noun) = (&self.source.choice.name, self.source.noun);
+                    print_line(&format!("warning: {name}: left out the {noun} {key:?}: {error}"));
+                    tally.refused += 1;
+                }
+                (Err(_), _) => {
+                    let (first, second) = rows.split_at(rows.len() / 2);
+                    pending.extend([second, first]);
+                }
+            }
+        }
+        Ok(tally)
+    }
+
+    async fn write_batch(&self, batch: &[Row], missing: &Missing) -> anyhow::Result<Tally> {
         let conditional = |Row { key, value }: &Row| MissingRow {
             key: key.as_str().into(),
             value: value.clone(),

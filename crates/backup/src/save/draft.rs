@@ -7,9 +7,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_server::raw::Piece;
 use serde::de::IgnoredAny;
 
-use super::OnLost;
 use super::ledger::Ledger;
 use super::removal::{delete, list_segments, remove_collection};
+use super::{OnLost, now};
 use crate::folder::Folder;
 use crate::manifest::{Plan, Segment, Totals, content_name, decode, encode, plan_name};
 use crate::progress::{Progress, print_line};
@@ -87,7 +87,11 @@ impl<'a> Draft<'a> {
 
     async fn inspect(&self, file: &str) -> anyhow::Result<Option<(Segment, Index)>> {
         let path = self.folder.path(file);
-        if let Some((bytes, trailer)) = self.read_trailer(&path).await?
+        let found = match self.read_trailer(&path).await {
+            Err(error) if error.downcast_ref().is_some_and(StoreError::is_refusal) => None,
+            found => found?,
+        };
+        if let Some((bytes, trailer)) = found
             && let Some(index) = Index::of_trailer(&trailer)
         {
             let segment = index.describe(file.to_owned(), bytes, &trailer);
@@ -112,7 +116,8 @@ impl<'a> Draft<'a> {
     /// Writes the content, unless another run was faster. Then deletes the segments that the content does not list.
     pub(super) async fn complete(&self, ledger: Ledger) -> anyhow::Result<Totals> {
         let (store, folder, saved) = (self.store, self.folder, &self.plan.saved);
-        let own = ledger.into_content(saved.token.clone()).context("a piece is unfinished")?;
+        let mut own = ledger.into_content(saved.token.clone()).context("a piece is unfinished")?;
+        own.totals.ended_at = Some(now());
         let mut files = BTreeSet::from_iter(list_segments(store, folder, saved).await?);
         if !self.has_plan().await? {
             delete(store, folder, files).await?;

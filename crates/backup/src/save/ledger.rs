@@ -47,7 +47,7 @@ impl Ledger {
         for Part { piece, next, .. } in index.parts {
             self.positions[piece] = if next.is_some() { Position::At(next) } else { Position::End };
         }
-        self.totals += Totals { rows: segment.rows, bytes: segment.bytes, lost: index.lost };
+        self.totals += Totals { rows: segment.rows, bytes: segment.bytes, lost: index.lost, ended_at: None };
         self.segments.push(segment);
     }
 

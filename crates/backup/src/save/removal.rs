@@ -1,7 +1,11 @@
 //! Deletes the files of backups. A manifest outlasts the files that it identifies, so the next run finishes an interrupted removal.
 
+use anyhow::ensure;
+use ruvector_cluster_protocol::ids::CollectionId;
+use serde::de::IgnoredAny;
+
 use crate::folder::Folder;
-use crate::manifest::{SNAPSHOT, SNAPSHOT_SUM, Saved, content_name, plan_name};
+use crate::manifest::{Plan, SNAPSHOT, SNAPSHOT_SUM, Saved, content_name, encode, plan_name};
 use crate::store::{Store, StoreError};
 
 /// Returns the segments that have the token of a collection's plan, in the order of their numbers.
@@ -27,6 +31,18 @@ pub(super) async fn remove_collection(
     delete(store, folder, [content_name(saved.collection.id)]).await?;
     delete(store, folder, list_segments(store, folder, saved).await?).await?;
     delete(store, folder, [plan_name(saved.collection.id)]).await
+}
+
+/// Takes an unsaved collection out of a backup, which can then become complete without it.
+pub(super) async fn leave_out(store: &Store, folder: &mut Folder, id: CollectionId) -> anyhow::Result<()> {
+    ensure!(store.size(&folder.path(&content_name(id))).await?.is_none(), "another backup has saved it");
+    if store.size(&folder.path(&plan_name(id))).await?.is_some() {
+        let plan: Plan<IgnoredAny> = folder.read(store, &plan_name(id)).await?;
+        remove_collection(store, folder, &plan.saved).await?;
+    }
+    folder.entries.retain(|entry| entry.saved.collection.id != id);
+    folder.header.collections.retain(|record| record.id != id);
+    Ok(store.put(&folder.path(folder.form.header_name()), encode(&folder.header)?).await?)
 }
 
 /// Removes a folder's snapshot and header, unless it still has the manifest of a collection.

@@ -11,12 +11,15 @@ use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::draft::{Draft, Pieces};
+use super::removal::leave_out;
 use super::transfer::Transfer;
 use super::{BRIEF_WAIT, OnLost};
+use crate::catalog::history::names_of;
+use crate::catalog::retention::Standing;
 use crate::client::{Client, RequestError};
 use crate::cluster::Cluster;
 use crate::folder::{Entry, Folder};
-use crate::manifest::{Plan, Saved, Totals, new_token};
+use crate::manifest::{Header, Plan, Saved, Totals, new_token};
 use crate::pace::Pace;
 use crate::progress::{Progress, counted, print_line};
 use crate::source::{Source, lineages_of, live_primary, pieces_of, serves_pieces};
@@ -26,6 +29,15 @@ use crate::store::{Store, StoreError};
 const MAX_MAP_AGE: Duration = Duration::from_secs(30);
 /// How many failed collections the final error names.
 const NAMED_FAILURES: usize = 10;
+
+/// What became of a collection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Complete,
+    Failed,
+    /// It was dropped, and its folder no longer lists it.
+    LeftOut,
+}
 
 pub(super) struct Run {
     pub(super) cluster: Cluster,
@@ -42,6 +54,8 @@ pub(super) struct Run {
     is_cut_off: bool,
     /// False once the control nodes have proved too old to record backups.
     can_report: bool,
+    /// The values of `--collection`.
+    requested: Vec<String>,
     complete: Vec<Totals>,
     failed: Vec<String>,
 }
@@ -52,6 +66,7 @@ impl Run {
         store: Store,
         pace: Pace,
         on_lost: OnLost,
+        header: &Header,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             transfer: Transfer { pace, limiter: pace.limiter(), on_lost, noun: cluster.kind.noun() },
@@ -61,6 +76,7 @@ impl Run {
             has_waited: false,
             is_cut_off: false,
             can_report: true,
+            requested: header.requested.clone(),
             complete: Vec::new(),
             failed: Vec::new(),
             cluster,
@@ -74,6 +90,26 @@ impl Run {
         now.is_some_and(|now| now.record.is_none_or(|now| now.created == record.created))
     }
 
+    /// Returns the standing of a collection that the run has not saved.
+    pub(super) fn standing(&self, record: &CollectionRecord) -> Standing {
+        let now = self.map.collection_by_id(record.id);
+        if self.exists(record) {
+            Standing::Present
+        } else if now.and_then(|now| now.record).is_some_and(|now| now.created == record.created) {
+            Standing::Gone
+        } else {
+            Standing::Purged
+        }
+    }
+
+    /// Whether a collection is dropped, and a backup is whole without it. If another has one of its names, the rows have moved.
+    fn is_dispensable(&self, record: &CollectionRecord) -> bool {
+        let is_needed = |name: &String| self.map.collection(name).is_some();
+        !self.exists(record)
+            && !names_of(record).any(is_needed)
+            && !self.requested.iter().any(|name| record.has_name(name))
+    }
+
     /// Puts small collections first, so that one which takes days doesn't delay the others.
     pub(super) fn in_order(&self, records: &[CollectionRecord]) -> Vec<CollectionRecord> {
         let mut records = records.to_vec();
@@ -81,13 +117,13 @@ impl Run {
         records
     }
 
-    /// Starts or resumes the backup of a collection in `folder`, and returns whether it is complete. Fails only if the store
-    /// does, since no other collection could then be saved either.
+    /// Starts or resumes the backup of a collection in `folder`. Fails only if the store does, since no other collection could
+    /// then be saved either.
     pub(super) async fn save(
         &mut self,
         folder: &mut Folder,
         record: &CollectionRecord,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<Outcome> {
         self.refresh_map().await;
         let name = &record.name;
         match self.try_save(folder, record).await {
@@ -95,18 +131,28 @@ impl Run {
                 folder.entries.retain(|entry| entry.saved.collection.id != record.id);
                 folder.entries.push(Entry { saved, totals: Some(totals) });
                 self.count(record, folder.header.began_at, totals).await;
-                Ok(true)
+                Ok(Outcome::Complete)
             }
             Err(error) if error.is::<StoreError>() => {
                 Err(error.context(format!("stopped in {name}, where the same command resumes")))
             }
-            Err(error) => {
-                if has_given_up(&error) {
-                    (self.has_waited, self.map_due) = (true, Instant::now());
+            Err(mut error) => {
+                // The cause may be a drop, or a failover.
+                self.map_due = Instant::now();
+                self.refresh_map().await;
+                if self.is_dispensable(record) {
+                    let Err(cause) = leave_out(&self.store, folder, record.id).await else {
+                        print_line(&format!(
+                            "warning: {name} is left out, since it was dropped before it was saved"
+                        ));
+                        return Ok(Outcome::LeftOut);
+                    };
+                    error = cause.context("it was dropped, but cannot be left out");
                 }
+                self.has_waited |= has_given_up(&error);
                 print_line(&format!("error: {name}: {error:#}"));
                 self.failed.push(name.clone());
-                Ok(false)
+                Ok(Outcome::Failed)
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Runs `backup --keep`: the target has a folder for each backup.
+//! Runs `backup` on a series: the target has a folder for each backup. Without `--keep`, no backup is removed.
 //!
 //! A run resumes each collection whose newest backup is unfinished, and saves the others into a new folder. It neither counts
 //! nor deletes the backups of other clusters, or those whose manifests it can't read.
@@ -9,14 +9,16 @@ use std::num::NonZeroUsize;
 use anyhow::{Context, ensure};
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 
-use super::removal::{remove_collection, remove_if_empty};
-use super::retention::{Standing, State, far_larger, plan_removal};
-use super::run::Run;
+use super::removal::{leave_out, remove_collection, remove_if_empty};
+use super::run::{Outcome, Run};
 use super::snapshot;
+use crate::catalog::history::{backups_of, before_losses, gained_aliases, has_same_names, share_a_name};
+use crate::catalog::identity;
+use crate::catalog::retention::{Limits, Removal, Standing, plan_removal};
 use crate::folder::{Entry, Folder, Form, Scan};
 use crate::manifest::{Header, RUN, Totals, content_name, encode};
 use crate::progress::{counted, print_line};
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 /// A run that only resumes adds a folder if the newest is older than this, so a broken collection never ages the snapshot.
 const MAX_SNAPSHOT_AGE_MS: u64 = 3_600_000;
@@ -26,6 +28,11 @@ pub(super) struct Series {
     store: Store,
     /// Oldest first.
     folders: Vec<Folder>,
+    limits: Limits,
+    /// The ids of the backups whose headers can't be read.
+    unreadable: Vec<String>,
+    /// The first delete that the store has refused. It concerns only that backup, so the others are still removed.
+    refusal: Option<StoreError>,
 }
 
 /// What a run does about a collection.
@@ -40,14 +47,14 @@ pub(super) enum Step {
 
 pub(super) async fn back_up(
     mut run: Run,
-    scan: Scan,
+    mut series: Series,
     header: Header,
-    keep: NonZeroUsize,
+    keep: Option<NonZeroUsize>,
     skip_recent_ms: Option<u64>,
 ) -> anyhow::Result<()> {
-    let mut series = Series::open(run.store.clone(), scan, &header.cluster_id)?;
     // This comes first, since the leftovers may be what has filled the disk. A failure must not prevent the backup.
-    let mut pruned = series.remove_leftovers(|record| run.exists(record)).await;
+    let mut pruned =
+        if keep.is_some() { series.remove_leftovers(|record| run.exists(record)).await } else { Ok(()) };
     let records = run.in_order(&header.collections);
     let steps: Vec<Step> =
         records.iter().map(|record| series.step(record, header.began_at, skip_recent_ms)).collect();
@@ -55,31 +62,46 @@ pub(super) async fn back_up(
     let is_due =
         series.folders.last().is_none_or(|newest| age_ms(newest, header.began_at) > MAX_SNAPSHOT_AGE_MS);
     let caveat = series.describe_resumed(&steps);
-    if steps.is_empty() || steps.contains(&Step::Start) || (is_due && !is_idle) {
+    if steps.is_empty() || steps.contains(&Step::Start) || (is_due && !is_idle) || !series.has_listed(&header)
+    {
+        let reused = records.iter().zip(&steps).filter(|(_, step)| **step != Step::Start);
+        let reused = Some(reused.map(|(record, _)| record.id).collect());
+        let before_losses = before_losses(&series.history(), &series.unreadable);
+        let header = Header { reused, before_losses, ..header.clone() };
         let folder = Folder::new(format!("{}/", header.id), header, Form::Series);
         write_header(&run.store, &folder).await?;
         series.folders.push(folder);
     }
     let newest = series.folders.len() - 1;
-    snapshot::save(&run.cluster.control, &run.store, &mut series.folders[newest]).await?;
+    snapshot::save(&run.cluster, &run.store, &mut series.folders[newest]).await?;
     for (record, step) in records.iter().zip(steps) {
-        let folder = match step {
-            Step::Start => &mut series.folders[newest],
-            Step::Resume(position) => &mut series.folders[position],
+        let position = match step {
+            Step::Start => newest,
+            Step::Resume(position) => position,
             Step::Skip(began_at, totals) => {
                 print_line(&format!("{}: skipped, since its last backup began at {began_at}", record.name));
                 run.report(record, began_at, totals).await;
                 continue;
             }
         };
-        let is_complete = run.save(folder, record).await?;
+        let outcome = run.save(&mut series.folders[position], record).await?;
         // In a bucket, a concurrent run may have removed the folder while that was still empty.
-        write_header(&run.store, folder).await?;
-        if is_complete && pruned.is_ok() {
-            pruned = series.prune(record, Standing::Saved { keep }).await;
+        write_header(&run.store, &series.folders[position]).await?;
+        match (outcome, keep) {
+            // A restore goes by the newest header.
+            (Outcome::LeftOut, _) if position != newest => {
+                leave_out(&run.store, &mut series.folders[newest], record.id).await?;
+            }
+            (Outcome::Complete, Some(keep)) if pruned.is_ok() => {
+                pruned = series.prune(record, Standing::Saved { keep }).await;
+            }
+            _ => {}
         }
     }
-    let pruned = pruned.and(series.remove_empty_folders().await).context("cannot remove old backups");
+    if keep.is_some() && pruned.is_ok() {
+        pruned = series.remove_the_rest(&run, &header).await;
+    }
+    let pruned = pruned.context("cannot remove old backups");
     series.note_dropped(|record| run.exists(record));
     let summary = run.summary();
     if let (Err(_), Err(error)) = (&summary, &pruned) {
@@ -113,25 +135,34 @@ impl Series {
         folders.retain(|folder| folder.form == Form::Series && folder.header.cluster_id == cluster_id);
         for error in folders.iter().flat_map(|folder| &folder.damaged).map(|(_, error)| error).chain(&errors)
         {
-            print_line(&format!("warning: --keep ignores a backup: {error:#}"));
+            print_line(&format!("warning: this run ignores a backup: {error:#}"));
         }
-        Ok(Self { store, folders })
+        Ok(Self { store, folders, limits: Limits::default(), unreadable: Vec::new(), refusal: None })
     }
 
-    /// Returns a collection's backups with the positions of their folders, oldest first.
-    fn backups_of(&self, record: &CollectionRecord) -> Vec<(usize, Entry)> {
-        let is_same = |other: &CollectionRecord| (other.id, other.created) == (record.id, record.created);
-        let entry =
-            |folder: &Folder| folder.entries.iter().find(|entry| is_same(&entry.saved.collection)).cloned();
-        self.folders
-            .iter()
-            .enumerate()
-            .filter_map(|(position, folder)| Some((position, entry(folder)?)))
-            .collect()
+    pub(super) fn with(self, limits: Limits, unreadable: Vec<String>) -> Self {
+        Self { limits, unreadable, ..self }
+    }
+
+    fn history(&self) -> Vec<&Folder> {
+        self.folders.iter().collect()
+    }
+
+    /// Whether the last run with the same `--collection` options has listed the same collections, with the same aliases.
+    fn has_listed(&self, header: &Header) -> bool {
+        let last = self.folders.iter().rfind(|folder| folder.header.requested == header.requested);
+        last.map(|last| &last.header.collections).is_some_and(|listed| {
+            listed.len() == header.collections.len()
+                && listed.iter().zip(&header.collections).all(|(old, new)| has_same_names(old, new))
+        })
     }
 
     pub(super) fn step(&self, record: &CollectionRecord, now: Time, skip_recent_ms: Option<u64>) -> Step {
-        let Some((position, newest)) = self.backups_of(record).pop() else { return Step::Start };
+        let newest = backups_of(&self.history(), record).pop();
+        let Some((position, newest)) = newest.filter(|(_, entry)| gained_aliases(record, entry).is_empty())
+        else {
+            return Step::Start;
+        };
         let Some(totals) = newest.totals else { return Step::Resume(position) };
         let folder = &self.folders[position];
         let is_recent = age_ms(folder, now) < skip_recent_ms.unwrap_or(0);
@@ -144,8 +175,11 @@ impl Series {
             Step::Resume(position) => Some(self.folders[*position].header.began_at),
             Step::Start | Step::Skip(..) => None,
         };
-        let describe =
-            |time| format!("; what was resumed is as of {time}: run the command again for later writes");
+        let describe = |time| {
+            format!(
+                "; what was resumed began at {time}, and may lack later writes: run the command again for those"
+            )
+        };
         steps.iter().filter_map(began_at).min().map(describe).unwrap_or_default()
     }
 
@@ -154,9 +188,9 @@ impl Series {
         let entries = self.folders.iter().flat_map(|folder| &folder.entries);
         let dropped = entries.filter(|entry| !exists(&entry.saved.collection));
         let sizes: Vec<u64> = dropped.filter_map(|entry| Some(entry.totals?.bytes)).collect();
-        if !sizes.is_empty() {
+        if !sizes.is_empty() && self.limits.purged_ms.is_none() {
             print_line(&format!(
-                "note: --keep never removes the backups of dropped collections ({}, {:.1} MB): see `backups list`",
+                "note: the backups of dropped collections stay ({}, {:.1} MB): see `backups list`, and --keep-purged",
                 counted(sizes.len() as u64, "backup"),
                 sizes.iter().sum::<u64>() as f64 / 1e6
             ));
@@ -171,11 +205,30 @@ impl Series {
         let unfinished =
             self.folders.iter().flat_map(|folder| &folder.entries).filter(|entry| entry.totals.is_none());
         let records = unfinished.map(|entry| entry.saved.collection.clone());
-        let records: BTreeMap<_, _> = records.map(|record| ((record.id, record.created), record)).collect();
+        let records: BTreeMap<_, _> = records.map(|record| (identity(&record), record)).collect();
         for record in records.values() {
             self.prune(record, if exists(record) { Standing::Present } else { Standing::Gone }).await?;
         }
         self.remove_empty_folders().await
+    }
+
+    /// Ends a run. With `--collection`, `--keep-purged` applies only to the predecessors of those collections.
+    async fn remove_the_rest(&mut self, run: &Run, header: &Header) -> anyhow::Result<()> {
+        let is_covered = |record: &&CollectionRecord| {
+            self.limits.purged_ms.is_some()
+                && matches!(run.standing(record), Standing::Purged)
+                && (header.requested.is_empty()
+                    || header.collections.iter().any(|new| share_a_name(record, new)))
+        };
+        let saved =
+            self.folders.iter().flat_map(|folder| &folder.entries).map(|entry| &entry.saved.collection);
+        let purged: BTreeMap<_, _> =
+            saved.filter(is_covered).map(|record| (identity(record), record.clone())).collect();
+        for record in purged.values() {
+            self.prune(record, Standing::Purged).await?;
+        }
+        self.remove_empty_folders().await?;
+        self.refusal.take().map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 
     pub(super) async fn prune(
@@ -183,30 +236,47 @@ impl Series {
         record: &CollectionRecord,
         standing: Standing,
     ) -> anyhow::Result<()> {
-        let backups = self.backups_of(record);
-        let states: Vec<State> = backups.iter().map(|(_, entry)| State::of(entry.totals)).collect();
-        let rows: Vec<u64> = backups.iter().map(|(_, entry)| entry.totals.unwrap_or_default().rows).collect();
-        let mut expired = plan_removal(&states, standing);
-        if let Some(spared) = far_larger(&rows, &expired) {
-            expired.retain(|at| *at != spared);
-            let (name, id) = (&record.name, &self.folders[backups[spared].0].header.id);
+        let Removal { removed, spared } = plan_removal(&self.history(), record, standing, &self.limits);
+        let name = &record.name;
+        if let Some(newest) = spared.last() {
+            let id = &self.folders[*newest].header.id;
             print_line(&format!(
-                "warning: --keep spares the backup {id} of {name}, which is far larger than the newer ones: if data is missing, \
-                 restore it with `--backup {id}`"
+                "warning: --keep spares {} of {name} from before a large loss: if data is missing, restore the latest with \
+                 `--backup {id}`; --keep-spared limits their age",
+                counted(spared.len() as u64, "backup")
             ));
         }
-        for (position, Entry { saved, totals }) in expired.into_iter().map(|at| &backups[at]) {
-            let folder = &mut self.folders[*position];
+        for position in removed {
+            let folder = &self.folders[position];
+            let Some(at) = folder.entries.iter().position(|entry| entry.saved.collection.id == record.id)
+            else {
+                continue;
+            };
+            let Entry { saved, totals } = &folder.entries[at];
             // In a bucket, a concurrent run may have completed it since the scan.
             if totals.is_none() && self.store.size(&folder.path(&content_name(record.id))).await?.is_some() {
                 continue;
             }
-            remove_collection(&self.store, folder, saved).await?;
-            folder.entries.retain(|entry| entry.saved.collection.id != record.id);
             let what = if totals.is_some() { "backup" } else { "unfinished backup" };
-            print_line(&format!("{}: removed the {what} {}", record.name, folder.header.id));
+            let line = format!("{name}: removed the {what} {}", folder.header.id);
+            let result = remove_collection(&self.store, folder, saved).await;
+            if self.is_removed(result)? {
+                self.folders[position].entries.remove(at);
+                print_line(&line);
+            }
         }
         Ok(())
+    }
+
+    /// Records a refusal, and fails for any other error.
+    fn is_removed(&mut self, result: Result<(), StoreError>) -> Result<bool, StoreError> {
+        match result {
+            Err(error) if error.is_refusal() => {
+                self.refusal.get_or_insert(error);
+                Ok(false)
+            }
+            other => other.map(|()| true),
+        }
     }
 
     /// Spares the newest folder, the newest snapshot, and the newest list of all collections, which a restore goes by.
@@ -219,7 +289,8 @@ impl Series {
         ];
         for position in (0..self.folders.len()).rev().filter(|position| !spared.contains(&Some(*position))) {
             if self.folders[position].entries.is_empty() {
-                remove_if_empty(&self.store, &self.folders.remove(position)).await?;
+                let result = remove_if_empty(&self.store, &self.folders.remove(position)).await;
+                self.is_removed(result)?;
             }
         }
         Ok(())

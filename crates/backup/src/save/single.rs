@@ -7,7 +7,8 @@ use serde::Deserialize;
 use super::draft::is_intact;
 use super::removal::{delete, list_segments, remove_collection, remove_if_empty};
 use super::run::Run;
-use super::snapshot;
+use super::{now, snapshot};
+use crate::catalog::history::{has_same_names, share_a_name};
 use crate::folder::{Folder, Form, Scan};
 use crate::manifest::{COMPLETE, Header, Saved, UNFINISHED, content_name, encode};
 use crate::progress::{Progress, print_line};
@@ -22,7 +23,7 @@ const OLD_TEMPORARY_PREFIX: &str = ".vector-node-export-";
 pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow::Result<()> {
     let new_id = header.id.clone();
     let mut folder = open(&run.store, scan, header, |record| run.exists(record)).await?;
-    snapshot::save(&run.cluster.control, &run.store, &mut folder).await?;
+    snapshot::save(&run.cluster, &run.store, &mut folder).await?;
     for record in run.in_order(&folder.header.collections) {
         let entry = folder.entries.iter().find(|entry| entry.saved.collection.id == record.id);
         if let Some(totals) = entry.and_then(|entry| entry.totals) {
@@ -34,7 +35,7 @@ pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow:
     let summary = run.summary()?;
     complete(&run.store, &folder).await?;
     let Header { id, began_at, .. } = &folder.header;
-    let time = if *id == new_id { String::new() } else { format!(", as of {began_at}") };
+    let time = if *id == new_id { String::new() } else { format!(", as of {began_at} to {}", now()) };
     print_line(&format!("{} is complete: {summary}{time}", run.store));
     Ok(())
 }
@@ -49,14 +50,14 @@ pub(super) async fn open(
     ensure!(store.size(COMPLETE).await?.is_none(), IS_COMPLETE);
     ensure!(
         scan.folders.iter().all(|folder| folder.form == Form::Unfinished && folder.prefix.is_empty()),
-        "it has a series of backups: pass --keep, or choose a new directory"
+        "it belongs to a series of backups: pass the directory of the series, or choose a new one"
     );
     if let Some(error) = scan.errors.pop() {
         return Err(error.context(CANNOT_RESUME));
     }
     if let Some(folder) = scan.folders.pop() {
         check_same_request(&folder.header.cluster_id, &folder.header.requested, &header)?;
-        if let Some(resumed) = resume(store, folder, exists).await? {
+        if let Some(resumed) = resume(store, folder, &header, exists).await? {
             return Ok(resumed);
         }
     } else if scan.is_format_1 {
@@ -76,7 +77,11 @@ pub(super) async fn open(
 /// Marks the backup as complete. If a kill leaves both headers, readers ignore the unfinished one.
 pub(super) async fn complete(store: &Store, folder: &Folder) -> anyhow::Result<()> {
     store.put(COMPLETE, encode(&folder.header)?).await?;
-    Ok(store.delete(&[UNFINISHED.to_owned()]).await?)
+    match store.delete(&[UNFINISHED.to_owned()]).await {
+        Err(error) if error.is_refusal() => print_line(&format!("warning: {error}")),
+        deleted => deleted?,
+    }
+    Ok(())
 }
 
 /// Returns the name of anything in the target. Some S3 servers still list a directory whose files were deleted.
@@ -103,10 +108,12 @@ fn check_same_request(cluster_id: &str, requested: &[String], new: &Header) -> a
     Ok(())
 }
 
-/// Checks an unfinished backup and its files. If it can never be finished, removes it and returns `None`.
+/// Checks an unfinished backup and its files. If an unsaved collection was replaced, the backup continues with the collections of
+/// `new`. If none of its own is still useful then, removes it and returns `None`.
 async fn resume(
     store: &Store,
     mut folder: Folder,
+    new: &Header,
     exists: impl Fn(&CollectionRecord) -> bool,
 ) -> anyhow::Result<Option<Folder>> {
     if let Some((_, error)) = folder.damaged.pop() {
@@ -122,7 +129,9 @@ async fn resume(
     let is_saved = |id| entries.iter().any(|entry| entry.saved.collection.id == id && entry.totals.is_some());
     let gone = folder.header.collections.iter().filter(|record| !exists(record));
     let (saved, unsaved): (Vec<_>, Vec<_>) = gone.partition(|record| is_saved(record.id));
-    let Some(CollectionRecord { name, .. }) = unsaved.first() else {
+    let is_replaced =
+        |record: &&CollectionRecord| new.collections.iter().any(|other| share_a_name(record, other));
+    let Some(CollectionRecord { name, .. }) = unsaved.into_iter().find(is_replaced) else {
         return Ok(Some(Folder { entries, ..folder }));
     };
     if let Some(saved) = saved.first() {
@@ -132,13 +141,25 @@ async fn resume(
             saved.name
         );
     }
-    // Its aliases and its rows may have moved to a collection that this backup lacks.
-    print_line(&format!("warning: {name} was dropped before it was saved, so the backup starts again"));
-    for entry in &entries {
-        remove_collection(store, &folder, &entry.saved).await?;
+    // A collection that has received one of its names may have been half built when it was saved.
+    print_line(&format!(
+        "warning: {name} was replaced before it was saved, so the backup starts again for the collections that have changed"
+    ));
+    for entry in entries {
+        let old = &entry.saved.collection;
+        if exists(old) && new.collections.iter().any(|record| has_same_names(record, old)) {
+            folder.entries.push(entry);
+        } else {
+            remove_collection(store, &folder, &entry.saved).await?;
+        }
     }
-    remove_if_empty(store, &folder).await?;
-    Ok(None)
+    if folder.entries.is_empty() {
+        remove_if_empty(store, &folder).await?;
+        return Ok(None);
+    }
+    folder.header = Header { id: folder.header.id.clone(), began_at: folder.header.began_at, ..new.clone() };
+    store.put(UNFINISHED, encode(&folder.header)?).await?;
+    Ok(Some(folder))
 }
 
 async fn has_all_segments(store: &Store, folder: &Folder, saved: &Saved) -> anyhow::Result<bool> {

@@ -4,8 +4,9 @@ use anyhow::Context;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlError};
-use tokio::time::{Duration, sleep, timeout};
+use tokio::time::{Duration, Instant, sleep, timeout};
 
+use crate::cluster::Cluster;
 use crate::folder::Folder;
 use crate::manifest::{FileSum, SNAPSHOT, SNAPSHOT_SUM, encode};
 use crate::progress::print_line;
@@ -13,16 +14,16 @@ use crate::store::Store;
 
 /// A control node validates its whole state before the first byte.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
-/// Enough to outlast an election, or another client's download of a small state.
+/// Enough to outlast an election, or another client's download of a small state. An outage is awaited for `--retry-for`.
 const ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Does nothing if the folder already has one.
-pub(super) async fn save(control: &ControlClient, store: &Store, folder: &mut Folder) -> anyhow::Result<()> {
+pub(super) async fn save(cluster: &Cluster, store: &Store, folder: &mut Folder) -> anyhow::Result<()> {
     if folder.has_snapshot {
         return Ok(());
     }
-    let Some(mut bytes) = fetch(control).await else { return Ok(()) };
+    let Some(mut bytes) = fetch(&cluster.control, cluster.wait_limit).await else { return Ok(()) };
     let name = folder.path(SNAPSHOT);
     if store.is_directory() {
         store.put_private(&name, bytes.clone()).await?;
@@ -35,20 +36,24 @@ pub(super) async fn save(control: &ControlClient, store: &Store, folder: &mut Fo
     Ok(())
 }
 
-async fn fetch(control: &ControlClient) -> Option<Bytes> {
-    for attempt in 0..ATTEMPTS {
+async fn fetch(control: &ControlClient, wait_limit: Duration) -> Option<Bytes> {
+    let started = Instant::now();
+    for attempt in 0_usize.. {
         let error = match download(control, control.preferred() + attempt).await {
             Ok(bytes) => return Some(bytes),
             Err(error) => error,
         };
-        if matches!(error.downcast_ref().and_then(ControlError::status), Some(401 | 403)) {
+        let status = error.downcast_ref().and_then(ControlError::status);
+        if matches!(status, Some(401 | 403)) {
             print_line("note: the control plane's snapshot is left out, since it needs the role `admin`");
             break;
         }
-        if attempt + 1 < ATTEMPTS {
+        let is_outage = matches!(status, None | Some(502..=504));
+        if attempt + 1 < ATTEMPTS || (is_outage && started.elapsed() < wait_limit) {
             sleep(RETRY_DELAY).await;
         } else {
             print_line(&format!("warning: the control plane's snapshot is left out: {error:#}"));
+            break;
         }
     }
     None

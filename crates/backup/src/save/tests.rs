@@ -18,10 +18,11 @@ use tempfile::{TempDir, tempdir};
 
 use super::draft::{Draft, Pieces};
 use super::ledger::Ledger;
-use super::retention::Standing;
+use super::removal::leave_out;
 use super::series::{Series, Step};
 use super::transfer::Transfer;
 use super::{OnLost, single};
+use crate::catalog::retention::Standing;
 use crate::client::tests::client_of;
 use crate::folder::{Folder, Form, scan};
 use crate::kind::{Kind, Layout, Page, Row};
@@ -377,7 +378,7 @@ async fn target_in_use_is_refused() {
     fs::remove_file(dir.path().join(COMPLETE)).unwrap();
     fails_with(open(&store).await, "has other files");
     HEALTHY.add(&store, "c", 1).await;
-    fails_with(open(&store).await, "pass --keep");
+    fails_with(open(&store).await, "the directory of the series");
 }
 
 #[tokio::test]
@@ -420,4 +421,39 @@ async fn series_skips_a_recent_backup_and_resumes_an_unfinished_one() {
     // A dropped collection keeps only its complete backups.
     series(&store).await.remove_leftovers(|_| false).await.unwrap();
     assert!(matches!(step(101, Some(5_000)).await, Step::Skip(..)));
+}
+
+#[tokio::test]
+async fn series_saves_a_collection_again_once_it_gets_an_alias() {
+    let (_dir, store) = target();
+    let mut switched = record();
+    switched.aliases.push("live".to_owned());
+    for (sequence, node) in [(0, HEALTHY), (1, FAILING)] {
+        node.add(&store, "c", sequence).await;
+        assert_eq!(series(&store).await.step(&switched, time(101), Some(5_000)), Step::Start);
+    }
+}
+
+#[tokio::test]
+async fn finished_collection_is_kept_when_another_is_dropped_or_replaced() {
+    let listing = |other: &str| Header {
+        collections: vec![record(), crate::catalog::tests::record(other)],
+        ..header()
+    };
+    let (_dir, store) = target();
+    let open = async |new: Header| {
+        let exists = |record: &CollectionRecord| record.id != CollectionId(1);
+        single::open(&store, scan(&store).await.unwrap(), new, exists).await.unwrap()
+    };
+    let totals = HEALTHY.save(&store, &open(listing("1 v1 live")).await).await.unwrap();
+    assert!(totals.ended_at.is_some());
+    let folder = open(header()).await;
+    assert_eq!((&folder.header, folder.entries[0].totals), (&listing("1 v1 live"), Some(totals)));
+    let mut folder = open(listing("2 v2 live")).await;
+    assert_eq!((&folder.header, folder.entries[0].totals), (&listing("2 v2 live"), Some(totals)));
+
+    leave_out(&store, &mut folder, CollectionId(2)).await.unwrap();
+    single::complete(&store, &folder).await.unwrap();
+    assert!(scan(&store).await.unwrap().folders[0].damaged.is_empty());
+    assert_eq!(keys(&store).await.unwrap(), KEYS);
 }

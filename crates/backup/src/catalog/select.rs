@@ -3,6 +3,8 @@
 //! In a series, the rows of two collections may come from different backups, whose names and aliases disagree. So the headers
 //! alone say which collections exist and who has each alias, and the newest one counts. The rows then come from the newest
 //! complete backup of that same collection, and never from an earlier collection of the same name.
+//!
+//! Invariant: the chosen collections existed together, and had the chosen aliases then.
 
 use std::collections::BTreeSet;
 
@@ -10,126 +12,189 @@ use anyhow::{bail, ensure};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
+use super::history::{backups_of, gained_aliases, has_same_names, is_far_smaller, names_of, share_a_name};
+use super::{complete_in, identity};
 use crate::UsageError;
-use crate::catalog::{complete_in, identity};
 use crate::folder::Folder;
-use crate::manifest::{Saved, Totals};
+use crate::manifest::{Header, Other, Saved, Totals};
 
 #[derive(Default)]
-pub(super) struct Request<'a> {
+pub(crate) struct Request<'a> {
     /// The program that runs the command.
-    pub(super) program: &'a str,
-    pub(super) collections: &'a [String],
-    pub(super) new_name: Option<&'a str>,
-    pub(super) partition: Option<&'a str>,
+    pub(crate) program: &'a str,
+    pub(crate) collections: &'a [String],
+    pub(crate) new_name: Option<&'a str>,
+    pub(crate) partition: Option<&'a str>,
     /// Whether `--backup` has named the last backup. Only its own collections count then.
-    pub(super) is_pinned: bool,
+    pub(crate) is_pinned: bool,
     /// The cluster's collections, with `--missing`.
-    pub(super) serving: Option<Vec<&'a CollectionRecord>>,
+    pub(crate) serving: Option<Vec<&'a CollectionRecord>>,
+    /// The id of the newest backup whose header can't be read.
+    pub(crate) unreadable: Option<&'a str>,
 }
 
-pub(super) struct Selection<'a> {
-    pub(super) choices: Vec<Choice<'a>>,
-    pub(super) warnings: Vec<String>,
+#[derive(Default)]
+pub(crate) struct Selection<'a> {
+    pub(crate) choices: Vec<Choice<'a>>,
+    pub(crate) warnings: Vec<String>,
+    /// Why some collections have no choice. The restore must not begin then.
+    pub(crate) obstacles: Vec<String>,
 }
 
 /// A complete backup of one collection, and the names to restore it under.
-pub(super) struct Choice<'a> {
-    pub(super) folder: &'a Folder,
-    pub(super) saved: &'a Saved,
-    pub(super) totals: Totals,
+pub(crate) struct Choice<'a> {
+    pub(crate) folder: &'a Folder,
+    pub(crate) saved: &'a Saved,
+    pub(crate) totals: Totals,
     /// The id of its newest complete backup without skipped rows.
-    pub(super) without_loss: Option<&'a str>,
-    /// The id and the row count of the newest backup that has more rows under this name.
-    pub(super) fuller: Option<(&'a str, u64)>,
-    pub(super) name: String,
-    pub(super) aliases: Vec<String>,
+    pub(crate) without_loss: Option<&'a str>,
+    /// The id and the row count of the newest backup that has far more rows under one of its names, or else that has more.
+    pub(crate) fuller: Option<(&'a str, u64)>,
+    pub(crate) is_far_smaller: bool,
+    /// The collection's earlier complete backups, newest first.
+    pub(crate) earlier: Vec<&'a Header>,
+    pub(crate) name: String,
+    pub(crate) aliases: Vec<String>,
     /// If set, only its rows are restored.
-    pub(super) partition: Option<Partition>,
+    pub(crate) partition: Option<Partition>,
 }
 
-/// `history` has the backups of one cluster, oldest first.
-pub(super) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyhow::Result<Selection<'a>> {
+/// `history` has the backups of one cluster, oldest first. Fails only if the request makes no sense for them.
+pub(crate) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyhow::Result<Selection<'a>> {
     let first = if request.is_pinned { history.len().saturating_sub(1) } else { 0 };
     let (current, dropped) = replay(&history[first..]);
-    let (mut choices, mut incomplete, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut selection, mut incomplete) = (Selection::default(), Vec::new());
+    let Selection { choices, warnings, obstacles } = &mut selection;
     let is_all = request.collections.is_empty();
     let wanted = if is_all {
-        request.with_partitions(all(&current, &dropped, request, &mut warnings)?, &mut warnings)?
+        warnings.extend(unsaved_aliases(&history[first..], &current));
+        request.with_partitions(all(&current, &dropped, request, warnings)?, warnings)?
     } else {
         named(&current, &dropped, request)?
     };
     for record in wanted {
-        match newest_complete(history, record)? {
+        let is_gone = is_all && history.last().is_some_and(|last| last.header.had(record) == Some(false));
+        match newest_complete(history, record, request, warnings) {
             // An unused `default` must not force the target's data nodes to have the source's layout.
-            Some(choice)
+            Ok(Some(choice))
                 if is_all
                     && record.id.is_default()
                     && choice.totals.rows == 0
                     && record.aliases.is_empty() => {}
-            Some(choice) => choices.push(choice),
-            None => incomplete.push(record.name.as_str()),
+            Ok(Some(choice)) => choices.push(choice),
+            Ok(None) | Err(_) if is_gone => {
+                warnings
+                    .push(format!("left out {}, which was dropped, and has no usable backup", record.name));
+            }
+            Ok(None) => incomplete.push(record.name.as_str()),
+            Err(obstacle) => obstacles.push(obstacle),
         }
     }
     if !incomplete.is_empty() {
-        let options: Vec<String> =
-            choices.iter().map(|choice| format!("--collection {}", choice.name)).collect();
-        let others = format!(", or restore the complete collections with `{}`", options.join(" "));
-        bail!(
-            "the backup of {} is incomplete: repeat its `{} backup` to finish it, or use an older backup{}",
-            incomplete.join(", "),
-            request.program,
-            if options.is_empty() { "" } else { &others }
-        );
+        obstacles.push(describe_incomplete(history, &incomplete, choices, request.program));
     }
     if request.new_name.is_some() && choices.len() != 1 {
+        ensure!(obstacles.is_empty(), obstacles.join("\n"));
         bail!(UsageError(format!(
             "--as renames one collection: choose it with --collection from: {}",
             names(&current)
         )));
     }
     let mut taken = BTreeSet::new();
-    for choice in &mut choices {
+    for mut choice in std::mem::take(choices) {
         let program = &choice.folder.header.program;
         ensure!(
             program == request.program,
             "it is a backup of {program}: restore it with `{program} restore`"
         );
-        request.narrow(choice)?;
-        request.rename(choice)?;
-        for name in choice.aliases.iter().chain([&choice.name]) {
-            let clash = || {
-                UsageError(format!(
-                    "two of the collections have the name {name}: restore one of them with --as"
-                ))
-            };
-            ensure!(taken.insert(name.clone()), clash());
+        request.narrow(&mut choice)?;
+        if let Err(obstacle) = request.rename(&mut choice) {
+            obstacles.push(obstacle.to_string());
+            continue;
         }
+        if let Some(name) =
+            choice.aliases.iter().chain([&choice.name]).find(|name| !taken.insert((*name).clone()))
+        {
+            bail!(UsageError(format!(
+                "two of the collections have the name {name}: restore one of them with --as"
+            )));
+        }
+        choices.push(choice);
     }
-    Ok(Selection { choices, warnings })
+    Ok(selection)
 }
 
-/// Returns the collections that existed at the newest backup, and those that were dropped before it, oldest first.
+/// Returns the newest collections that are known to have existed together, and those that were dropped before, oldest first.
 fn replay(history: &[&Folder]) -> (Vec<CollectionRecord>, Vec<CollectionRecord>) {
     let (mut current, mut dropped) = (Vec::<CollectionRecord>::new(), Vec::<CollectionRecord>::new());
     for Folder { header, .. } in history {
+        // A backup of some collections only adds newer rows, unless it brings a collection or an alias that the others may never
+        // have seen. Then they keep only the names that they still had.
+        let is_known = |record: &CollectionRecord| current.iter().any(|known| has_same_names(known, record));
+        let others = header.others.as_ref().filter(|_| !header.collections.iter().all(is_known));
+        let still_has = |record: &CollectionRecord, name: &String| {
+            let has =
+                |other: &Other| (other.id, other.created) == identity(record) && other.names.contains(name);
+            others.is_none_or(|others| others.iter().any(has))
+        };
         let listed: BTreeSet<_> = header.collections.iter().map(identity).collect();
-        let taken: BTreeSet<&String> = header
-            .collections
-            .iter()
-            .flat_map(|record| record.aliases.iter().chain([&record.name]))
-            .collect();
+        let taken: BTreeSet<&String> = header.collections.iter().flat_map(names_of).collect();
         for known in [&mut current, &mut dropped] {
             known.retain(|record| !listed.contains(&identity(record)));
             known.iter_mut().for_each(|record| record.aliases.retain(|alias| !taken.contains(alias)));
         }
-        // A backup of some collections says nothing about the others, unless it has their names.
-        dropped.extend(
-            current.extract_if(.., |record| header.requested.is_empty() || taken.contains(&record.name)),
-        );
+        dropped.extend(current.extract_if(.., |record| {
+            header.requested.is_empty() || taken.contains(&record.name) || !still_has(record, &record.name)
+        }));
+        for record in &mut current {
+            let aliases = record.aliases.iter().filter(|alias| still_has(record, alias)).cloned().collect();
+            record.aliases = aliases;
+        }
         current.extend(header.collections.iter().cloned());
     }
     (current, dropped)
+}
+
+/// Warns of each alias that has moved from a saved collection to one that no backup has with it.
+fn unsaved_aliases(history: &[&Folder], current: &[CollectionRecord]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for Other { names, .. } in
+        history.last().and_then(|last| last.header.others.as_ref()).into_iter().flatten()
+    {
+        for alias in names.iter().skip(1).filter(|alias| !current.iter().any(|record| record.has_name(alias)))
+        {
+            if let Some(owner) = listed_records(history).rfind(|record| record.has_name(alias)) {
+                warnings.push(format!(
+                    "left out the alias {alias}, which moved from {} to {}",
+                    owner.name, names[0]
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+fn listed_records<'a>(history: &[&'a Folder]) -> impl DoubleEndedIterator<Item = &'a CollectionRecord> {
+    history.iter().copied().flat_map(|folder| &folder.header.collections)
+}
+
+fn describe_incomplete(history: &[&Folder], names: &[&str], choices: &[Choice<'_>], program: &str) -> String {
+    let mut text = format!(
+        "the backup of {} is incomplete: repeat its `{program} backup` to finish it",
+        names.join(", ")
+    );
+    let is_whole = |folder: &Folder| {
+        let records = &folder.header.collections;
+        !records.is_empty() && records.iter().all(|record| complete_in(folder, record).is_some())
+    };
+    if let Some(older) = history.iter().rev().skip(1).find(|folder| is_whole(folder)) {
+        text += &format!(", or use an older backup with `--backup {}`", older.header.id);
+    }
+    if !choices.is_empty() {
+        let options = Vec::from_iter(choices.iter().map(|choice| format!("--collection {}", choice.name)));
+        text += &format!(", or restore the complete collections with `{}`", options.join(" "));
+    }
+    text
 }
 
 /// Returns the collections to restore without `--collection`, and adds a warning for each other one.
@@ -185,39 +250,75 @@ fn named<'a>(
     Ok(records)
 }
 
-/// Fails if a newer backup of the collection is damaged, since the user must decide whether an older one will do.
+/// Fails if the collection's newest backup is unusable, and the user must decide whether an older one will do.
 fn newest_complete<'a>(
     history: &[&'a Folder],
     record: &CollectionRecord,
-) -> anyhow::Result<Option<Choice<'a>>> {
-    let newest_first = || history.iter().copied().rev();
-    for folder in newest_first() {
-        if let Some((_, error)) = folder.damaged.iter().find(|(id, _)| *id == record.id) {
-            bail!("{error:#}");
-        }
-        if let Some((saved, totals)) = complete_in(folder, record) {
-            let whole = newest_first()
-                .find(|&other| complete_in(other, record).is_some_and(|(_, totals)| totals.lost == 0));
-            let without_loss = whole.map(|other| other.header.id.as_str());
-            let (name, aliases) = (record.name.clone(), record.aliases.clone());
-            let fuller = newest_first().find_map(|other| {
-                let rows =
-                    other.entries.iter().find(|entry| entry.saved.collection.name == name)?.totals?.rows;
-                (rows > totals.rows).then_some((other.header.id.as_str(), rows))
-            });
-            return Ok(Some(Choice {
-                folder,
-                saved,
-                totals,
-                without_loss,
-                fuller,
-                name,
-                aliases,
-                partition: None,
-            }));
+    request: &Request<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Choice<'a>>, String> {
+    let (name, backups) = (&record.name, backups_of(history, record));
+    let complete =
+        backups.iter().rev().filter_map(|&(position, entry)| Some((position, entry, entry.totals?)));
+    let newest = complete.clone().next();
+    let newer = &history[newest.map_or(0, |(position, ..)| position + 1)..];
+    let remedy = newest
+        .map(|(position, ..)| format!("; `--backup {}` uses an older one", history[position].header.id));
+    let remedy = remedy.unwrap_or_default();
+    if let Some((_, error)) =
+        newer.iter().flat_map(|folder| &folder.damaged).rfind(|(id, _)| *id == record.id)
+    {
+        return Err(format!("{error:#}{remedy}"));
+    }
+    let Some((position, entry, totals)) = newest else { return Ok(None) };
+    let (folder, mut doubts) = (history[position], Vec::new());
+    if let Some(unreadable) =
+        request.unreadable.filter(|id| !request.is_pinned && *id > folder.header.id.as_str())
+    {
+        doubts.push(format!("the unreadable backup {unreadable} may have newer rows of {name}"));
+    }
+    let restores_aliases =
+        request.new_name.is_none() && request.partition.is_none() && request.serving.is_none();
+    for alias in gained_aliases(record, entry).into_iter().filter(|_| restores_aliases) {
+        if listed_records(history).any(|other| identity(other) != identity(record) && other.has_name(alias)) {
+            doubts.push(format!(
+                "{name} has no complete backup since it got the alias {alias}, and may be half built"
+            ));
         }
     }
-    Ok(None)
+    if !doubts.is_empty() && !request.is_pinned {
+        return Err(doubts.join("; ") + &remedy);
+    }
+    warnings.extend(doubts);
+    let lacks_it = |header: &&Header| {
+        header.meant_to_save(record.id) == Some(true)
+            && header.collections.iter().any(|one| one.id == record.id)
+    };
+    if let Some(header) = newer.iter().map(|folder| &folder.header).rfind(lacks_it) {
+        warnings.push(format!("the backup {} lacks {name}, so its rows come from an older one", header.id));
+    }
+    let mut related: Vec<(&'a str, u64)> = Vec::new();
+    for other in history[..position].iter().copied().rev() {
+        let entries = other.entries.iter().filter(|entry| share_a_name(record, &entry.saved.collection));
+        related.extend(entries.filter_map(|entry| Some((other.header.id.as_str(), entry.totals?.rows))));
+    }
+    let far_larger = related.iter().find(|(_, rows)| is_far_smaller(totals.rows, *rows));
+    let header_at = |position: usize| -> &'a Header { &history[position].header };
+    Ok(Some(Choice {
+        folder,
+        saved: &entry.saved,
+        totals,
+        without_loss: complete
+            .clone()
+            .find(|(.., all)| all.lost == 0)
+            .map(|(at, ..)| header_at(at).id.as_str()),
+        fuller: far_larger.or_else(|| related.iter().find(|(_, rows)| *rows > totals.rows)).copied(),
+        is_far_smaller: far_larger.is_some(),
+        earlier: complete.skip(1).map(|(at, ..)| header_at(at)).collect(),
+        name: name.clone(),
+        aliases: record.aliases.clone(),
+        partition: None,
+    }))
 }
 
 impl Request<'_> {
@@ -289,6 +390,7 @@ mod tests {
             format!("{name}@{}[{}] from {}", saved.collection.id, aliases.join(" "), folder.header.id)
         };
         match select(&Vec::from_iter(folders), &request) {
+            Ok(selection) if !selection.obstacles.is_empty() => selection.obstacles.join("\n"),
             Ok(selection) => selection.choices.iter().map(describe).collect::<Vec<_>>().join(", "),
             Err(error) => error.to_string(),
         }
@@ -296,6 +398,50 @@ mod tests {
 
     fn plain(folders: &[Folder], collections: &[&str]) -> String {
         outcome(folders, collections, Request::default())
+    }
+
+    fn only_choice(folders: &[Folder]) -> Choice<'_> {
+        let request = Request { program: "vector-node", ..Request::default() };
+        select(&Vec::from_iter(folders), &request).unwrap().choices.remove(0)
+    }
+
+    #[test]
+    fn moved_alias_never_gets_rows_from_before_the_switch() {
+        let mut series = [folder("a", &["1 v1 docs", "2 v2"]), folder("b", &["1 v1", "2 v2 docs"])];
+        series[1].entries[1].totals = None;
+        let error = plain(&series, &[]);
+        assert!(error.contains("may be half built") && error.contains("`--backup a`"), "{error}");
+        let renamed = Request { new_name: Some("copy"), ..Request::default() };
+        assert_eq!(outcome(&series, &["docs"], renamed), "copy@2[] from a");
+    }
+
+    #[test]
+    fn backups_of_one_alias_restore_only_its_last_build() {
+        let mut series = [folder("a", &["1 v1 docs", "3 logs"]), folder("b", &["2 v2 docs"])];
+        series[1].header.requested = vec!["docs".to_owned()];
+        series[1].header.others = Some(vec![Other::of(&record("3 logs"))]);
+        assert_eq!(plain(&series, &[]), "logs@3[] from a, v2@2[docs] from b");
+    }
+
+    #[test]
+    fn unreadable_backup_stops_only_the_collections_that_it_may_have_newer() {
+        let mut series = [folder("a", &["1 docs", "2 logs"]), folder("c", &["2 logs"])];
+        series[1].header.requested = vec!["logs".to_owned()];
+        let request = || Request { unreadable: Some("b"), ..Request::default() };
+        assert!(outcome(&series, &[], request()).contains("newer rows of docs; `--backup a`"));
+        assert_eq!(outcome(&series, &["logs"], request()), "logs@2[] from c");
+    }
+
+    #[test]
+    fn only_a_large_loss_makes_a_backup_far_smaller() {
+        for (before, expected) in [(101, false), (125, false), (126, true)] {
+            let mut series = [folder("a", &["1 v1 docs"]), folder("b", &["2 v2 docs"])];
+            for (folder, rows) in series.iter_mut().zip([before, 100]) {
+                folder.entries[0].totals = Some(Totals { rows, ..Totals::default() });
+            }
+            let choice = only_choice(&series);
+            assert_eq!((choice.fuller, choice.is_far_smaller), (Some(("a", before)), expected));
+        }
     }
 
     #[test]
@@ -330,7 +476,7 @@ mod tests {
         let mut series = [folder("a", &["1 docs"]), folder("b", &["1 docs", "2 logs"])];
         let id = series[1].entries.remove(0).saved.collection.id;
         series[1].damaged.push((id, anyhow::anyhow!("damaged")));
-        assert_eq!(plain(&series, &[]), "damaged");
+        assert_eq!(plain(&series, &[]), "damaged; `--backup a` uses an older one");
         assert_eq!(plain(&series, &["logs"]), "logs@2[] from b");
     }
 
@@ -354,7 +500,7 @@ mod tests {
     fn backup_with_skipped_rows_names_an_older_one() {
         let mut series = [folder("a", &["1 docs"]), folder("b", &["1 docs"])];
         series[1].entries[0].totals = Some(Totals { lost: 1, ..Totals::default() });
-        let choice = newest_complete(&Vec::from_iter(&series), &record("1 docs")).unwrap().unwrap();
+        let choice = only_choice(&series);
         assert_eq!((choice.folder.header.id.as_str(), choice.without_loss), ("b", Some("a")));
     }
 
@@ -362,7 +508,7 @@ mod tests {
     fn backup_of_a_half_restored_collection_names_the_fuller_one() {
         let mut series = [folder("a", &["1 docs"]), folder("b", &["2 docs"])];
         series[0].entries[0].totals = Some(Totals { rows: 7, ..Totals::default() });
-        let choice = newest_complete(&Vec::from_iter(&series), &record("2 docs")).unwrap().unwrap();
+        let choice = only_choice(&series);
         assert_eq!(choice.fuller, Some(("a", 7)));
     }
 

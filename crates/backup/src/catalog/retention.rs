@@ -1,0 +1,271 @@
+//! Decides which backups of a collection `--keep` removes. This module does no I/O, and reads no clock.
+//!
+//! A complete backup expires once enough newer ones displace it, or by `--keep-purged`. It then still stays if it is
+//! - the newest under a name that the cluster uses, since the collection that has the name now has no backup yet;
+//! - the last before a large loss, or far larger than all that remain. Only `--keep-spared` ends that.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+
+use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
+
+use super::history::{backups_of, complete_backups, is_far_smaller, names_of, precedes_loss};
+use crate::folder::{Entry, Folder};
+use crate::manifest::Totals;
+
+/// What applies to all collections in a run.
+#[derive(Default)]
+pub(crate) struct Limits {
+    pub(crate) now: Time,
+    /// The value of `--keep-purged`.
+    pub(crate) purged_ms: Option<u64>,
+    /// The value of `--keep-spared`.
+    pub(crate) spared_ms: Option<u64>,
+    /// The names and aliases of the cluster's collections.
+    pub(crate) names_in_use: BTreeSet<String>,
+}
+
+/// Has positions of folders, ascending.
+#[derive(Default)]
+pub(crate) struct Removal {
+    pub(crate) removed: Vec<usize>,
+    /// The expired backups that stay because of a large loss.
+    pub(crate) spared: Vec<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Also a backup whose removal was interrupted.
+    Unfinished,
+    /// Complete, but without the rows that `--skip-lost` has left out.
+    Lossy,
+    Good,
+}
+
+/// What a run knows about the collection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Standing {
+    /// The run has completed a backup of it.
+    Saved { keep: NonZeroUsize },
+    /// The run has left it out, or has failed to save it.
+    Present,
+    /// It is dropped, so an unfinished backup is never finished. An undrop may still bring it back.
+    Gone,
+    /// It is dropped, and its data are deleted.
+    Purged,
+}
+
+impl State {
+    fn of(totals: Option<Totals>) -> Self {
+        match totals {
+            None => Self::Unfinished,
+            Some(Totals { lost: 0, .. }) => Self::Good,
+            Some(_) => Self::Lossy,
+        }
+    }
+}
+
+/// `history` has the backups of one cluster, oldest first.
+pub(crate) fn plan_removal(
+    history: &[&Folder],
+    record: &CollectionRecord,
+    standing: Standing,
+    limits: &Limits,
+) -> Removal {
+    let backups = backups_of(history, record);
+    let totals: Vec<Option<Totals>> = backups.iter().map(|(_, entry)| entry.totals).collect();
+    // If the clock has gone back, the age is unknown, and the backup counts as new.
+    let is_older = |at: usize, limit_ms: Option<u64>| {
+        let ended_at =
+            totals[at].and_then(|all| all.ended_at).unwrap_or(history[backups[at].0].header.began_at);
+        let age_ms = u64::try_from((limits.now - ended_at).num_milliseconds()).ok();
+        age_ms.zip(limit_ms).is_some_and(|(age_ms, limit_ms)| age_ms >= limit_ms)
+    };
+    let mut expired = displaced(&Vec::from_iter(totals.iter().copied().map(State::of)), standing);
+    if matches!(standing, Standing::Purged) {
+        expired =
+            (0..backups.len()).filter(|at| expired.contains(at) || is_older(*at, limits.purged_ms)).collect();
+    }
+    let (larger, mut removal) = (far_larger(&totals, &expired), Removal::default());
+    for at in expired {
+        let (position, entry) = backups[at];
+        if is_last_under_a_name(&history[position + 1..], entry, limits) {
+            continue;
+        }
+        let is_before_loss = larger.contains(&at) || precedes_loss(history, position, entry);
+        if is_before_loss && !is_older(at, limits.spared_ms) {
+            removal.spared.push(position);
+        } else {
+            removal.removed.push(position);
+        }
+    }
+    removal
+}
+
+/// Whether a complete backup has a name that is in use, and no `later` one that is as good has it.
+fn is_last_under_a_name(later: &[&Folder], entry: &Entry, limits: &Limits) -> bool {
+    let Some(totals) = entry.totals else { return false };
+    names_of(&entry.saved.collection).filter(|name| limits.names_in_use.contains(*name)).any(|name| {
+        !complete_backups(later)
+            .any(|(other, next)| other.has_name(name) && (next.lost == 0 || totals.lost > 0))
+    })
+}
+
+/// Takes a collection's backups, oldest first. Returns the indexes of those that newer ones displace, ascending.
+fn displaced(backups: &[State], standing: Standing) -> Vec<usize> {
+    let keep = match standing {
+        Standing::Saved { keep } => keep.get(),
+        Standing::Present | Standing::Gone | Standing::Purged => usize::MAX,
+    };
+    let (mut newer_good, mut newer_complete, mut removed) = (0, 0, Vec::new());
+    for (position, state) in backups.iter().enumerate().rev() {
+        let is_obsolete = match state {
+            // A lossy backup never displaces a good one, which may have the only copy of the lost rows.
+            State::Good => newer_good >= keep,
+            State::Lossy => newer_complete >= keep,
+            // Runs resume the newest one instead of adding another. An older one may belong to a run that began at the same time.
+            State::Unfinished => newer_complete > 0 || matches!(standing, Standing::Gone | Standing::Purged),
+        };
+        removed.extend(is_obsolete.then_some(position));
+        newer_good += usize::from(*state == State::Good);
+        newer_complete += usize::from(*state != State::Unfinished);
+    }
+    removed.reverse();
+    removed
+}
+
+/// Returns the `expired` backups that are far larger than each one that stays, and larger than each later good one. This finds a
+/// loss in several small steps, if their backups expire at once.
+fn far_larger(backups: &[Option<Totals>], expired: &[usize]) -> Vec<usize> {
+    let rows = |at: usize| backups[at].map_or(0, |totals| totals.rows);
+    let kept = (0..backups.len()).filter(|at| expired.binary_search(at).is_err()).map(rows).max();
+    let is_larger = |at: &usize| {
+        let mut later = backups[*at + 1..].iter().flatten().filter(|totals| totals.lost == 0);
+        kept.is_some_and(|kept| is_far_smaller(kept, rows(*at)))
+            && later.all(|totals| totals.rows < rows(*at))
+    };
+    expired.iter().copied().filter(is_larger).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::State::{Good, Lossy, Unfinished};
+    use super::*;
+    use crate::catalog::tests::{folder, record};
+
+    /// Each backup has its age as an id.
+    type Backups = Vec<(usize, State)>;
+
+    fn backups() -> impl Strategy<Value = Backups> {
+        vec(select(vec![Unfinished, Lossy, Good]), 0..12)
+            .prop_map(|states| states.into_iter().enumerate().collect())
+    }
+
+    fn saved(keep: usize) -> Standing {
+        Standing::Saved { keep: NonZeroUsize::new(keep).unwrap() }
+    }
+
+    fn pruned(mut backups: Backups, standing: Standing) -> Backups {
+        let states: Vec<State> = backups.iter().map(|backup| backup.1).collect();
+        for position in displaced(&states, standing).into_iter().rev() {
+            backups.remove(position);
+        }
+        backups
+    }
+
+    fn newest(backups: &Backups, states: &[State], count: usize) -> Backups {
+        backups.iter().rev().filter(|backup| states.contains(&backup.1)).take(count).copied().collect()
+    }
+
+    #[test]
+    fn backups_of_a_partly_restored_collection_never_displace_the_full_one() {
+        let larger = |rows: &[u64], expired: &[usize]| {
+            let totals = rows.iter().map(|rows| Some(Totals { rows: *rows, ..Totals::default() }));
+            far_larger(&Vec::from_iter(totals), expired)
+        };
+        assert_eq!(larger(&[100, 0], &[0]), [0]);
+        assert_eq!(larger(&[100, 100, 10, 79], &[0, 1, 2]), [1]);
+        for rows in [[100, 80, 0], [100, 0, 200], [0, 0, 0]] {
+            assert!(larger(&rows, &[0]).is_empty());
+        }
+    }
+
+    /// Each backup has one collection. Returns what is removed of the first backup's.
+    fn removed(backups: &[(&str, u64)], standing: Standing, limits: &Limits) -> Vec<usize> {
+        let folder = |(position, (collection, rows)): (usize, &(&str, u64))| {
+            let mut folder = folder(&position.to_string(), &[*collection]);
+            folder.entries[0].totals = Some(Totals { rows: *rows, ..Totals::default() });
+            folder
+        };
+        let folders = Vec::from_iter(backups.iter().enumerate().map(folder));
+        plan_removal(&Vec::from_iter(&folders), &record(backups[0].0), standing, limits).removed
+    }
+
+    #[test]
+    fn last_backup_before_each_large_loss_stays() {
+        let backups = [1500, 1000, 1000, 0, 0, 2000].map(|rows| ("1 docs", rows));
+        assert_eq!(removed(&backups, saved(1), &Limits::default()), [1, 3, 4]);
+        let limits = Limits { spared_ms: Some(0), ..Limits::default() };
+        assert_eq!(removed(&backups, saved(1), &limits), [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn purged_collection_stays_until_its_alias_has_a_backup_of_a_similar_size() {
+        let limits =
+            |purged_ms| Limits { purged_ms, names_in_use: ["docs".to_owned()].into(), ..Limits::default() };
+        let old = ("1 v1 docs", 100);
+        assert_eq!(removed(&[old, ("2 v2 docs", 90)], Standing::Purged, &limits(Some(0))), [0]);
+        for (next, standing, purged_ms) in [
+            (("2 v2 docs", 90), Standing::Purged, None),
+            (("2 v2 docs", 90), Standing::Purged, Some(1)),
+            (("2 v2 docs", 90), Standing::Gone, Some(0)),
+            (("2 v2 docs", 10), Standing::Purged, Some(0)),
+            (("3 logs", 100), Standing::Purged, Some(0)),
+        ] {
+            assert!(removed(&[old, next], standing, &limits(purged_ms)).is_empty(), "{next:?} {standing:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn newest_good_and_newest_complete_backups_stay(before in backups(), keep in 1..4_usize) {
+            let after = pruned(before.clone(), saved(keep));
+            prop_assert_eq!(newest(&after, &[Good], usize::MAX), newest(&before, &[Good], keep));
+            prop_assert_eq!(newest(&after, &[Good, Lossy], keep), newest(&before, &[Good, Lossy], keep));
+            prop_assert_eq!(after.last(), before.last());
+        }
+
+        #[test]
+        fn only_a_new_backup_displaces_a_complete_one(before in backups()) {
+            let complete = |backups: &Backups| newest(backups, &[Good, Lossy], usize::MAX);
+            prop_assert_eq!(complete(&pruned(before.clone(), Standing::Present)), complete(&before));
+            prop_assert!(pruned(before.clone(), Standing::Gone).into_iter().rev().eq(complete(&before)));
+        }
+
+        #[test]
+        fn interrupted_removal_ends_the_same(before in backups(), keep in 1..4_usize, steps in vec(0..3, 12)) {
+            let after = pruned(before.clone(), saved(keep));
+            let midway = before.into_iter().zip(steps).filter_map(|(backup, step)| match step {
+                1 if !after.contains(&backup) => Some((backup.0, Unfinished)),
+                2 if !after.contains(&backup) => None,
+                _ => Some(backup),
+            });
+            prop_assert_eq!(&pruned(midway.collect(), saved(keep)), &after);
+        }
+
+        #[test]
+        fn nothing_piles_up(runs in backups(), keep in 1..4_usize) {
+            let mut series = Backups::new();
+            for run in runs {
+                series.pop_if(|resumed| resumed.1 == Unfinished);
+                series.push(run);
+                series = pruned(series, if run.1 == Unfinished { Standing::Present } else { saved(keep) });
+                prop_assert!(series.len() <= 2 * keep + 1);
+            }
+        }
+    }
+}
