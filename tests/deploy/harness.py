@@ -165,13 +165,14 @@ class Cluster:
         self.access = case.init_security(seeds) if secure else None
         self.control = [endpoint(addr, "control", self.access) for addr in control.values()]
         self.data = [endpoint(addr, "data", self.access) for addr in data.values()]
-        self.processes = {}
+        self.processes, self.commands = {}, {}
 
         def start(prefix, nodes, *command, last=()):
             for n, node in enumerate(nodes, 1):
                 name = f"{prefix}{n}"
                 options = ["--node-id", name, "--listen", node.addr, "--data-dir", case.dir / name]
-                self.processes[name] = case.start(name, *command, *options, *last)
+                self.commands[name] = [*command, *options, *last]
+                self.processes[name] = case.start(name, *self.commands[name])
 
         # Slow elections, so that a busy machine keeps its leader.
         options = ["--seeds", seeds, "--num-shards", "4", "--election-timeout", "1s", "--raft-heartbeat", "100ms"]

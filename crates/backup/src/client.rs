@@ -1,11 +1,13 @@
-//! Sends requests to a data node, and retries those that may succeed later. All requests must be safe to repeat.
+//! Sends requests to a cluster's data nodes, and retries those that may succeed later. All requests must be safe to repeat.
 //!
 //! Only the TLS client, [`Https`], holds the access token, so the token is never sent without TLS.
 
 mod attempt;
+mod discovery;
 mod endpoint;
 mod gateways;
 mod node_list;
+mod retry;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -16,25 +18,21 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode};
 use ruvector_cluster_process::arguments::{host_port, is_https};
-use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::CollectionId;
-use ruvector_cluster_protocol::wire::NodeStatus;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, TOKEN_VARIABLE};
 use ruvector_cluster_server::raw::BINARY;
-use tokio::time::{Instant, sleep, timeout};
 
-use crate::{UsageError, progress};
+use crate::UsageError;
 use attempt::collection_id;
+use endpoint::URL_VARIABLE;
 pub(crate) use endpoint::collection_name;
 pub use endpoint::{Connection, Endpoint};
 use gateways::Gateways;
-pub(crate) use node_list::NodeList;
+use node_list::NodeList;
+use retry::Retries;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay before a retry doubles from the first value to the second.
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-const MAX_DELAY: Duration = Duration::from_secs(2);
-/// How many nodes are asked at once whether they have a route.
+/// How many nodes are probed at once.
 const PARALLEL_PROBES: usize = 64;
 
 /// Why a request failed.
@@ -59,14 +57,17 @@ pub enum RequestError {
 /// The body and the headers of a response.
 type Served = (Bytes, HeaderMap);
 
-/// A client of one data node, or of any of its `gateways`. Clones share the connections.
+/// A client of any of its `gateways`. Clones share the connections.
 #[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
     tls: Option<Https>,
     credentials: Option<Credentials>,
+    /// The addresses from the options, at least one.
+    given: Arc<[String]>,
+    /// The node of a single attempt.
     address: String,
-    gateways: Option<Arc<Gateways>>,
+    gateways: Arc<Gateways>,
     /// The node that gets a request before any gateway does.
     preferred: Option<String>,
     content_type: &'static str,
@@ -91,25 +92,24 @@ impl Client {
     /// If the options lack a usable access file.
     pub fn at(endpoint: &Endpoint) -> anyhow::Result<Self> {
         let has_token = std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
-        let credentials = match &endpoint.access {
-            Some(path) => {
-                let credentials = Access::read(path).and_then(|access| Credentials::of_client(&access));
-                Some(credentials.map_err(|error| UsageError(format!("--access: {error}")))?)
-            }
-            None if has_token || is_https(&endpoint.url) => {
-                anyhow::bail!(UsageError(format!(
-                    "https and {TOKEN_VARIABLE} need the cluster's CA: pass --access"
-                )))
-            }
-            None => None,
-        };
+        let unusable = |error| UsageError(format!("--access: {error}"));
+        let access = endpoint.access.as_ref().map(Access::read).transpose().map_err(unusable)?;
+        let credentials = access.as_ref().map(Credentials::of_client).transpose().map_err(unusable)?;
+        let urls = endpoint.urls(std::env::var(URL_VARIABLE).ok(), access.map(|access| access.urls))?;
+        if credentials.is_none() && (has_token || urls.iter().any(|url| is_https(url))) {
+            anyhow::bail!(UsageError(format!(
+                "https and {TOKEN_VARIABLE} need the cluster's CA: pass --access"
+            )));
+        }
+        let given: Vec<String> = urls.iter().map(|url| host_port(url).to_owned()).collect();
         let http = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
         Ok(Self {
             http: http.connect_timeout(CONNECT_TIMEOUT).build()?,
             tls: credentials.as_ref().map(|credentials| Https::new(credentials, NodeKind::Data)),
             credentials,
-            address: host_port(&endpoint.url).to_owned(),
-            gateways: None,
+            address: given[0].clone(),
+            gateways: Arc::new(Gateways::new(given.clone(), None)),
+            given: given.into(),
             preferred: None,
             content_type: "application/json",
             collection: None,
@@ -118,37 +118,8 @@ impl Client {
         })
     }
 
-    /// Returns a client of the cluster's control nodes. If the address is that of a data node, also returns that address.
-    pub(crate) async fn find_control_nodes(&self) -> anyhow::Result<(ControlClient, Option<String>)> {
-        #[derive(serde::Deserialize)]
-        struct Listed {
-            coordinators: Vec<String>,
-        }
-        let (coordinators, data_node) = match self.get("/v1/coordinators").await {
-            Ok(body) => {
-                let foreign = |_| anyhow::anyhow!("{} is not a node of a cluster: check --url", self.address);
-                let Listed { coordinators } = serde_json::from_slice(&body).map_err(foreign)?;
-                (coordinators, Some(self.address.clone()))
-            }
-            // A control node has no such route, and its certificate is not that of a data node.
-            Err(
-                RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
-            ) => (vec![self.address.clone()], None),
-            Err(error) => return Err(error.into()),
-        };
-        let mut options = ControlOptions::new(coordinators);
-        options.deadline_ms = u64::try_from(self.retry_for.as_millis())?.max(options.attempt_timeout_ms);
-        let control = match &self.credentials {
-            Some(credentials) => ControlClient::secure(options, credentials)?,
-            None => ControlClient::new(options)?,
-        };
-        Ok((control, data_node))
-    }
-
-    /// Makes the client use the data nodes at `addresses`, in that order. A node of another cluster rejects its requests.
-    pub(crate) fn through(self, cluster_id: String, addresses: Vec<String>) -> Self {
-        let gateways = Gateways::new(cluster_id, addresses);
-        Self { gateways: (!gateways.addresses.is_empty()).then(|| Arc::new(gateways)), ..self }
+    fn at_node(&self, address: &str) -> Self {
+        Self { address: address.to_owned(), ..self.clone() }
     }
 
     /// Returns a client of the collection with this id. Unlike a name, an id never moves to another collection.
@@ -182,59 +153,6 @@ impl Client {
         };
         let body = serde_json::json!({"partition": name, "limit": 1});
         (Method::POST, self.path("scroll"), Bytes::from(body.to_string()))
-    }
-
-    /// If the address is that of a control node, replaces it with that of a data node that serves the collection. With a
-    /// `partition`, only its shards have to serve.
-    ///
-    /// # Errors
-    /// If no data node responds.
-    pub async fn find_data_node(&mut self, partition: Option<&str>) -> Result<(), RequestError> {
-        let (method, path, body) = self.probe(partition);
-        match self.request(method.clone(), &path, body.clone()).await {
-            // A control node has no such route, and its certificate is not that of a data node.
-            Err(
-                RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
-            ) => {}
-            Err(error @ RequestError::Transient(_)) => return Err(error),
-            // Later requests report any other error, with its context.
-            Ok(_) | Err(RequestError::Rejected { .. }) => return Ok(()),
-        }
-        let tls = self.credentials.as_ref().map(|credentials| Https::new(credentials, NodeKind::Control));
-        let listed = match (Self { tls, ..self.clone() }).get("/v1/nodes?limit=1000").await {
-            Err(
-                RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
-            ) => return Ok(()),
-            listed => listed?,
-        };
-        let Ok(listed) = serde_json::from_slice::<NodeList>(&listed) else { return Ok(()) };
-        let nodes = listed.with_rows()?;
-        let detail = format!("{} is a control node, and its cluster has no live data node", self.address);
-        let mut failure = RequestError::Rejected { status: StatusCode::SERVICE_UNAVAILABLE, detail };
-        for node in nodes.into_iter().filter(|node| node.status == NodeStatus::Alive) {
-            let candidate = Self { address: node.addr, ..self.clone() };
-            match timeout(CONNECT_TIMEOUT, candidate.attempt(method.clone(), &path, body.clone())).await {
-                Ok(Ok(_)) => {
-                    *self = candidate;
-                    return Ok(());
-                }
-                // The caller explains why the collection can't have this partition.
-                Ok(Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }))
-                    if partition.is_some() =>
-                {
-                    *self = candidate;
-                    return Ok(());
-                }
-                Ok(Err(error)) => failure = error,
-                Err(_) => {
-                    failure = RequestError::Transient(format!(
-                        "the data node {} did not respond",
-                        candidate.address
-                    ))
-                }
-            }
-        }
-        Err(failure)
     }
 
     /// Sends all later requests to the collection that has the name now, even if that moves. A token that covers only an
@@ -285,29 +203,20 @@ impl Client {
         binary.request(Method::POST, path, body).await.map(|(body, _)| body)
     }
 
-    /// Whether a node responds to `GET path` with 404, and no node serves it.
-    pub(crate) async fn lacks_route(&self, path: &str) -> bool {
-        let probe = |address: String| async move {
-            let node = Self { address, ..self.clone() };
-            match timeout(CONNECT_TIMEOUT, node.exchange(Method::GET, path, Bytes::new())).await {
-                Ok(Ok((status, _))) => Some(status),
-                Ok(Err(_)) | Err(_) => None,
-            }
-        };
-        let (first, all) = match &self.gateways {
-            Some(gateways) => (gateways.addresses[gateways.current()].clone(), gateways.addresses.clone()),
-            None => (self.address.clone(), Vec::new()),
-        };
-        let others = stream::iter(all).map(probe).buffer_unordered(PARALLEL_PROBES);
-        let (mut statuses, mut is_unknown) =
-            (std::pin::pin!(stream::once(probe(first)).chain(others)), false);
-        while let Some(status) = statuses.next().await {
-            if status == Some(StatusCode::OK) {
+    /// Whether a node lacks the raw routes, and no node that responds has them.
+    pub(crate) async fn lacks_raw_rows(&self) -> bool {
+        let probe = |address: String| async move { self.at_node(&address).serves_raw_rows().await };
+        let mut others = self.gateways.in_turn();
+        let first = stream::once(probe(others.remove(0)));
+        let others = stream::iter(others).map(probe).buffer_unordered(PARALLEL_PROBES);
+        let (mut responses, mut is_lacking) = (std::pin::pin!(first.chain(others)), false);
+        while let Some(serves) = responses.next().await {
+            if serves == Some(true) {
                 return false;
             }
-            is_unknown |= status == Some(StatusCode::NOT_FOUND);
+            is_lacking |= serves.is_some();
         }
-        is_unknown
+        is_lacking
     }
 
     pub(crate) async fn request(
@@ -316,8 +225,7 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<Served, RequestError> {
-        let mut is_direct = true;
-        let (started, mut first_failure, mut delay) = (Instant::now(), None, FIRST_DELAY);
+        let (mut retries, mut is_direct) = (Retries::within(self.retry_for), true);
         loop {
             let direct = if is_direct { self.attempt_directly(&method, path, &body).await } else { None };
             is_direct = direct.is_some();
@@ -325,24 +233,10 @@ impl Client {
                 Some(result) => result,
                 None => self.attempt_at_gateway(&method, path, &body).await,
             };
-            let why = match result {
-                Err(RequestError::Transient(why)) => why,
-                result => return result,
-            };
-            let (is_first, limit) = (first_failure.is_none(), self.retry_for);
-            let left = limit.saturating_sub(first_failure.get_or_insert_with(Instant::now).elapsed());
-            if left.is_zero() {
-                let remedy = "check --url and the cluster's health, or raise --retry-for";
-                let elapsed_s = started.elapsed().as_secs_f64();
-                return Err(RequestError::Transient(format!(
-                    "{why}; gave up after {elapsed_s:.1} s: {remedy}"
-                )));
+            match result {
+                Ok(served) => return Ok(served),
+                Err(failure) => retries.wait(failure).await?,
             }
-            if is_first {
-                progress::print_line(&format!("warning: {why}; retrying for up to {limit:?}"));
-            }
-            sleep(delay.min(left)).await;
-            delay = MAX_DELAY.min(delay * 2);
         }
     }
 }

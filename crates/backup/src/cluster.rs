@@ -2,13 +2,13 @@
 
 use anyhow::{Context, bail};
 use http::StatusCode;
-use ruvector_cluster_protocol::control::{Call, ControlClient, StaleReads};
+use ruvector_cluster_protocol::control::{ControlClient, StaleReads};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::wire::{Collection, CollectionConfig, CollectionState, Node, NodeStatus};
+use ruvector_cluster_protocol::wire::{Collection, CollectionConfig, CollectionState, Node};
 use tokio::time::{Duration, Instant};
 
-use crate::client::{Client, Endpoint, NodeList, RequestError};
+use crate::client::{Client, Endpoint, RequestError};
 use crate::kind::{Kind, Layout};
 
 /// The duration of one long poll.
@@ -28,28 +28,19 @@ pub(crate) struct Cluster {
     pub(crate) collections: Vec<Collection>,
     pub(crate) kind: &'static dyn Kind,
     data: Client,
-    wait_limit: Duration,
+    /// The value of `--retry-for`.
+    pub(crate) wait_limit: Duration,
 }
 
 impl Cluster {
     pub(crate) async fn connect(kind: &'static dyn Kind, endpoint: &Endpoint) -> anyhow::Result<Self> {
-        let client = Client::at(endpoint)?;
-        let (control, given) = client.find_control_nodes().await?;
+        let mut data = Client::at(endpoint)?;
+        let (control, nodes) = data.find_cluster().await?;
         let mut collections = control.collections().await.context("cannot list the collections")?;
         collections.retain(|one| one.record.state != CollectionState::Dropped);
         collections.retain(|one| one.shards > 0 || !one.record.id.is_default());
-        let listed = control.send::<NodeList>(&Call::get("/v1/nodes").query("limit", 1_000)).await;
-        let mut nodes = listed.context("cannot list the data nodes")?.body.with_rows()?;
-        nodes.retain(|node| node.status != NodeStatus::Down);
-        if nodes.is_empty() && given.is_none() {
-            bail!("the cluster has no live data node: `ruvector-cluster health` shows why");
-        }
-        nodes.sort_by_key(|node| node.status != NodeStatus::Alive);
-        let others = nodes.iter().map(|node| &node.addr).filter(|addr| Some(*addr) != given.as_ref());
-        let addresses = given.iter().chain(others).cloned().collect();
         let id = control.cluster_id().context("the control nodes did not name their cluster")?.to_string();
-        let (data, wait_limit) =
-            (client.through(id.clone(), addresses), Duration::from_millis(endpoint.retry_for_ms));
+        let wait_limit = Duration::from_millis(endpoint.retry_for_ms);
         Ok(Self { id, control, nodes, collections, kind, data, wait_limit })
     }
 

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::hashing::Lineage;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::NodeStatus;
-use ruvector_cluster_server::raw::{Key, PIECES, PRIMARY_ADDR, Piece, READ, ReadPiece, RowPage};
+use ruvector_cluster_server::raw::{Key, PRIMARY_ADDR, Piece, READ, ReadPiece, RowPage};
 
 use crate::client::{Client, RequestError};
 use crate::kind::{Kind, Page, Row};
@@ -91,10 +91,13 @@ impl Source {
     async fn scroll(&self, cursor: Option<&str>) -> anyhow::Result<Page> {
         let request = self.kind.scroll_request(cursor).to_string().into_bytes();
         let body = match self.client.post(&self.client.path("scroll"), request).await {
+            // Only nodes without the raw routes are scrolled. The first request is always valid, unless they lack one of its fields.
             Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail })
-                if detail.starts_with("unknown field") =>
+                if cursor.is_none() =>
             {
-                bail!("a data node is too old for backups: upgrade it, or pass an upgraded one in --url")
+                bail!(
+                    "a data node is too old for backups ({detail}): upgrade it, or pass an upgraded one in --url"
+                )
             }
             body => body?,
         };
@@ -106,7 +109,7 @@ impl Source {
 
 /// Returns false if all data nodes that respond are too old to serve pieces. A single newer one serves all of them.
 pub(crate) async fn serves_pieces(client: &Client) -> bool {
-    !client.lacks_route(&client.path(PIECES)).await
+    !client.lacks_raw_rows().await
 }
 
 /// Returns a piece for each of a collection's shards.

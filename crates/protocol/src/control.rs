@@ -24,7 +24,7 @@
 //! - Some methods take an index into the client's list of control nodes. The list changes with the membership, so an index
 //!   doesn't always mean the same node. That is harmless, because the index only selects the node to try first.
 
-mod attempt;
+pub(crate) mod attempt;
 mod backoff;
 mod binding;
 mod budget;

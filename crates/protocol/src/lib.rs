@@ -30,6 +30,7 @@ pub mod origin;
 pub mod recurring;
 pub mod resolve;
 pub mod router;
+mod rules;
 pub mod watch;
 pub mod wire;
 
@@ -41,4 +42,6 @@ pub use body::{BodyError, decode_json_body};
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::attached::AttachedStorage;
+    pub use crate::control::attempt::retry_delay_ms;
+    pub use crate::rules::{BrokenRule, Labelled, broken_rule};
 }

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 pub use codec::DecodeError;
 
+/// The entry in `capabilities` of `GET info` which says that a node has these routes.
+pub const CAPABILITY: &str = "raw";
 /// The operation that returns [`Pieces`], by `GET`.
 pub const PIECES: &str = "raw/pieces";
 /// The operation that takes [`ReadPiece`], and returns a [`RowPage`].

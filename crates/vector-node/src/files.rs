@@ -95,7 +95,7 @@ mod tests {
 
     /// Serves `router` in place of a data node, and returns a client of it.
     pub(super) async fn client_of(router: axum::Router, retry_for_ms: u64) -> Client {
-        Client::at(&Endpoint { url: serve(router).await, access: None, retry_for_ms }).unwrap()
+        Client::at(&Endpoint { url: Some(serve(router).await), access: None, retry_for_ms }).unwrap()
     }
 
     /// Like [`client_of`], for an alias of the collection `@7`, in which only the shard of the partition `acme` serves.

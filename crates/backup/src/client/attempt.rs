@@ -6,10 +6,11 @@ use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::control::CLUSTER_ID;
 use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_security::{SendError, send};
-use ruvector_cluster_server::raw::BINARY;
+use ruvector_cluster_server::raw::{BINARY, CAPABILITY, PIECES};
 use tokio::time::{Duration, Instant, timeout};
 
-use super::{Client, RequestError, Served};
+use super::retry::{Failure, Retry, classify};
+use super::{CONNECT_TIMEOUT, Client, RequestError, Served};
 
 /// Allows for the node's deadline of 12.5 s, and for a body of 16 MiB on a slow link.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,47 +22,43 @@ impl Client {
         method: &Method,
         path: &str,
         body: &Bytes,
-    ) -> Option<Result<Served, RequestError>> {
-        let gateways = self.gateways.as_ref()?;
-        let address = self.preferred.clone().filter(|address| !gateways.avoids(address))?;
-        let node = Self { address, ..self.clone() };
-        let (status, served) = node.timed_exchange(method.clone(), path, body.clone()).await.ok()?;
-        match node.interpret(status, path, served) {
-            Err(error) if is_wrong_node(&error, path) => {
-                gateways.avoid(&node.address, Duration::ZERO);
+    ) -> Option<Result<Served, Failure>> {
+        let node = self.at_node(self.preferred.as_deref().filter(|address| !self.gateways.avoids(address))?);
+        match node.attempt(method.clone(), path, body.clone(), ATTEMPT_TIMEOUT).await {
+            Err(Failure { retry: Retry::WrongNode, .. }) => {
+                self.gateways.avoid(&node.address, Duration::ZERO);
                 None
             }
-            // A detour would only add to the load of an overloaded node.
-            Err(RequestError::Transient(_)) if status != StatusCode::TOO_MANY_REQUESTS => None,
+            Err(Failure { retry: Retry::Elsewhere(_), .. }) => None,
             result => Some(result),
         }
     }
 
     /// Makes one attempt at the current gateway. Skips the nodes that can't serve the request, such as those that don't hold
-    /// `default`. After a transient error, the next attempt goes to the next node.
+    /// `default`.
     pub(super) async fn attempt_at_gateway(
         &self,
         method: &Method,
         path: &str,
         body: &Bytes,
-    ) -> Result<Served, RequestError> {
-        let Some(gateways) = &self.gateways else {
-            return self.attempt(method.clone(), path, body.clone()).await;
-        };
-        let (count, mut skipped) = (gateways.addresses.len(), 0);
-        let first = gateways.current();
-        loop {
-            let index = (first + skipped) % count;
-            let node = Self { address: gateways.addresses[index].clone(), ..self.clone() };
-            let result = node.attempt(method.clone(), path, body.clone()).await;
-            skipped += 1;
-            match &result {
-                Err(error) if is_wrong_node(error, path) && skipped < count => continue,
-                Err(RequestError::Transient(_)) => gateways.move_past(index),
-                Ok(_) | Err(_) => gateways.stay_at(index),
+    ) -> Result<Served, Failure> {
+        let mut skipped = Vec::new();
+        for address in self.gateways.in_turn() {
+            match self.at_node(&address).attempt(method.clone(), path, body.clone(), ATTEMPT_TIMEOUT).await {
+                Err(failure @ Failure { retry: Retry::WrongNode, .. }) => skipped.push(failure),
+                Err(failure @ Failure { retry: Retry::Elsewhere(_), .. }) => {
+                    self.gateways.move_past(&address);
+                    self.start_survey();
+                    return Err(failure);
+                }
+                result => {
+                    self.gateways.stay_at(&address);
+                    return result;
+                }
             }
-            return result;
         }
+        self.start_survey();
+        Err(Failure::most_hopeful(skipped).expect("a client has at least one gateway"))
     }
 
     pub(super) async fn attempt(
@@ -69,51 +66,76 @@ impl Client {
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<Served, RequestError> {
-        let (status, served) = self.timed_exchange(method, path, body).await?;
+        limit: Duration,
+    ) -> Result<Served, Failure> {
+        let (mut status, served) = self.exchange(method, path, body, limit).await?;
+        // A node without the raw routes rejects a binary body as JSON before it finds that it lacks them.
+        let is_invalid = matches!(status.as_u16(), 400 | 415 | 422);
+        if is_invalid && self.content_type == BINARY && self.serves_raw_rows().await == Some(false) {
+            status = StatusCode::NOT_FOUND;
+        }
         self.interpret(status, path, served)
     }
 
-    async fn timed_exchange(
+    /// Whether this node has the raw routes, or `None` if it doesn't say.
+    pub(super) async fn serves_raw_rows(&self) -> Option<bool> {
+        #[derive(serde::Deserialize)]
+        struct Info {
+            capabilities: Vec<String>,
+        }
+        let info = self.path("info");
+        let (_, (body, _)) = self.exchange(Method::GET, &info, Bytes::new(), CONNECT_TIMEOUT).await.ok()?;
+        if let Ok(Info { capabilities }) = serde_json::from_slice(&body) {
+            return Some(capabilities.iter().any(|name| name == CAPABILITY));
+        }
+        // Nodes up to 0.1.15 list no capabilities.
+        match self.status_of(&self.path(PIECES), CONNECT_TIMEOUT).await? {
+            StatusCode::OK => Some(true),
+            StatusCode::NOT_FOUND => Some(false),
+            _ => None,
+        }
+    }
+
+    /// Returns the status of `GET path`, or `None` without a response.
+    pub(super) async fn status_of(&self, path: &str, limit: Duration) -> Option<StatusCode> {
+        self.exchange(Method::GET, path, Bytes::new(), limit).await.ok().map(|(status, _)| status)
+    }
+
+    /// Fails only if there is no response within `limit`. The node is then avoided.
+    async fn exchange(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
+        limit: Duration,
     ) -> Result<(StatusCode, Served), RequestError> {
         let started = Instant::now();
-        let timed_out = |_| {
-            Err(RequestError::Transient(format!(
-                "{} did not respond within {ATTEMPT_TIMEOUT:?}",
-                self.address
-            )))
-        };
-        let response =
-            timeout(ATTEMPT_TIMEOUT, self.exchange(method, path, body)).await.unwrap_or_else(timed_out);
-        if let (Err(_), Some(gateways)) = (&response, &self.gateways) {
-            gateways.avoid(&self.address, started.elapsed());
+        let timed_out =
+            |_| Err(RequestError::Transient(format!("{} did not respond within {limit:?}", self.address)));
+        let response = timeout(limit, self.send_once(method, path, body)).await.unwrap_or_else(timed_out);
+        if response.is_err() {
+            self.gateways.avoid(&self.address, started.elapsed());
         }
         response
     }
 
-    fn interpret(
-        &self,
-        status: StatusCode,
-        path: &str,
-        (body, headers): Served,
-    ) -> Result<Served, RequestError> {
+    fn interpret(&self, status: StatusCode, path: &str, (body, headers): Served) -> Result<Served, Failure> {
         if let Some((pinned, now)) =
             self.pinned.zip(collection_id(&headers)).filter(|(pinned, now)| pinned != now)
         {
             let detail = format!(
                 "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
             );
-            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail });
+            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail }.into());
         }
-        if status == StatusCode::OK { Ok((body, headers)) } else { Err(self.error_of(status, path, &body)) }
+        if status == StatusCode::OK {
+            Ok((body, headers))
+        } else {
+            Err(self.failure_of(status, path, &headers, &body))
+        }
     }
 
-    /// Fails only if there is no response.
-    pub(super) async fn exchange(
+    async fn send_once(
         &self,
         method: Method,
         path: &str,
@@ -127,8 +149,8 @@ impl Client {
         // `Https` uses TLS regardless of the scheme.
         let request = self.http.request(method, format!("http://{}{path}", self.address));
         let mut request = request.header(header::CONTENT_TYPE, self.content_type).body(body);
-        if let Some(gateways) = &self.gateways {
-            request = request.header(CLUSTER_ID, &gateways.cluster_id);
+        if let Some(id) = self.gateways.cluster_id.get() {
+            request = request.header(CLUSTER_ID, &**id);
         }
         let mut response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
             SendError::Untrusted(error) => RequestError::Untrusted(error.to_string()),
@@ -139,20 +161,29 @@ impl Client {
         Ok((status, (body, headers)))
     }
 
-    fn error_of(&self, status: StatusCode, path: &str, body: &[u8]) -> RequestError {
+    fn failure_of(&self, status: StatusCode, path: &str, headers: &HeaderMap, body: &[u8]) -> Failure {
         let summary = format!("{} responded to {path} with {status}", self.address);
         let problem = serde_json::from_slice::<Problem>(body).ok();
-        // A node that predates the raw routes decodes a body as text before it finds that it lacks them.
-        let wants_text =
-            problem.as_ref().is_some_and(|problem| problem.detail.starts_with("the body is not JSON"));
-        let status = if wants_text && self.content_type == BINARY { StatusCode::NOT_FOUND } else { status };
         let lacks_collection = problem.as_ref().is_some_and(|problem| problem.code == "no_collection");
-        let detail = match (status.as_u16(), problem.map(|problem| problem.detail)) {
-            (408 | 429 | 503 | 504, Some(detail)) => {
-                return RequestError::Transient(format!("{summary}: {detail}"));
-            }
-            (408 | 429 | 503 | 504, None) => return RequestError::Transient(summary),
+        let retry = match status {
+            // The node has asked the leader for the name.
+            _ if lacks_collection && self.collection.is_some() => Retry::Never,
+            // A node that predates the raw routes demands the role `writer` before it finds that it lacks them.
+            StatusCode::FORBIDDEN if path.rsplit('/').nth(1) == Some("raw") => Retry::WrongNode,
+            _ => classify(status, headers, problem.as_ref()),
+        };
+        let detail = problem.map(|problem| problem.detail);
+        // A node that is starting may not know its cluster yet.
+        if matches!(retry, Retry::After(_) | Retry::Elsewhere(_)) || status == StatusCode::MISDIRECTED_REQUEST
+        {
+            let why = summary + &detail.map(|detail| format!(": {detail}")).unwrap_or_default();
+            return Failure { error: RequestError::Transient(why), retry };
+        }
+        let detail = match (status.as_u16(), detail) {
             (400 | 413 | 422, Some(detail)) => detail,
+            (413, None) => {
+                format!("{summary}: let the proxy pass bodies of 16 MiB, in nginx by `client_max_body_size`")
+            }
             (401 | 403, _) if self.tls.is_none() => format!("{summary}: pass --access for a secure cluster"),
             (404, Some(detail)) if lacks_collection && self.collection.is_some() => detail,
             (404, _) if lacks_collection => {
@@ -164,23 +195,10 @@ impl Client {
             (_, Some(detail)) => format!("{summary}: {detail}"),
             (_, None) => format!("{summary}: check that --url is the address of a data node"),
         };
-        RequestError::Rejected { status, detail }
+        Failure { error: RequestError::Rejected { status, detail }, retry }
     }
 }
 
 pub(super) fn collection_id(headers: &HeaderMap) -> Option<u32> {
     headers.get("x-collection-id")?.to_str().ok()?.parse().ok()
-}
-
-/// Whether another node may serve the request that one has failed with `error`.
-fn is_wrong_node(error: &RequestError, path: &str) -> bool {
-    match error {
-        // A node that predates the raw routes demands the role `writer` before it finds that it lacks them.
-        RequestError::Rejected { status: StatusCode::FORBIDDEN, .. } => {
-            path.rsplit('/').nth(1) == Some("raw")
-        }
-        RequestError::Rejected { status, .. } => matches!(status.as_u16(), 404 | 421),
-        RequestError::Untrusted(_) => true,
-        RequestError::Transient(_) => false,
-    }
 }

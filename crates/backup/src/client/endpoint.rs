@@ -5,6 +5,11 @@ use std::path::PathBuf;
 use ruvector_cluster_process::arguments::{duration_ms, host_port};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, check_host_port};
 
+use crate::UsageError;
+
+pub(super) const URL_VARIABLE: &str = "RUVECTOR_CLUSTER_URL";
+const DEFAULT_URL: &str = "127.0.0.1:7100";
+
 /// The options that say how to reach one collection.
 #[derive(clap::Args)]
 pub struct Connection {
@@ -19,19 +24,48 @@ pub struct Connection {
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection options")]
 pub struct Endpoint {
-    /// The address of any node, as HOST:PORT or a URL.
-    #[arg(long, default_value = "127.0.0.1:7100", value_parser = node_url)]
-    pub url: String,
-    /// An access file with the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
+    /// The addresses of any nodes or their proxies, as HOST:PORT or URLs [default: RUVECTOR_CLUSTER_URL, or those in the access
+    /// file, or 127.0.0.1:7100]
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = url_list)]
+    pub url: Option<String>,
+    /// An access file with the addresses, the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
     #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
     pub access: Option<PathBuf>,
-    /// How long to retry a request while the node is unreachable, unavailable or overloaded.
+    /// How long to retry a request while the nodes are unreachable, unavailable or overloaded.
     #[arg(long = "retry-for", value_name = "DURATION", default_value = "60s", value_parser = duration_ms)]
     pub retry_for_ms: u64,
 }
 
-fn node_url(text: &str) -> Result<String, String> {
-    check_host_port(host_port(text)).map(|()| text.to_owned())
+impl Endpoint {
+    /// Returns at least one URL. Precedence: `--url`, the value of [`URL_VARIABLE`], the access file's URLs, the default.
+    pub(super) fn urls(
+        &self,
+        variable: Option<String>,
+        of_file: Option<Vec<String>>,
+    ) -> Result<Vec<String>, UsageError> {
+        let sources = [
+            ("--url", self.url.clone()),
+            (URL_VARIABLE, variable),
+            ("`urls` in the access file", of_file.map(|urls| urls.join(","))),
+        ];
+        for (source, text) in sources {
+            if let Some(text) = text.filter(|text| !text.is_empty()) {
+                return split_urls(&text).map_err(|why| UsageError(format!("{source}: {why}")));
+            }
+        }
+        Ok(vec![DEFAULT_URL.to_owned()])
+    }
+}
+
+fn split_urls(text: &str) -> Result<Vec<String>, String> {
+    let urls = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|url| !url.is_empty());
+    let urls: Vec<String> = urls.map(str::to_owned).collect();
+    urls.iter().try_for_each(|url| check_host_port(host_port(url)))?;
+    if urls.is_empty() { Err("expected at least one HOST:PORT".to_owned()) } else { Ok(urls) }
+}
+
+fn url_list(text: &str) -> Result<String, String> {
+    split_urls(text).map(|_| text.to_owned())
 }
 
 pub(crate) fn collection_name(text: &str) -> Result<String, String> {

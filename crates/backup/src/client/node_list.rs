@@ -8,13 +8,13 @@ use super::RequestError;
 
 /// The response of `GET /v1/nodes`.
 #[derive(serde::Deserialize)]
-pub(crate) struct NodeList {
+pub(super) struct NodeList {
     nodes: Vec<NodeDetails>,
 }
 
 impl NodeList {
     /// Returns the nodes, if they serve rows. An attached server has an API of its own, so no request must be sent to it.
-    pub(crate) fn with_rows(self) -> Result<Vec<Node>, RequestError> {
+    pub(super) fn with_rows(self) -> Result<Vec<Node>, RequestError> {
         if self.nodes.iter().any(|node| node.attached.is_some()) {
             let detail = "the data nodes are attached servers, whose data the cluster never sees: use their own tools to \
                           back it up, restore, import or export it";

@@ -69,10 +69,14 @@ pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> 
     if is_refusal {
         return Attempt::Refused(Box::new(problem));
     }
-    // Capped, so that one bad response can't keep a data node from renewing its lease.
-    let retry_after_ms = retry_after_ms(headers).unwrap_or(0).min(MAX_RETRY_AFTER_MS);
     let why = format!("{status} {}: {}", problem.code, problem.detail);
-    Attempt::Retryable { why, retry_after_ms, leader_url: problem.leader_url }
+    Attempt::Retryable { why, retry_after_ms: retry_delay_ms(headers), leader_url: problem.leader_url }
+}
+
+/// Returns the delay that `Retry-After` requests, or 0. It is capped, so that one bad response can't keep a data node from renewing
+/// its lease.
+pub fn retry_delay_ms(headers: &HeaderMap) -> u64 {
+    retry_after_ms(headers).unwrap_or(0).min(MAX_RETRY_AFTER_MS)
 }
 
 /// Parses `Retry-After`, which is either seconds or a date (RFC 9110, section 10.2.3). A date is taken relative to the response's

@@ -139,7 +139,7 @@ async fn copy_points(
     progress: &mut Progress,
 ) -> anyhow::Result<Vec<String>> {
     let mut client = client.clone();
-    client.find_data_node(partition).await?;
+    client.find_data_nodes().await?;
     // A switch of an alias would otherwise end the scroll.
     client.pin_collection(partition).await?;
     if let Some(name) = partition {

@@ -120,7 +120,7 @@ impl Import {
     }
 
     async fn write_all(&mut self, points: Points) -> anyhow::Result<Repeats> {
-        self.client.find_data_node(self.partitions.name()).await?;
+        self.client.find_data_nodes().await?;
         // A switch of an alias must not divide the file between two collections.
         self.client.pin_collection(self.partitions.name()).await?;
         // A node without this route does not accept base64 either. If the rejection has another cause, the first write reports it.

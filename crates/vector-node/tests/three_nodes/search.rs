@@ -169,7 +169,7 @@ async fn info_and_metrics_count_the_indexed_vectors() {
     {
         let info = json!({"version": env!("CARGO_PKG_VERSION"), "dimensions": DIMENSIONS, "metric": "euclidean",
             "index": index, "indexed": indexed, "index_backlog": 0, "quantization": quantization,
-            "instructions": ruvector_cluster_matrix::instructions()});
+            "instructions": ruvector_cluster_matrix::instructions(), "capabilities": ["raw"]});
         assert_eq!(cluster.info(node).await, info);
         assert_eq!(cluster.metric(node, "node_indexed_vectors").await, indexed as f64, "{node}");
         assert_eq!(cluster.metric(node, "node_index_backlog").await, 0.0, "{node}");
