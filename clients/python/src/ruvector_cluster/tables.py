@@ -5,7 +5,6 @@ It does no I/O, and imports no library: a caller that has a library's type has l
 
 from __future__ import annotations
 
-import ast
 import json
 import sys
 from contextlib import suppress
@@ -13,6 +12,7 @@ from functools import partial
 from typing import Any, Callable, Iterable, Mapping, Optional, Sequence
 
 from .floats import shortened
+from .literals import parse_literal
 
 #: The names that are tried in turn, unless the user gives one.
 ID_NAMES = ("id", "_id", "ids")
@@ -33,12 +33,11 @@ def find_name(names: Iterable[Any], wanted: Sequence[str]) -> Optional[str]:
 
 
 def parse_json(text: str) -> Any:
-    """Parses JSON, or the same values as Python prints them. Raises ValueError."""
+    """Parses JSON, or the same values as Python and NumPy print them. NaN and infinities become None. Raises ValueError."""
     with suppress(ValueError, RecursionError):
-        return json.loads(text)
-    if text.startswith(("{", "[")):
-        with suppress(ValueError, TypeError, SyntaxError, MemoryError, RecursionError):
-            return json.loads(json.dumps(ast.literal_eval(text)))
+        return json.loads(text, parse_constant=lambda _: None)
+    with suppress(ValueError, TypeError, SyntaxError, MemoryError, RecursionError, OverflowError):
+        return json.loads(json.dumps(parse_literal(text), allow_nan=False))
     raise ValueError(f"{text!r:.60} is not JSON")
 
 

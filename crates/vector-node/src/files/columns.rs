@@ -79,7 +79,7 @@ pub(super) struct Columns {
     /// For CSV: the same as --column-type NAME=text.
     #[arg(long, value_name = "NAME")]
     pub(super) text_column: Vec<String>,
-    /// For CSV: a cell such as 1,5 is a number.
+    /// For CSV: a cell such as 1,5 is a number. If its column has the declared type number, so are 1.250,5 and 1 250,5.
     #[arg(long)]
     pub(super) decimal_comma: bool,
     #[command(flatten)]
@@ -236,6 +236,16 @@ pub(super) fn print_columns<'a>(
         entries.push(format!("and {more} more"));
     }
     print_line(&format!("columns: {}", entries.join(", ")));
+}
+
+/// Reports that a column has the timestamp `example` inside an array or an object.
+pub(super) fn note_nested_timestamp(name: &str, example: &str) {
+    print_line(&format!(
+        "note: `{}` inside `{}` stays as it is, so a filter by time may miss it: make it a column of its own, or write it as \
+         2024-03-01T15:00:00.000000Z",
+        excerpt(example),
+        excerpt(name)
+    ));
 }
 
 /// Reports the type of a column that was empty in the sample.

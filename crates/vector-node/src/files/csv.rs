@@ -26,7 +26,7 @@ use super::point::{BadRow, Location, Point, excerpt};
 use super::progress::print_line;
 use super::record;
 use super::types::is_number;
-use cell::Syntax;
+use cell::{Syntax, shows_decimal_comma};
 use column::Column;
 use footer::{Body, Sums};
 use header::Header;
@@ -66,6 +66,7 @@ impl<R: BufRead> Csv<R> {
                 has_decimal_comma: columns.decimal_comma,
                 date_formats: columns.csv.date_format.clone(),
                 has_unquoted_numbers: false,
+                shows_decimal_comma: false,
             },
             watches_quoting: matches!(dialect.delimiter, b'\t' | b'|')
                 && dialect.quoting != Quoting::Postgres
@@ -92,6 +93,8 @@ impl<R: BufRead> Csv<R> {
             };
             self.syntax.has_unquoted_numbers |=
                 cells.iter().any(|cell| !cell.is_quoted && is_number(&cell.text));
+            self.syntax.shows_decimal_comma =
+                self.syntax.shows_decimal_comma || cells.iter().any(|cell| shows_decimal_comma(&cell.text));
             for column in &mut self.metadata {
                 column.evidence.observe(&cells[column.position], record.location(), &self.syntax);
             }

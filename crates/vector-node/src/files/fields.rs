@@ -9,11 +9,13 @@ use std::ops::Range;
 
 use anyhow::Context;
 
-use super::columns::{Choice, note_late_type, print_columns, type_option, warn_of_misfit};
+use super::columns::{
+    Choice, note_late_type, note_nested_timestamp, print_columns, type_option, warn_of_misfit,
+};
 use super::point::{Location, excerpt};
 use super::progress::print_line;
 use super::record::METADATA;
-use super::types::{NULL, Type};
+use super::types::{NULL, Type, timestamp};
 
 /// As many as one request has, so the sample doesn't delay the first write from a slow pipe.
 pub(super) const SAMPLE_RECORDS: usize = 1_000;
@@ -28,6 +30,7 @@ pub(super) struct Fields(BTreeMap<String, Field>);
 struct Field {
     kind: Type,
     may_be_millis: bool,
+    nested_timestamp: Option<String>,
     has_warned: bool,
 }
 
@@ -42,17 +45,24 @@ impl Fields {
         };
         let may_be_millis =
             choice == Choice::Infer && json.parse::<u64>().is_ok_and(|n| RECENT_MILLIS.contains(&n));
+        let nested = (kind == Type::Json).then(|| timestamp::find_unconverted(json)).flatten();
+        let nested_timestamp = nested.map(str::to_owned);
         if let Some(field) = self.0.get_mut(name) {
+            field.nested_timestamp = field.nested_timestamp.take().or(nested_timestamp);
             field.kind = common_type(field.kind, kind);
             field.may_be_millis &= may_be_millis;
         } else if self.0.len() < MAX_FIELDS {
-            self.0.insert(name.to_owned(), Field { kind, may_be_millis, has_warned: false });
+            self.0
+                .insert(name.to_owned(), Field { kind, may_be_millis, nested_timestamp, has_warned: false });
         }
     }
 
     /// Prints the types of the sample, after the names of the ids and the vectors.
     pub(super) fn print(&self, id: Option<&str>, vector: &str) {
         print_columns(id, vector, self.0.iter().map(|(name, field)| (name.as_str(), field.kind.to_string())));
+        for (name, field) in &self.0 {
+            field.nested_timestamp.iter().for_each(|example| note_nested_timestamp(name, example));
+        }
         for (name, _) in self.0.iter().filter(|(_, field)| field.may_be_millis) {
             print_line(&format!(
                 "note: if `{}` has milliseconds since 1970, as pandas saves a timestamp, pass {}",

@@ -1,6 +1,7 @@
 //! The types of metadata columns, and the conversion of a cell to each. All conversions return JSON.
 //!
 //! A type that is inferred accepts only unambiguous spellings, so `007` and `+49` are not numbers. A declared type accepts more.
+//! The Python client's importer has the same rules for declared types: both run tests/data/declared_types.jsonl.
 
 mod postgres;
 mod python;
@@ -68,7 +69,7 @@ impl Type {
 
     /// Converts a cell to a declared type.
     pub(super) fn convert(self, cell: &str) -> anyhow::Result<String> {
-        let text = cell.trim_ascii();
+        let text = cell.trim();
         let other_spelling = || match self {
             _ if text.is_empty() || is_nan(text) => Some(NULL.to_owned()),
             Self::Number => normalize_number(text),
@@ -77,16 +78,13 @@ impl Type {
                 "0" | "0.0" | "f" | "n" | "no" => Some(false.to_string()),
                 _ => None,
             },
-            Self::Timestamp => timestamp::parse_millis(text).as_deref().map(quoted),
+            Self::Timestamp => timestamp::parse_declared(text).as_deref().map(quoted),
             // pandas writes a date to JSON as its midnight.
-            Self::Date => {
-                let instant = timestamp::parse(text).or_else(|| timestamp::parse_millis(text))?;
-                instant.strip_suffix("T00:00:00.000000Z").map(quoted)
-            }
+            Self::Date => timestamp::parse_declared(text)?.strip_suffix("T00:00:00.000000Z").map(quoted),
             Self::Json => parse_literal(text),
             _ => None,
         };
-        let json = self.parse(cell).or_else(other_spelling);
+        let json = self.parse(cell).or_else(|| self.parse(text)).or_else(other_spelling);
         json.with_context(|| format!("`{}` does not fit the declared type {self}", excerpt(cell)))
     }
 
@@ -175,6 +173,17 @@ mod tests {
         }
         assert!(Type::Timestamp.convert("1714564800").is_err(), "seconds would become a day in 1970");
         assert!(Type::Date.convert("2024-05-01 12:00").is_err(), "the time would be lost");
+    }
+
+    #[test]
+    fn declared_types_agree_with_the_python_importer() {
+        for line in include_str!("../../tests/data/declared_types.jsonl").lines() {
+            let case: Value = serde_json::from_str(line).unwrap();
+            let kind = Type::from_str(case["type"].as_str().unwrap(), false).unwrap();
+            let json = kind.convert_json(&case["cell"].to_string()).ok();
+            let result = json.map(|json| serde_json::from_str::<Value>(&json).unwrap());
+            assert_eq!(result.as_ref(), case.get("result"), "{line}");
+        }
     }
 
     proptest! {

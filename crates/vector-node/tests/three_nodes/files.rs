@@ -93,6 +93,41 @@ async fn dry_run_writes_nothing_and_bad_rows_go_to_their_file() {
     assert_eq!(rows, [json!([2, "x;1;"]), json!([4, "y;2;1 2"])]);
 }
 
+#[test]
+fn cell_that_may_be_misread_gets_advice() {
+    let dir = tempfile::tempdir().unwrap();
+    let dry_run = |text: &str| {
+        fs::write(dir.path().join("table"), text).unwrap();
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_vector-node"));
+        command.args(["import", "table", "--dry-run"]).current_dir(dir.path());
+        command.env_remove("RUVECTOR_CLUSTER_ACCESS").env_remove("RUVECTOR_CLUSTER_TOKEN");
+        let output = command.output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{text}: {stderr}");
+        stderr
+    };
+    let (number, nested) =
+        ("pass --decimal-comma --column-type", "note: `2024-03-01 15:00:05` inside `metadata`");
+    for (text, advice) in [
+        ("id;c;0;1\na;1.200;0,1;0,2\n", number),
+        ("id;c;0;1\na;1.250,5;0,1;0,2\nb;12;0,1;0,2\n", number),
+        ("id\tc\t0\t1\na\t1,5\t0,1\t0,2\nb\t2\t0,1\t0,2\n", number),
+        ("id,c,vector\na,\"[hr, legal team]\",[1]\nb,[],[2]\n", "save the table as JSON Lines or Parquet"),
+        ("id,metadata,vector\na,{'at': '2024-03-01 15:00:05'},[1]\n", nested),
+        (r#"{"id":"a","vector":[1],"metadata":{"at":"2024-03-01 15:00:05"}}"#, nested),
+    ] {
+        let stderr = dry_run(text);
+        assert!(stderr.contains(advice) && !stderr.contains("c=json"), "{text}: {stderr}");
+    }
+    for text in [
+        "id;c;0;1\na;1.200;0.1;0.2\n",
+        r#"{"id":"a","vector":[1],"metadata":{"at":"2024-03-01T15:00:05.000000Z","on":"2024-03-01"}}"#,
+    ] {
+        let stderr = dry_run(text);
+        assert!(!stderr.contains("warning") && !stderr.contains("note"), "{text}: {stderr}");
+    }
+}
+
 /// Changes `text` in the databases of all stopped nodes.
 fn damage(cluster: &Cluster, text: &[u8]) {
     let entries = |dir: std::path::PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());

@@ -1,4 +1,7 @@
-"""Converts cells to the type that the user has declared for their column, by the rules of `vector-node import`."""
+"""Converts cells to the type that the user has declared for their column, by the rules of `vector-node import`.
+
+Both importers run the cases in crates/vector-node/tests/data/declared_types.jsonl.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,15 @@ ANY = "any"
 _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _INSTANT = re.compile(
-    r"(\d{4})-(\d\d)-(\d\d)(?:[T ](\d\d):(\d\d)(?::(\d\d)(?:\.(\d+))?)? ?(?:Z|UTC|([+-])([01]\d|2[0-3])(?::?([0-5]\d))?)?)?", re.ASCII
+    r"(\d{4})-(\d\d)-(\d\d)(?:[T ] *(\d\d?):(\d\d?)(?::(\d\d?)(?:\.(\d+))?)?"
+    r" *(?:Z|UTC|([+-])([01]\d|2[0-3])(?::?([0-5]\d)(?::?([0-5]\d))?)?)?)?",
+    re.ASCII,
 )
-_BOOLEANS = {**dict.fromkeys(("true", "t", "yes", "y", "1"), True), **dict.fromkeys(("false", "f", "no", "n", "0"), False)}
+_PERIOD = re.compile(r"\S+ +(\d\d?:\d\d) *-(\d\d:\d\d)")
+_BOOLEANS = {
+    **dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "0", "0.0"), False),
+}
 #: As milliseconds, a smaller number is before March 1973. It more likely counts seconds.
 _MIN_EPOCH_MS = 10**11
 
@@ -31,6 +40,9 @@ def convert(kind: str, cell: Any) -> Any:
     value = plain_cell(cell)
     if isinstance(value, str) and kind not in ("text", ANY):
         value = None if value.strip() in ("", "NaN", "nan") else value.strip()
+        # PostgreSQL has these, and they already sort after and before all dates.
+        if kind in ("date", "timestamp") and value in ("infinity", "-infinity"):
+            return value
     return None if value is None else TYPES[kind](value)
 
 
@@ -73,13 +85,19 @@ def _boolean(value: Any) -> bool:
 
 
 def _timestamp(value: Any) -> str:
-    found = _INSTANT.fullmatch(_text(value))
+    found, period = _INSTANT.fullmatch(_text(value)), _PERIOD.fullmatch(_text(value))
+    # `09:00-10:00` is more likely a period than a time with a zone.
+    if period and period[1].zfill(5) < period[2]:
+        found = None
     with suppress(ValueError, OverflowError):
         if found:
             year, month, day, hour, minute, second = (int(part or 0) for part in found.groups()[:6])
-            local = datetime(year, month, day, hour, minute, second, int((found[7] or "")[:6].ljust(6, "0")))
-            offset = timedelta(hours=int(found[9] or 0), minutes=int(found[10] or 0))
-            return iso_text(local + offset if found[8] == "-" else local - offset)
+            offset = timedelta(hours=int(found[9] or 0), minutes=int(found[10] or 0), seconds=int(found[11] or 0))
+            # `datetime` has no leap second.
+            is_leap = second == 60 and not offset
+            local = datetime(year, month, day, hour, minute, second - is_leap, int((found[7] or "")[:6].ljust(6, "0")))
+            text = iso_text(local + offset if found[8] == "-" else local - offset)
+            return text.replace("59.", "60.") if is_leap else text
         if abs(_number(value)) >= _MIN_EPOCH_MS:
             return iso_text(datetime(1970, 1, 1) + timedelta(milliseconds=_number(value)))
     raise ValueError(f"{value!r:.60} is neither a timestamp such as 2024-03-01 09:30:00, nor milliseconds such as 1709285400000")

@@ -3,7 +3,7 @@
 use super::cell::Syntax;
 use super::evidence::Evidence;
 use super::records::Cell;
-use crate::files::columns::{Choice, note_late_type, type_option, warn_of_misfit};
+use crate::files::columns::{Choice, note_late_type, note_nested_timestamp, type_option, warn_of_misfit};
 use crate::files::point::{Location, excerpt};
 use crate::files::progress::print_line;
 use crate::files::record::{self, METADATA};
@@ -15,6 +15,7 @@ pub(super) struct Column {
     pub(super) evidence: Evidence,
     typing: Typing,
     has_warned: bool,
+    has_warned_of_grouping: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +35,14 @@ impl Column {
             _ if name == METADATA => Typing::Object,
             _ => Typing::Unknown,
         };
-        Self { name: name.to_owned(), position, evidence: Evidence::default(), typing, has_warned: false }
+        Self {
+            name: name.to_owned(),
+            position,
+            evidence: Evidence::default(),
+            typing,
+            has_warned: false,
+            has_warned_of_grouping: false,
+        }
     }
 
     /// Takes the type that the evidence gives, unless the column has one.
@@ -45,6 +53,11 @@ impl Column {
     }
 
     pub(super) fn warn_of_doubt(&self, syntax: &Syntax) {
+        if matches!(self.typing, Typing::Object | Typing::Inferred(Type::Json) | Typing::Declared(Type::Json))
+            && let Some(example) = &self.evidence.nested_timestamp
+        {
+            note_nested_timestamp(&self.name, example);
+        }
         if self.typing == Typing::Inferred(Type::Text)
             && let Some(doubt) = self.evidence.doubt(&self.name, syntax)
         {
@@ -96,6 +109,18 @@ impl Column {
             self.evidence.observe(cell, location, syntax);
             self.decide(syntax);
             note_late_type(location, &self.name, self.describe());
+        }
+        if matches!(self.typing, Typing::Inferred(Type::Number) | Typing::Declared(Type::Number | Type::Any))
+            && syntax.may_misread(text)
+            && !std::mem::replace(&mut self.has_warned_of_grouping, true)
+        {
+            print_line(&format!(
+                "warning: {location}: `{}` in the column `{}` is read as a fraction, although the file has decimal commas: if \
+                 its point separates thousands, pass --decimal-comma {}",
+                excerpt(text),
+                excerpt(&self.name),
+                type_option(&self.name, Type::Number)
+            ));
         }
         let kind = match self.typing {
             Typing::Object => return record::parse_metadata(text).map(Some),

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use chrono::NaiveDate;
 
-use super::cell::Syntax;
+use super::cell::{Syntax, is_european_number};
 use super::records::Cell;
 use crate::files::columns::type_option;
 use crate::files::point::{Location, excerpt};
-use crate::files::types::{Type, is_nan, is_number};
+use crate::files::types::{Type, is_nan, is_number, timestamp};
 
 /// In order of preference.
 const CANDIDATES: [Type; 8] = [
@@ -43,6 +43,8 @@ const MARKERS: [&str; 15] = [
 const NAMED_MONTHS: [&str; 3] = ["%d %B %Y", "%d-%B-%Y", "%B %d, %Y"];
 /// A text column gets a warning if one in this many of its values fits another type.
 const MIXED_RATIO: usize = 10;
+/// DuckDB writes a list of strings as `[hr, legal team]`, which can't be split without a guess.
+const IF_NESTED: &str = "if it has lists or objects, save the table as JSON Lines or Parquet";
 
 /// What the cells of one column have been.
 #[derive(Default)]
@@ -57,6 +59,9 @@ pub(super) struct Evidence {
     pub(super) has_unquoted: bool,
     /// The number of values such as `"1.10"`.
     quoted_numbers: usize,
+    /// The number of values such as `12`, `1,5` or `1.250,5`.
+    european_numbers: usize,
+    pub(super) nested_timestamp: Option<String>,
     /// The advice that applies to all values.
     advice: Option<&'static str>,
 }
@@ -82,6 +87,10 @@ impl Evidence {
         self.advice = advice_for(text).filter(|advice| self.values == 0 || self.advice == Some(*advice));
         self.values += 1;
         self.quoted_numbers += usize::from(cell.is_quoted && is_number(text));
+        self.european_numbers += usize::from(is_european_number(text));
+        if self.nested_timestamp.is_none() && text.starts_with(['[', '{']) {
+            self.nested_timestamp = timestamp::find_unconverted(text).map(str::to_owned);
+        }
         for (kind, fit) in CANDIDATES.into_iter().zip(&mut self.fits) {
             // An ambiguous number counts, so that its row is refused with the options that resolve it.
             if syntax.parse(kind, text).is_some() || (kind == Type::Number && syntax.is_ambiguous(text)) {
@@ -108,7 +117,12 @@ impl Evidence {
     pub(super) fn doubt(&self, name: &str, syntax: &Syntax) -> Option<String> {
         let (kind, fit) = self.best().filter(|_| !self.is_quoted_as_text(syntax))?;
         let (location, misfit) = fit.first_misfit.as_ref()?;
-        let advice = if fit.count * MIXED_RATIO >= self.values {
+        let advice = if self.european_numbers == self.values {
+            let number = type_option(name, Type::Number);
+            format!(
+                "if it has numbers such as 1,5 or 1.250,5, pass --decimal-comma {number}, but remove commas between thousands"
+            )
+        } else if fit.count * MIXED_RATIO >= self.values && self.advice != Some(IF_NESTED) {
             let (declared, any) = (type_option(name, kind), type_option(name, Type::Any));
             format!(
                 "other cells have the type {kind}, so correct it, pass {declared}, or pass {any} for a type per cell"
@@ -149,9 +163,11 @@ fn advice_for(text: &str) -> Option<&'static str> {
     if is_date {
         Some("if it has dates, pass their format, such as --date-format '%d/%m/%Y'")
     } else if text.contains([',', '$', '€', '£', '%']) && amount.split([',', '.']).all(is_digits) {
-        Some("if it has numbers, save them without units and grouping, and pass --decimal-comma for 1,5")
+        Some(
+            "if it has numbers, save them without units, and without commas between thousands; see also --decimal-comma",
+        )
     } else if text.starts_with(['[', '{']) && text.ends_with([']', '}']) {
-        Some("if it has lists or objects, save them as JSON")
+        Some(IF_NESTED)
     } else {
         None
     }

@@ -159,6 +159,18 @@ fn column_has_one_type() {
 }
 
 #[test]
+fn declared_number_with_a_decimal_comma_may_group_thousands() {
+    let flags = "--decimal-comma --column-type c=number";
+    let cells = ["1250,5", "1.250,5", "1 250,5", "1\u{a0}250,5", "1\u{202f}250,5", "1.200", "-12.345.678"];
+    let expected = json!([1250.5, 1250.5, 1250.5, 1250.5, 1250.5, 1200, -12_345_678]);
+    assert_eq!(values(';', &cells, flags).unwrap(), expected);
+    for cell in ["1.5", "0.500", "1.2345", "1234.567", "1.250 000", "1,250.5", "1.250,5.0", "12 34"] {
+        assert!(values(';', &[cell], flags).unwrap_err().ends_with("see --decimal-comma"), "{cell}");
+    }
+    assert_eq!(values(';', &["1.200"], "--decimal-comma").unwrap(), json!(["1.200"]), "it may be a version");
+}
+
+#[test]
 fn type_any_turns_the_conversions_off() {
     for cell in ["t", "{a}", "[1 2]", "2024-03-01 15:00:00"] {
         assert_eq!(values('|', &[cell], "--column-type *=any").unwrap(), json!([cell]));

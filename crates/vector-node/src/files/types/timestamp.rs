@@ -5,7 +5,7 @@
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta};
 
 /// A smaller number, which is within about three years of 1970, more likely counts seconds.
-const MIN_MILLIS: u64 = 100_000_000_000;
+const MIN_MILLIS: f64 = 1e11;
 
 /// Parses exactly `YYYY-MM-DD`.
 pub(super) fn parse_date(text: &str) -> Option<NaiveDate> {
@@ -15,6 +15,25 @@ pub(super) fn parse_date(text: &str) -> Option<NaiveDate> {
 
 /// Parses a date, with an optional time and zone, as ISO 8601 and SQL write them.
 pub(super) fn parse(text: &str) -> Option<String> {
+    parse_unless_period(text, |_, _| true)
+}
+
+/// Parses a cell whose column is declared to have instants. So `09:00-05:00`, which would end before it starts, has a zone.
+pub(super) fn parse_declared(text: &str) -> Option<String> {
+    let is_period =
+        |start: NaiveTime, end: &str| NaiveTime::parse_from_str(end, "-%H:%M").is_ok_and(|end| start < end);
+    parse_unless_period(text, is_period).or_else(|| parse_millis(text))
+}
+
+/// Returns a timestamp inside an array or an object that is not in the stored form.
+pub(in crate::files) fn find_unconverted(nested: &str) -> Option<&str> {
+    let is_unconverted =
+        |text: &&str| text.contains(':') && parse(text).is_some_and(|stored| stored != *text);
+    nested.split(['"', '\'', '\\']).find(is_unconverted)
+}
+
+/// `is_period` decides about a time without seconds that is followed by a hyphen.
+fn parse_unless_period(text: &str, is_period: impl Fn(NaiveTime, &str) -> bool) -> Option<String> {
     let (date, rest) = text.split_at_checked(10)?;
     let date = parse_date(date)?;
     if rest.is_empty() {
@@ -25,16 +44,18 @@ pub(super) fn parse(text: &str) -> Option<String> {
         .into_iter()
         .find_map(|format| NaiveTime::parse_and_remainder(rest, format).ok())?;
     // `09:00-10:00` is more likely a period than a time with a zone.
-    if zone.contains('-') && rest.len() - zone.len() <= "09:00".len() && text[10..].starts_with(' ') {
+    let is_short = rest.len() - zone.len() <= "09:00".len() && text[10..].starts_with(' ');
+    if is_short && zone.contains('-') && is_period(time, zone.trim_ascii_start()) {
         return None;
     }
     stored(date.and_time(time).checked_sub_signed(parse_offset(zone.trim_ascii_start())?)?)
 }
 
-/// Parses milliseconds since 1970, which pandas writes to JSON by default.
-pub(super) fn parse_millis(text: &str) -> Option<String> {
-    let millis = text.parse::<i64>().ok().filter(|millis| millis.unsigned_abs() >= MIN_MILLIS)?;
-    stored(DateTime::from_timestamp_millis(millis)?.naive_utc())
+/// Parses milliseconds since 1970, which pandas writes to JSON by default. It makes them floats if one is missing.
+fn parse_millis(text: &str) -> Option<String> {
+    let millis = text.parse::<f64>().ok().filter(|millis| millis.abs() >= MIN_MILLIS)?;
+    let fraction = TimeDelta::microseconds((millis.fract() * 1e3).round_ties_even() as i64);
+    stored(DateTime::from_timestamp_millis(millis as i64)?.naive_utc().checked_add_signed(fraction)?)
 }
 
 /// Rewrites a date or an instant from a format of `strftime` to ISO 8601.
