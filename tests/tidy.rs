@@ -95,7 +95,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("security", &["metadata", "config"]),
     ("admin", &["config", "backup", "health", "text"]),
     ("compat", &["leader_view", "state_machine"]),
-    ("unstable", &["metadata", "leader_view", "placement", "coordinator", "proposer"]),
+    ("unstable", &["metadata", "leader_view", "placement", "coordinator", "proposer", "text"]),
     ("cli", &["config", "admin"]),
     (
         "api",

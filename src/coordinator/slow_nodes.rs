@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 
 use crate::leader_view::{LeaderView, Now, Purpose, Scope};
 use crate::metadata::Metadata;
-use crate::metadata::slow_nodes::{Obstacle, SlowNodeCommand};
+use crate::metadata::slow_nodes::{AsideObstacle, SlowNodeCommand};
 
 /// Returns the command that is due, if any. It visits all shards of a slow node, so it belongs in the background lane.
 pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowNodeCommand> {
@@ -29,9 +29,9 @@ pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowN
 }
 
 /// Returns why the slow `node` can't be set aside.
-pub(crate) fn obstacle(state: &Metadata, view: &LeaderView, node: &NodeId) -> Option<Obstacle> {
+pub(crate) fn obstacle(state: &Metadata, view: &LeaderView, node: &NodeId) -> Option<AsideObstacle> {
     if let Some(other) = view.liveness.slowness().other_than(node) {
-        return Some(Obstacle::AlsoSlow(other.clone()));
+        return Some(AsideObstacle::AlsoSlow(other.clone()));
     }
     let conditions = view.conditions(state);
     let is_impaired = |other: &NodeId, scope| {
@@ -45,8 +45,8 @@ pub(crate) fn obstacle(state: &Metadata, view: &LeaderView, node: &NodeId) -> Op
             let mut holders =
                 state.nodes().map(|row| &row.id).filter(|id| *id != node && state.copies_of(id) > 0);
             holders.find_map(|other| match view.report(other).slow_peers {
-                Some(_) => is_impaired(other, Scope::Node).then(|| Obstacle::Impaired(other.clone())),
-                None => Some(Obstacle::Unsupported(other.clone())),
+                Some(_) => is_impaired(other, Scope::Node).then(|| AsideObstacle::Impaired(other.clone())),
+                None => Some(AsideObstacle::Unsupported(other.clone())),
             })
         },
     )

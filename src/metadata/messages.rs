@@ -18,7 +18,7 @@ pub(super) use collections::{CollectionMessage, CollectionReason};
 use super::attached::Unsupported;
 use super::integrity::UnresolvedRows;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
-use super::slow_nodes::Obstacle;
+use super::slow_nodes::AsideObstacle;
 
 /// What an event says. `Tx::emit` adds one to the event log. The emitter bounds any text in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub(super) enum Message {
     ExpiredTokenRemoved { name: String },
     MaintenanceGranted { node: NodeId },
     NodeSetAside { node: NodeId, wait_ms: u64 },
-    NodeReadmitted { node: NodeId, obstacle: Option<Obstacle> },
+    NodeReadmitted { node: NodeId, obstacle: Option<AsideObstacle> },
     TakenOver { from: NodeId, to: NodeId },
     SettingsChanged,
     TimeoutSettled { timeout_ms: u64, except_nodes: usize },
@@ -78,7 +78,7 @@ impl Message {
             Self::NodeReadmitted { node, obstacle } => {
                 let why = obstacle
                     .as_ref()
-                    .map_or("no primary waits for it any more".to_owned(), Obstacle::to_string);
+                    .map_or("no primary waits for it any more".to_owned(), AsideObstacle::to_string);
                 ("node_readmitted", format!("{node} is no longer set aside, because {why}"))
             }
             Self::TakenOver { from, to } => {
@@ -134,7 +134,7 @@ pub(super) enum Reason {
     NodeNeedsPartitions { node: NodeId, name: String },
     PartitionsUnreported { shard: ShardId },
     CopyNeeded { node: NodeId, shard: ShardId },
-    NotSetAside { node: NodeId, obstacle: Obstacle },
+    NotSetAside { node: NodeId, obstacle: AsideObstacle },
     OtherStorage { kind: Option<String>, other: NodeId, its_kind: Option<String> },
     NotForAttached(Unsupported),
     NoTakeOver { shard: ShardId, to: NodeId },

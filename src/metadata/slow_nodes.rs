@@ -42,14 +42,14 @@ pub(crate) enum SlowNodeCommand {
     /// Without an obstacle, the node has recovered.
     Readmit {
         node: NodeId,
-        obstacle: Option<Obstacle>,
+        obstacle: Option<AsideObstacle>,
     },
 }
 
 /// Why a slow node can't be set aside, or can't stay so. The names are stored in events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum Obstacle {
+pub(crate) enum AsideObstacle {
     TurnedOff,
     Upgrading,
     Failed,
@@ -62,7 +62,7 @@ pub(crate) enum Obstacle {
 }
 
 /// A clause that follows "because".
-impl fmt::Display for Obstacle {
+impl fmt::Display for AsideObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TurnedOff => write!(f, "set_aside_slow_nodes is off"),
@@ -107,16 +107,16 @@ impl Metadata {
         &self,
         node: &NodeId,
         is_impaired: impl Fn(&NodeId, ShardId) -> bool,
-    ) -> Option<Obstacle> {
+    ) -> Option<AsideObstacle> {
         let has_spare =
             |shard: &ShardRow| shard.full_copies().count() > self.min_in_sync_of(shard.id).max(2) as usize;
         let others = self.nodes().map(|row| &row.id).filter(|other| *other != node);
         if self.command_version() < SETS_ASIDE {
-            Some(Obstacle::Upgrading)
+            Some(AsideObstacle::Upgrading)
         } else if let Some((other, _)) = self.set_aside() {
-            Some(Obstacle::AlsoSlow(other.clone()))
+            Some(AsideObstacle::AlsoSlow(other.clone()))
         } else if !self.initialized_shards_of(node).any(has_spare) {
-            Some(Obstacle::TooFewCopies)
+            Some(AsideObstacle::TooFewCopies)
         } else {
             let mut holders = others.filter(|other| self.copies_of(other) > 0);
             self.obstacle_to_staying_aside(node, is_impaired)
@@ -129,19 +129,19 @@ impl Metadata {
         &self,
         node: &NodeId,
         is_impaired: impl Fn(&NodeId, ShardId) -> bool,
-    ) -> Option<Obstacle> {
+    ) -> Option<AsideObstacle> {
         let aside = self.tables.set_aside.get(node).filter(|row| row.ended_ms.is_none());
         let has_restarted = |now: Incarnation| aside.is_some_and(|row| row.incarnation != now);
         if !self.sets_aside_slow_nodes() {
-            return Some(Obstacle::TurnedOff);
+            return Some(AsideObstacle::TurnedOff);
         }
         if self.node(node).is_none_or(|row| row.is_down() || has_restarted(row.incarnation)) {
-            return Some(Obstacle::Failed);
+            return Some(AsideObstacle::Failed);
         }
         self.initialized_shards_of(node).find_map(|shard| {
             shard.full_copies().filter(|other| *other != node).find_map(|other| {
                 let fails = || !shard.in_sync.contains(other) || is_impaired(other, shard.id);
-                self.absence(other).or_else(|| fails().then(|| Obstacle::Impaired(other.clone())))
+                self.absence(other).or_else(|| fails().then(|| AsideObstacle::Impaired(other.clone())))
             })
         })
     }
@@ -151,10 +151,10 @@ impl Metadata {
     }
 
     /// Returns the obstacle if the node is down, or may be soon.
-    fn absence(&self, node: &NodeId) -> Option<Obstacle> {
+    fn absence(&self, node: &NodeId) -> Option<AsideObstacle> {
         match self.node(node)? {
-            row if row.intent == Intent::Maintenance => Some(Obstacle::Maintenance(node.clone())),
-            row => row.is_down().then(|| Obstacle::Impaired(node.clone())),
+            row if row.intent == Intent::Maintenance => Some(AsideObstacle::Maintenance(node.clone())),
+            row => row.is_down().then(|| AsideObstacle::Impaired(node.clone())),
         }
     }
 }

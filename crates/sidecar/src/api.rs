@@ -122,6 +122,7 @@ async fn info(service: Service) -> Json<Value> {
     let options = service.node.store_options();
     let mut info = json!({
         "version": env!("CARGO_PKG_VERSION"),
+        "capabilities": [ruvector_cluster_server::raw::CAPABILITY],
         "layout": options.layout.strip_prefix(crate::node::LAYOUT_PREFIX),
         "program": if options.indexes.program.link().is_ok() { "running" } else { "down" },
         "index_backlog": options.indexes.backlog(),

@@ -34,7 +34,7 @@ const MAX_KILL_DELAY_US: u64 = 2_000;
 
 /// What happens after the changes of a round.
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+enum Disruption {
     None,
     Reopen,
     Kill,
@@ -44,8 +44,14 @@ enum Fault {
 }
 
 /// A rollback returns to the files that the last kill has left.
-const FAULTS: [Fault; 6] =
-    [Fault::None, Fault::Reopen, Fault::Kill, Fault::Exit, Fault::RollBack, Fault::Empty];
+const FAULTS: [Disruption; 6] = [
+    Disruption::None,
+    Disruption::Reopen,
+    Disruption::Kill,
+    Disruption::Exit,
+    Disruption::RollBack,
+    Disruption::Empty,
+];
 
 /// Why a check has not passed.
 #[derive(Debug)]
@@ -136,7 +142,7 @@ impl Check<'_> {
             let batches = self.random_batches(BATCHES_PER_ROUND);
             self.apply(&batches, None)?;
             self.verify()?;
-            if !matches!(fault, Fault::None) {
+            if !matches!(fault, Disruption::None) {
                 self.stage = format!("in round {round}, after {fault}");
                 self.inject(fault)?;
                 self.open()?;
@@ -208,19 +214,21 @@ impl Check<'_> {
         })
     }
 
-    fn inject(&mut self, fault: Fault) -> Result<(), Stop> {
+    fn inject(&mut self, fault: Disruption) -> Result<(), Stop> {
         match fault {
-            Fault::None | Fault::Reopen => return self.indexes.drain(..).try_for_each(OpenIndex::close),
-            Fault::Kill => {
+            Disruption::None | Disruption::Reopen => {
+                return self.indexes.drain(..).try_for_each(OpenIndex::close);
+            }
+            Disruption::Kill => {
                 let (batches, delay_us) =
                     (self.random_batches(2), self.rng.random_range(0..MAX_KILL_DELAY_US));
                 self.apply(&batches, Some(Duration::from_micros(delay_us))).ok();
             }
             // The indexes' connections close too, as when the sidecar is killed.
-            Fault::Exit => self.indexes.clear(),
-            Fault::RollBack | Fault::Empty => self.subject.kill(),
+            Disruption::Exit => self.indexes.clear(),
+            Disruption::RollBack | Disruption::Empty => self.subject.kill(),
         }
-        if matches!(fault, Fault::Exit) {
+        if matches!(fault, Disruption::Exit) {
             self.subject.finish()?;
         }
         self.indexes.clear();
@@ -228,10 +236,10 @@ impl Check<'_> {
         for dir in (0..INDEXES).map(|index| self.index_dir(index)) {
             let saved = dir.with_extension("saved");
             match fault {
-                Fault::Kill => replace_dir(&saved, &dir)?,
-                Fault::RollBack => replace_dir(&dir, &saved)?,
-                Fault::Empty => fs::remove_dir_all(&dir)?,
-                Fault::None | Fault::Reopen | Fault::Exit => {}
+                Disruption::Kill => replace_dir(&saved, &dir)?,
+                Disruption::RollBack => replace_dir(&dir, &saved)?,
+                Disruption::Empty => fs::remove_dir_all(&dir)?,
+                Disruption::None | Disruption::Reopen | Disruption::Exit => {}
             }
         }
         Ok(())
@@ -315,7 +323,7 @@ impl Check<'_> {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Disruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::None => "no fault",

@@ -130,6 +130,7 @@ pub struct Stats {
 #[derive(Serialize)]
 struct Info {
     version: &'static str,
+    capabilities: &'static [&'static str],
     dimensions: usize,
     metric: Metric,
     index: &'static str,
@@ -195,6 +196,7 @@ async fn info<S: Store>(service: Service<S>) -> Json<Info> {
     let (version, instructions) = (env!("CARGO_PKG_VERSION"), ruvector_cluster_matrix::instructions());
     Json(Info {
         version,
+        capabilities: &[ruvector_cluster_server::raw::CAPABILITY],
         dimensions,
         metric,
         index,

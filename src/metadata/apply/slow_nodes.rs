@@ -6,7 +6,7 @@ use super::tx::{About, Tx};
 use crate::metadata::events::Edit;
 use crate::metadata::messages::{Message, Reason};
 use crate::metadata::outcome::Rejection;
-use crate::metadata::slow_nodes::{AsideRow, Obstacle, SlowNodeCommand};
+use crate::metadata::slow_nodes::{AsideObstacle, AsideRow, SlowNodeCommand};
 
 /// How long a node must be fast before its first readmission. It is the period that the primaries observe.
 const FIRST_WAIT_MS: u64 = 20_000;
@@ -33,7 +33,7 @@ impl Tx<'_> {
             return Ok(());
         }
         let now_ms = self.now_ms();
-        let cooldown = self.state.was_just_readmitted(node, now_ms).then_some(Obstacle::Cooldown);
+        let cooldown = self.state.was_just_readmitted(node, now_ms).then_some(AsideObstacle::Cooldown);
         if let Some(obstacle) = cooldown.or_else(|| self.state.obstacle_to_setting_aside(node, |_, _| false))
         {
             return Err(Reason::NotSetAside { node: node.clone(), obstacle }.into());
@@ -49,7 +49,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    fn readmit(&mut self, node: &NodeId, obstacle: Option<&Obstacle>) {
+    fn readmit(&mut self, node: &NodeId, obstacle: Option<&AsideObstacle>) {
         let Some((_, &row)) = self.state.set_aside().filter(|(aside, _)| *aside == node) else { return };
         // A node that returns because it is needed has not recovered, and so can't relapse.
         let wait_ms =

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use serde_json::{Value, json};
 
 use super::super::check::check;
-use super::super::slow_nodes::Obstacle;
+use super::super::slow_nodes::AsideObstacle;
 use super::super::*;
 use super::script::Runner;
 
@@ -96,7 +96,7 @@ fn only_a_node_that_shares_a_shard_ends_the_setting_aside() {
     let c = NodeId::new("c").unwrap();
     let obstacle = |line| cluster(&[line]).obstacle_to_staying_aside(&c, |_, _| false);
     assert_eq!((obstacle("down f"), obstacle("maintain f 1000")), (None, None));
-    assert_eq!(obstacle("maintain b 1000"), Some(Obstacle::Maintenance(NodeId::new("b").unwrap())));
+    assert_eq!(obstacle("maintain b 1000"), Some(AsideObstacle::Maintenance(NodeId::new("b").unwrap())));
 }
 
 #[test]

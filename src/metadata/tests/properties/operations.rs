@@ -15,7 +15,7 @@ use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, Ve
 use crate::metadata::maintenance::GrantMaintenance;
 use crate::metadata::members::{MemberChange, SeenMember, SeenMembers};
 use crate::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
-use crate::metadata::slow_nodes::{Obstacle, SETS_ASIDE, SlowNodeCommand};
+use crate::metadata::slow_nodes::{AsideObstacle, SETS_ASIDE, SlowNodeCommand};
 use crate::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use crate::metadata::*;
 
@@ -111,7 +111,7 @@ impl Generator<'_> {
         let state = self.state;
         if kind == Kind::Readmit {
             let node = self.node_where(|row| state.is_set_aside(&row.id));
-            return SlowNodeCommand::Readmit { node, obstacle: self.dice.maybe([Obstacle::TurnedOff]) };
+            return SlowNodeCommand::Readmit { node, obstacle: self.dice.maybe([AsideObstacle::TurnedOff]) };
         }
         let node = self.node_where(|row| state.obstacle_to_setting_aside(&row.id, |_, _| false).is_none());
         SlowNodeCommand::SetAside { incarnation: incarnation_of(state, &node), node }
