@@ -4,8 +4,9 @@
 //! [`Tenant`]. A lone tenant may hold the pool's nominal `count`. Each wider group may hold one *step* more, and the pool has four
 //! steps more. So whichever group causes a load, it leaves permits for the others.
 //!
-//! A group's limit shrinks in proportion to the free permits (*dynamic thresholds*, Choudhury and Hahne, 1998). So several busy
-//! groups converge to equal shares, and still leave some. A released permit goes to the waiting tenant that holds the fewest.
+//! A group's limit shrinks in proportion to the permits that the next wider group may still take (*dynamic thresholds*, Choudhury
+//! and Hahne, 1998). So several busy groups converge to equal shares, and still leave some for their siblings. A released permit
+//! goes to the waiting tenant that holds the fewest.
 //!
 //! Caveat: permits are never taken back, and count the same however long they are held.
 
@@ -54,15 +55,19 @@ impl<T> Shares<T> {
         tenant.0.map(|group| self.held.get(&group).copied().unwrap_or(0))
     }
 
-    /// Whether `tenant` may take `count` more. Before the last of them, each of its groups must have `held / free` below
-    /// `limit / reserve`, which is the ratio of a lone group at its limit.
+    /// Whether `tenant` may take `count` more. Before the last of them, each of its groups must be below `limit / step` times the
+    /// permits that the next wider group may still take. That is the ratio of a lone group at its limit.
     fn admits(&self, tenant: Tenant, count: usize) -> bool {
         let earlier = count.saturating_sub(1);
-        let free = self.free.saturating_sub(earlier);
-        self.held_by(tenant).into_iter().enumerate().all(|(level, held)| {
-            let reserve = (level + 1) * self.step;
-            (held + earlier).saturating_mul(reserve) < (self.capacity - reserve).saturating_mul(free)
-        })
+        let (step, mut limit) = (self.step as u128, self.capacity as u128);
+        // The group may still take `left / scale`. Both stay below the fifth power of the capacity.
+        let (mut left, mut scale) = (self.free.saturating_sub(earlier) as u128, 1_u128);
+        for held in self.held_by(tenant) {
+            left = ((limit - step) * left).saturating_sub((held + earlier) as u128 * step * scale);
+            scale *= limit;
+            limit -= step;
+        }
+        left > 0
     }
 
     /// Takes `count` permits, unless they exceed the tenant's share.
@@ -173,6 +178,20 @@ mod tests {
         let held = tenants.map(|tenant| shares.held_by(tenant)[0]);
         assert!(held.iter().all(|held| (53..=57).contains(held)), "{held:?}");
         assert!(shares.take(sibling(0, 3), 1));
+    }
+
+    /// Regression: two busy partitions took all permits of their shard, so its other partitions were rejected.
+    #[test]
+    fn several_busy_siblings_leave_permits_for_a_quiet_one() {
+        for level in 0..LEVELS {
+            for busy in [2, 3, 8] {
+                let mut shares = Shares::<usize>::new(128);
+                for n in (0..busy).cycle().take(2_000) {
+                    shares.take(sibling(level, n), 1);
+                }
+                assert!(shares.take(sibling(level, busy), 1), "{busy} busy groups at level {level}");
+            }
+        }
     }
 
     #[test]
