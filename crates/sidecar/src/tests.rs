@@ -15,7 +15,7 @@ use ruvector_cluster_data_node::copies::{BlockingStore as _, Idle};
 use ruvector_cluster_data_node::node::{Kept, Row, SearchFault, ShardIndex as _, ShardStore as _};
 use ruvector_cluster_data_node::replica::store::ReplicaStore as _;
 use ruvector_cluster_data_node::replica::wire::Write;
-use ruvector_cluster_protocol::ids::{Epoch, Position};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Position};
 use ruvector_cluster_server::http::{ResponseBudget, Round, Scroll};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -387,4 +387,16 @@ fn no_program_starts_beside_a_survivor() {
     rig.program().stop();
     until("the successor", || successor.link().ok());
     successor.stop();
+}
+
+#[test]
+fn validation_does_not_wait_for_the_import_of_another_partition() {
+    let rig = Rig::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let at_once = |partition: &str| {
+        let permit = rig.options.indexes.validation_permit(CollectionId::DEFAULT, Some(partition));
+        runtime.block_on(async { tokio::time::timeout(Duration::ZERO, permit).await }).ok().flatten()
+    };
+    let import: Vec<_> = std::iter::from_fn(|| at_once("big")).collect();
+    assert_eq!((import.len(), at_once("small").is_some()), (4, true));
 }

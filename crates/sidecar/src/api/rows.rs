@@ -101,7 +101,10 @@ pub(super) async fn validated(service: &Service, batch: Batch) -> Result<Batch, 
     {
         return Err(ApiError::unsupported(format!("{UNDECLARED}; nothing was written")));
     }
-    let permit = indexes.validation_permits(node.collection_id()).await;
+    // A batch of several partitions counts for one of them.
+    let first_key = node.partition_separator().zip(batch.keys().first());
+    let partition = first_key.and_then(|(separator, key)| separator.partition_of(key).ok());
+    let permit = indexes.validation_permit(node.collection_id(), partition).await;
     let validated = tokio::task::spawn_blocking(move || {
         // The thread keeps the permit, since it continues if the client disconnects.
         let _permit = permit;

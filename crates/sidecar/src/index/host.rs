@@ -20,7 +20,7 @@ use crate::protocol::{Done, Request};
 
 /// How many indexes are opened at once.
 pub(super) const MAX_OPENS: u32 = 8;
-/// How many requests of one collection are validated at once. The node allows twice as many, so that a slow collection delays no
+/// How many requests of one tenant are validated at once. The node allows twice as many, so that a slow tenant delays no
 /// other. A collection with as many late validations gets no further ones.
 const MAX_VALIDATIONS: usize = 4;
 /// How often an empty validation shows that the program doesn't hang.
@@ -94,9 +94,13 @@ impl Indexes {
         idle.find(|idle| Arc::ptr_eq(idle.link(), link)).map_or_else(|| link.connect(), Ok)
     }
 
-    /// Waits until a request of `collection` may be validated.
-    pub(crate) async fn validation_permits(&self, collection: CollectionId) -> Option<Permit> {
-        self.validations.acquire(Tenant::new(collection, (), (), ())).await
+    /// Waits until a request of `collection` and `partition` may be validated.
+    pub(crate) async fn validation_permit(
+        &self,
+        collection: CollectionId,
+        partition: Option<&str>,
+    ) -> Option<Permit> {
+        self.validations.acquire(Tenant::new(collection, (), (), partition)).await
     }
 
     /// Asks the program whether it can index `values`. Blocks.
