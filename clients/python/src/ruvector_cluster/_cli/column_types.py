@@ -86,8 +86,8 @@ def _boolean(value: Any) -> bool:
 
 def _timestamp(value: Any) -> str:
     found, period = _INSTANT.fullmatch(_text(value)), _PERIOD.fullmatch(_text(value))
-    # `09:00-10:00` is more likely a period than a time with a zone.
-    if period and period[1].zfill(5) < period[2]:
+    # `09:00-10:00` is more likely a period than a time with a zone. But an earlier end, as in `03:00-05:00`, is a zone.
+    if period and period[1].zfill(5) < period[2] and period[2] >= "09:00":
         found = None
     with suppress(ValueError, OverflowError):
         if found:

@@ -2,10 +2,12 @@
 //!
 //! That form is in UTC and has a fixed width, so its byte order is the order in time. An instant without a zone counts as UTC.
 
-use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta};
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Timelike};
 
 /// A smaller number, which is within about three years of 1970, more likely counts seconds.
 const MIN_MILLIS: f64 = 1e11;
+/// Few zones are further behind UTC than Pacific time, and few periods end before 09:00.
+const MAX_ZONE_HOURS: u32 = 8;
 
 /// Parses exactly `YYYY-MM-DD`.
 pub(super) fn parse_date(text: &str) -> Option<NaiveDate> {
@@ -18,10 +20,11 @@ pub(super) fn parse(text: &str) -> Option<String> {
     parse_unless_period(text, |_, _| true)
 }
 
-/// Parses a cell whose column is declared to have instants. So `09:00-05:00`, which would end before it starts, has a zone.
+/// Parses a cell whose column is declared to have instants. So `03:00-05:00` has a zone: only a later end makes a period.
 pub(super) fn parse_declared(text: &str) -> Option<String> {
-    let is_period =
-        |start: NaiveTime, end: &str| NaiveTime::parse_from_str(end, "-%H:%M").is_ok_and(|end| start < end);
+    let is_period = |start: NaiveTime, end: &str| {
+        NaiveTime::parse_from_str(end, "-%H:%M").is_ok_and(|end| start < end && end.hour() > MAX_ZONE_HOURS)
+    };
     parse_unless_period(text, is_period).or_else(|| parse_millis(text))
 }
 
