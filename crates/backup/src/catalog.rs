@@ -17,7 +17,7 @@ use ruvector_cluster_protocol::wire::CollectionRecord;
 use crate::UsageError;
 use crate::folder::{Folder, Scan, scan};
 use crate::kind::Row;
-use crate::manifest::{COMPLETE, Saved, Segment, Totals, content_name, damaged, is_backup_id};
+use crate::manifest::{COMPLETE, Saved, Segment, Totals, content_name, damaged};
 use crate::pace::Limiter;
 use crate::progress::{counted, print_line};
 use crate::store::Store;
@@ -59,7 +59,7 @@ pub(crate) struct Filter {
 impl Catalog {
     /// Reads the manifests. Damage is recorded, and is no failure.
     pub(crate) async fn read(store: Store) -> anyhow::Result<Self> {
-        let Scan { mut folders, mut errors, is_format_1 } = scan(&store).await?;
+        let Scan { mut folders, mut errors, unreadable, is_format_1 } = scan(&store).await?;
         let mut point_files = BTreeMap::new();
         if is_format_1 {
             match format_1::read_manifest(&store).await {
@@ -70,8 +70,6 @@ impl Catalog {
                 Err(error) => errors.push(error),
             }
         }
-        let unreadable =
-            if errors.is_empty() { Vec::new() } else { unreadable_ids(&store, &folders).await? };
         Ok(Self { store, folders, errors, unreadable, point_files })
     }
 
@@ -177,14 +175,6 @@ impl Part {
             Self::Span(span) => span.sum.bytes,
         }
     }
-}
-
-/// Returns the ids of the directories in a series that are not among its readable `folders`, ascending.
-pub(crate) async fn unreadable_ids(store: &Store, folders: &[Folder]) -> anyhow::Result<Vec<String>> {
-    let mut ids = store.list().await?.directories;
-    ids.retain(|name| is_backup_id(name) && folders.iter().all(|folder| folder.header.id != *name));
-    ids.sort();
-    Ok(ids)
 }
 
 /// Returns a collection's backup in `folder`, if that is complete.

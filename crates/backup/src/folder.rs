@@ -28,6 +28,8 @@ pub(crate) struct Scan {
     pub(crate) folders: Vec<Folder>,
     /// One for each folder whose header is damaged, unreadable, or of a later format.
     pub(crate) errors: Vec<anyhow::Error>,
+    /// The ids of those that belong to a series, ascending.
+    pub(crate) unreadable: Vec<String>,
     /// Whether the target itself is a backup of version 0.1.12 or older.
     pub(crate) is_format_1: bool,
 }
@@ -69,9 +71,13 @@ pub(crate) async fn scan(store: &Store) -> anyhow::Result<Scan> {
     let (mut scan, root) = (Scan::default(), store.list().await?);
     scan.add(store, String::new(), root.files).await?;
     for name in root.directories.iter().filter(|name| is_backup_id(name)) {
+        let earlier_errors = scan.errors.len();
         match store.child(name).list().await {
             Ok(listing) => scan.add(store, format!("{name}/"), listing.files).await?,
             Err(error) => scan.errors.push(as_damage(error)?),
+        }
+        if scan.errors.len() > earlier_errors {
+            scan.unreadable.push(name.clone());
         }
     }
     scan.folders.sort_by(|a, b| (a.header.sequence, &a.header.id).cmp(&(b.header.sequence, &b.header.id)));

@@ -202,9 +202,11 @@ pub(crate) fn new_token() -> anyhow::Result<String> {
     Ok(format!("{:012x}", random >> 16))
 }
 
-/// Returns an id such as `20270101T193000Z-3f9a1c`.
+/// Returns an id such as `20270101T193000Z-3f9a1c`. Only its id dates a backup that can't be read, so the first two digits after
+/// the hyphen order those of one second, in steps of 4 ms. The others are random.
 pub(crate) fn new_backup_id(began_at: Time) -> anyhow::Result<String> {
-    Ok(format!("{}-{:.6}", began_at.format("%Y%m%dT%H%M%SZ"), new_token()?))
+    let fraction = began_at.timestamp_subsec_millis() / 4;
+    Ok(format!("{}-{fraction:02x}{:.4}", began_at.format("%Y%m%dT%H%M%SZ"), new_token()?))
 }
 
 /// Whether `name` has the form of a backup's id.

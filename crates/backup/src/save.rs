@@ -38,7 +38,6 @@ use tokio::time::{Duration, timeout};
 
 use crate::catalog::history::names_of;
 use crate::catalog::retention::Limits;
-use crate::catalog::unreadable_ids;
 use crate::client::{Endpoint, collection_name};
 use crate::cluster::{Cluster, OtherKind};
 use crate::kind::Kind;
@@ -122,8 +121,6 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
     }
     let _lock = store.lock().await?;
     let scan = folder::scan(&store).await?;
-    let unreadable =
-        if scan.errors.is_empty() { Vec::new() } else { unreadable_ids(&store, &scan.folders).await? };
     // A header may become readable again, and must then still count as older. No earlier sequence exceeds the clock.
     let floor = if scan.errors.is_empty() { 1 } else { SystemClock.wall_ms() };
     let all = || cluster.collections.iter().map(|one| &one.record);
@@ -149,11 +146,12 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
     let on_lost = if options.skip_lost { OnLost::Skip } else { OnLost::Fail };
     // The run's map is newer than the scan, so a collection that it lacks is gone, and not merely new.
     let run = Run::start(cluster, store, options.pace, on_lost, &header).await?;
-    let is_series = !unreadable.is_empty() || scan.folders.iter().any(|folder| !folder.prefix.is_empty());
+    let is_series =
+        !scan.unreadable.is_empty() || scan.folders.iter().any(|folder| !folder.prefix.is_empty());
     if options.keep.is_none() && !is_series {
         return single::back_up(run, scan, header).await;
     }
-    let series = Series::open(run.store.clone(), scan, &header.cluster_id)?.with(limits, unreadable);
+    let series = Series::open(run.store.clone(), scan, &header.cluster_id)?.with(limits);
     series::back_up(run, series, header, options.keep, options.skip_recent_ms).await
 }
 

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Time};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::draft::{Draft, Pieces};
@@ -234,14 +233,24 @@ impl Run {
         }
         let cause = match timeout(BRIEF_WAIT, self.cluster.control.record_backup(record.id, began_at)).await {
             Ok(Ok(_)) => return,
-            Ok(Err(ControlError::Refused(problem))) if problem.detail == "there is no such path" => {
-                self.can_report = false;
-                return print_line("note: the control nodes are too old to record the time of a backup");
+            Ok(Err(error)) => {
+                // A 404 for a collection that exists can only be about the route.
+                if error.status() == Some(404) && self.still_exists(record.id).await {
+                    self.can_report = false;
+                    return print_line("note: the control nodes are too old to record the time of a backup");
+                }
+                error.to_string()
             }
-            Ok(Err(error)) => error.to_string(),
             Err(_) => "the control nodes did not respond".to_owned(),
         };
         print_line(&format!("warning: the cluster has not recorded the backup of {}: {cause}", record.name));
+    }
+
+    /// Asks the control nodes, since the map may be older than a drop. Returns false if they don't respond.
+    async fn still_exists(&self, id: CollectionId) -> bool {
+        let reference = format!("@{id}");
+        let found = timeout(BRIEF_WAIT, self.cluster.control.collection(&reference, 0)).await;
+        matches!(found, Ok(Ok(found)) if found.record.state != CollectionState::Dropped)
     }
 
     /// Describes what is saved. Fails if a collection is incomplete.

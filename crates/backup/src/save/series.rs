@@ -127,7 +127,7 @@ async fn write_header(store: &Store, folder: &Folder) -> anyhow::Result<()> {
 
 impl Series {
     pub(super) fn open(store: Store, scan: Scan, cluster_id: &str) -> anyhow::Result<Self> {
-        let Scan { mut folders, errors, is_format_1 } = scan;
+        let Scan { mut folders, errors, unreadable, is_format_1 } = scan;
         ensure!(
             !is_format_1 && folders.iter().all(|folder| !folder.prefix.is_empty()),
             "it is a single backup: choose a new directory for the series, or omit --keep"
@@ -137,11 +137,11 @@ impl Series {
         {
             print_line(&format!("warning: this run ignores a backup: {error:#}"));
         }
-        Ok(Self { store, folders, limits: Limits::default(), unreadable: Vec::new(), refusal: None })
+        Ok(Self { store, folders, limits: Limits::default(), unreadable, refusal: None })
     }
 
-    pub(super) fn with(self, limits: Limits, unreadable: Vec<String>) -> Self {
-        Self { limits, unreadable, ..self }
+    pub(super) fn with(self, limits: Limits) -> Self {
+        Self { limits, ..self }
     }
 
     fn history(&self) -> Vec<&Folder> {
@@ -227,6 +227,11 @@ impl Series {
         for record in purged.values() {
             self.prune(record, Standing::Purged).await?;
         }
+        self.finish_removal().await
+    }
+
+    /// Fails if the store has refused a delete.
+    pub(super) async fn finish_removal(&mut self) -> anyhow::Result<()> {
         self.remove_empty_folders().await?;
         self.refusal.take().map_or(Ok(()), |refusal| Err(refusal.into()))
     }

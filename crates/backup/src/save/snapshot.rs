@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::folder::Folder;
 use crate::manifest::{FileSum, SNAPSHOT, SNAPSHOT_SUM, encode};
 use crate::progress::print_line;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 /// A control node validates its whole state before the first byte.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
@@ -29,11 +29,23 @@ pub(super) async fn save(cluster: &Cluster, store: &Store, folder: &mut Folder) 
         store.put_private(&name, bytes.clone()).await?;
     } else if !store.create(&name, bytes.clone()).await? {
         // A concurrent run may be about to record the checksum of this one.
-        bytes = store.get(&name).await?.context("another backup has removed the snapshot")?;
+        let Some(existing) = read_existing(store, &name).await? else { return Ok(()) };
+        bytes = existing;
     }
     store.put(&folder.path(SNAPSHOT_SUM), encode(&FileSum::of(&bytes))?).await?;
     folder.has_snapshot = true;
     Ok(())
+}
+
+/// Reads the snapshot that another run has written. Warns and returns `None` if it is missing, or the store refuses it.
+pub(super) async fn read_existing(store: &Store, name: &str) -> Result<Option<Bytes>, StoreError> {
+    let cause = match store.get(name).await {
+        Ok(None) => "another backup has removed it".to_owned(),
+        Err(error) if error.is_refusal() => error.to_string(),
+        other => return other,
+    };
+    print_line(&format!("warning: the control plane's snapshot is left out: {cause}"));
+    Ok(None)
 }
 
 async fn fetch(control: &ControlClient, wait_limit: Duration) -> Option<Bytes> {

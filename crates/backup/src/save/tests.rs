@@ -21,13 +21,13 @@ use super::ledger::Ledger;
 use super::removal::leave_out;
 use super::series::{Series, Step};
 use super::transfer::Transfer;
-use super::{OnLost, single};
+use super::{OnLost, single, snapshot};
 use crate::catalog::retention::Standing;
 use crate::client::tests::client_of;
 use crate::folder::{Folder, Form, scan};
 use crate::kind::{Kind, Layout, Page, Row};
 use crate::manifest::{
-    COMPLETE, Header, Plan, RUN, Saved, Totals, UNFINISHED, encode, new_backup_id, new_token,
+    COMPLETE, Header, Plan, RUN, Saved, Totals, UNFINISHED, encode, is_backup_id, new_backup_id, new_token,
 };
 use crate::pace::Pace;
 use crate::progress::Progress;
@@ -404,6 +404,54 @@ async fn keep_goes_by_sequence_and_removes_only_its_own_files() {
     assert_eq!((fs::read_dir(old).unwrap().count(), segments(old).len()), (2, 2));
     assert!([other, damaged, newest].iter().all(|folder| fs::read_dir(folder).unwrap().count() == 4));
     assert_eq!(keys(&store).await.unwrap(), KEYS);
+}
+
+#[tokio::test]
+async fn refused_delete_fails_the_run_after_the_other_backups_are_removed() {
+    let (dir, store) = target();
+    let mut folders = Vec::new();
+    for sequence in 0..3 {
+        folders.push(dir.path().join(HEALTHY.add(&store, "c", sequence).await));
+    }
+    let mut series = series(&store).await;
+    // Unlike a file's mode, a directory in its place also stops root.
+    let locked = folders[0].join("0.json");
+    fs::remove_file(&locked).unwrap();
+    fs::create_dir(&locked).unwrap();
+    let files = segments(&folders[0]).len();
+
+    series.prune(&record(), Standing::Saved { keep: NonZeroUsize::MIN }).await.unwrap();
+    fails_with(series.finish_removal().await, "cannot delete");
+    assert!(folders[0].join(RUN).exists() && !folders[1].exists());
+    assert_eq!(segments(&folders[0]).len(), files);
+    assert_eq!(keys(&store).await.unwrap(), KEYS);
+}
+
+#[tokio::test]
+async fn refused_snapshot_counts_as_missing() {
+    let (_dir, store) = target();
+    store.put("refused/file", "state".into()).await.unwrap();
+    assert_eq!(snapshot::read_existing(&store, "refused/file").await.unwrap().unwrap(), "state");
+    for name in ["refused", "missing"] {
+        assert_eq!(snapshot::read_existing(&store, name).await.unwrap(), None);
+    }
+    snapshot::read_existing(&store, "../outside").await.unwrap_err();
+}
+
+#[test]
+fn ids_of_one_second_are_in_the_order_of_their_times() {
+    let id = |ms: i64| new_backup_id(Time::from_timestamp_millis(ms).unwrap()).unwrap();
+    let ids = Vec::from_iter((0..=1_000).step_by(4).map(id));
+    assert!(ids.is_sorted() && ids.iter().all(|id| is_backup_id(id)), "{ids:?}");
+}
+
+#[tokio::test]
+async fn directory_of_a_run_that_wrote_no_header_is_not_an_unreadable_backup() {
+    let (dir, store) = target();
+    let damaged = HEALTHY.add(&store, "c", 1).await;
+    fs::write(dir.path().join(&damaged).join(RUN), "{").unwrap();
+    fs::create_dir(dir.path().join(new_backup_id(time(200)).unwrap())).unwrap();
+    assert_eq!(scan(&store).await.unwrap().unreadable, [damaged.trim_end_matches('/')]);
 }
 
 #[tokio::test]

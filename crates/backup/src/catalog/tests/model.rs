@@ -292,6 +292,11 @@ impl World {
 
         // Older faults don't matter once a run has saved all collections afresh.
         let last = history[history.len() - 1];
+        let is_chosen = |record: &CollectionRecord| restored.contains(&(record.id, record.name.clone()));
+        assert!(
+            !selection.obstacles.is_empty() || last.header.collections.iter().all(is_chosen),
+            "{restored:?} silently lacks a collection of the newest backup"
+        );
         let complete = last.entries.iter().filter(|entry| entry.totals.is_some()).count();
         let is_whole = last.header.requested.is_empty() && complete == self.live.len();
         if is_whole || !self.has_faults {
