@@ -99,3 +99,11 @@ class ThreeNodes(SidecarTest):
                 api.delete(["busy"])
             api.write({"busy": {"vector": vector, "metadata": views}})
             self.assertEqual(api.query({"vector": vector, "k": 1}, top=1), [{"key": "busy", "score": 0, "metadata": views}])
+
+    def test_rows_that_share_a_direction_are_found_by_cosine(self) -> None:
+        self.cluster.client.create_collection("angles", {"dimensions": 3, "metric": "cosine"}, num_shards=1)
+        api = self.cluster.primary(0).api.of("angles")
+        multiples = {f"times{factor}": {"vector": [factor, 2 * factor, 3 * factor]} for factor in range(1, 301)}
+        api.write({**multiples, "other": {"vector": [3, 2, 1]}})
+        self.assertEqual({hit["key"] for hit in api.query({"vector": [1, 2, 3], "k": 300}, top=300)}, set(multiples))
+        self.assertEqual([hit["key"] for hit in api.query({"vector": [3, 2, 1], "k": 1}, top=1)], ["other"])

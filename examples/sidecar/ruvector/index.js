@@ -48,7 +48,13 @@ class Index {
     const added = [];
     for (const { key, value } of put) {
       const vector = Float32Array.from(value.vector);
-      const id = createHash("sha256").update(vector).digest("base64");
+      let id = createHash("sha256").update(vector).digest("base64");
+      if (this.config.metric === "cosine" && !this.rowsByVector.has(id)) {
+        // This metric can't tell multiples and nearly equal vectors apart, so they count as one.
+        await this.db.insertBatch(added.splice(0));
+        const [nearest] = await this.db.search({ vector, k: 1 });
+        if (nearest?.score < 1e-6) id = nearest.id;
+      }
       if (!this.rowsByVector.has(id)) {
         this.rowsByVector.set(id, new Map());
         added.push({ id, vector });
