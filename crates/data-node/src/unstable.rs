@@ -12,7 +12,7 @@ pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_na
 pub use crate::copies::partitions::PartitionStore;
 use crate::copies::{Copies, NodeStore, Outcome};
 pub use crate::gateway::limits::turns::release_core;
-pub use crate::gateway::limits::{Permit, Permits, SEARCH_NICENESS, Tenant};
+pub use crate::gateway::limits::{ByteBudget, Permit, Permits, ReservedBytes, SEARCH_NICENESS, Tenant};
 pub use crate::gateway::piece::Piece;
 pub use crate::gateway::traffic::RequestKind;
 pub use crate::key_map::KeyMap;

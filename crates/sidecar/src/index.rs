@@ -8,7 +8,8 @@
 //! 2. It sends the rows that are only in the journal, which its view has. Those keys become *unsettled* (`session`).
 //! 3. It restores all other unsettled keys from the file, since their journaled writes may have been rolled back.
 //!
-//! It holds the index's lock from step 2 until the response. So the queries of one copy run one at a time.
+//! It holds the index's lock from step 2 until the response. So the queries of one copy run one at a time, and its
+//! partitions take turns (`turn`).
 //!
 //! A call that exceeds the call timeout is *late*. Its caller gives up, and the background thread waits for the response. Until
 //! then the index reports a fault, so that another copy takes its queries.
@@ -22,6 +23,7 @@ mod pace;
 mod queue;
 mod session;
 mod suspects;
+mod turn;
 mod worker;
 
 use std::io;
@@ -34,7 +36,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::node::{HOLD_MS, Row, SearchFault, ShardStore, StoreFault, View};
 use ruvector_cluster_data_node::replica::Key;
-use ruvector_cluster_data_node::unstable::release_core;
+use ruvector_cluster_data_node::unstable::{Permits, Tenant, release_core};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_row_file::RowFile;
@@ -65,6 +67,8 @@ pub(crate) struct Index {
     host: Arc<Indexes>,
     /// Locked during calls to the program, and before `backlog`.
     calls: Mutex<Calls>,
+    /// A query needs one before it waits for `calls`, which is not fair among partitions.
+    turns: Permits,
     /// Never locked during I/O.
     backlog: Mutex<Backlog>,
     worker: OnceLock<Thread>,
@@ -116,6 +120,7 @@ impl Index {
             collection,
             host,
             calls,
+            turns: Permits::new(1),
             backlog,
             worker,
             is_closed,
@@ -213,11 +218,11 @@ impl Index {
         view: &View<'_, S>,
         query: &RawValue,
     ) -> Result<Reply, StoreFault> {
-        let (Ok(_in_collection), Ok(_on_node)) =
-            (self.collection.queries.try_acquire(), self.host.queries.try_acquire())
-        else {
+        let tenant = Tenant::new(Arc::as_ptr(&self.collection), (), (), view.partition());
+        let Some(_permit) = self.host.queries.try_acquire(tenant, 1) else {
             return Err(SearchFault::Behind("too many queries wait for the program".to_owned()).into());
         };
+        let mut has_turn = turn::waiter(&self.turns, tenant);
         // A query that has to wait releases its core. The permits leave each a thread for that.
         let (mark, until_ms) = (self.backlog.lock().end(), now_ms() + HOLD_MS);
         while view.keep_searching() && now_ms() < until_ms {
@@ -234,7 +239,7 @@ impl Index {
                 thread::sleep(POLL);
                 continue;
             }
-            let Some(mut calls) = self.calls.try_lock_for(POLL) else {
+            let Some(mut calls) = has_turn(POLL).then(|| self.calls.try_lock_for(POLL)).flatten() else {
                 release_core();
                 continue;
             };

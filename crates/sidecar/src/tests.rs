@@ -135,7 +135,9 @@ impl Rig {
                 };
                 let mut round = Round::default();
                 round.add(page);
-                scroll.add(round, &mut ResponseBudget::new("").reservation()).unwrap();
+                scroll
+                    .add(round, &mut ResponseBudget::new("").reservation(Default::default(), None))
+                    .unwrap();
             }
             let (page, last) = scroll.finish();
             rows.extend(

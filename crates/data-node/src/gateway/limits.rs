@@ -18,6 +18,7 @@
 //! copy's storage.
 
 mod bodies;
+mod byte_budget;
 mod permits;
 mod shares;
 mod threads;
@@ -31,6 +32,7 @@ use crate::peers::{Consistency, PEER_PATH};
 use bodies::Budgets;
 pub use bodies::ReceivedBody;
 pub(crate) use bodies::{decode_json, discard, receive};
+pub use byte_budget::{ByteBudget, ReservedBytes};
 pub use permits::{Permit, Permits};
 pub use shares::Tenant;
 pub use threads::SEARCH_NICENESS;

@@ -72,7 +72,7 @@ impl<S: ShardStore> Gateway<S> {
         let _permit = self.limits.writes.take(tenant).map_err(refused)?;
         let _keys = self.limits.keys.take_for(tenant, points.len()).map_err(refused)?;
         let _reserved =
-            bytes_of(&points).and_then(|bytes| self.limits.budgets.write(bytes)).map_err(refused)?;
+            bytes_of(&points).and_then(|bytes| self.limits.budgets.write(tenant, bytes)).map_err(refused)?;
         if points.is_empty() {
             return Ok(Written::default());
         }

@@ -67,7 +67,8 @@ impl<S: ShardStore> DataNode<S> {
         }
         let Inner { gateway, host, .. } = &*self.inner;
         let length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let body = limits::receive(&gateway.limits.budgets, head.uri.path(), length, body).await?;
+        let body =
+            limits::receive(&gateway.limits.budgets, head.uri.path(), &collection, length, body).await?;
         // The token may have been revoked while the body arrived.
         if revision() != authorized_at {
             self.admit(Some(&collection), &proof, need).await?;
@@ -87,7 +88,7 @@ impl<S: ShardStore> DataNode<S> {
         headers: &HeaderMap,
         body: ReceivedBody,
     ) -> Result<ReceivedBody, RequestError> {
-        limits::decode_json(&self.inner.gateway.limits.budgets, headers, body).await
+        limits::decode_json(headers, body).await
     }
 
     /// Handles another data node's `POST` under [`PEER_PATH`].

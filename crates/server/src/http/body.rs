@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use ruvector_cluster_data_node::node::{DataNode, PEER_PATH, ShardStore};
 use ruvector_cluster_data_node::unstable::RequestMeter;
 use ruvector_cluster_protocol::causes::in_json_terms;
+use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::Need;
 use serde::de::DeserializeOwned;
 use serde_ignored::Path;
@@ -122,7 +123,9 @@ async fn admit_and_run<S: ShardStore>(
     let _parsed = if operation != Operation::Other || is_forwarded_query {
         let (budget, json) =
             (if is_forwarded_query { forwarded_queries } else { queries }.clone(), received.clone());
-        Some(off_runtime(json.len(), move || Ok(budget.reserve(&json)?)).await?)
+        let named = path.strip_prefix("/v1/collections/").and_then(|rest| rest.split('/').next());
+        let collection = named.unwrap_or(DEFAULT_COLLECTION).to_owned();
+        Some(off_runtime(json.len(), move || Ok(budget.reserve(&collection, &json)?)).await?)
     } else {
         None
     };

@@ -4,10 +4,14 @@
 //! is parsed into values, which the data node library counts. For both, only a few bodies are parsed at once.
 
 use std::num::NonZeroUsize;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use ruvector_cluster_data_node::node::RequestError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use ruvector_cluster_data_node::unstable::{ByteBudget, ReservedBytes, Tenant};
+use ruvector_cluster_protocol::ids::CollectionId;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The budget for clients' queries, and separately for those that other nodes forward.
 const BUDGET_BYTES: usize = 128 << 20;
@@ -27,22 +31,42 @@ const PARSING_BYTES: usize = 64 << 20;
 
 /// A budget for parsed queries.
 #[derive(Clone)]
-pub(super) struct Budget(Arc<Semaphore>);
+pub(super) struct Budget(ByteBudget);
+
+/// The fields of a query that name its tenant.
+#[derive(Default, Deserialize)]
+struct Owner<'a> {
+    #[serde(borrow)]
+    partition: Option<&'a RawValue>,
+    /// Names the collection of a forwarded query.
+    fence: Option<Fence>,
+}
+
+#[derive(Deserialize, Hash)]
+struct Fence {
+    collection: CollectionId,
+}
 
 impl Default for Budget {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BUDGET_BYTES)))
+        Self(ByteBudget::new(BUDGET_BYTES, FREE_BYTES, "large queries"))
     }
 }
 
 impl Budget {
-    /// Reserves the memory that `json` takes once it is parsed, until the permit is dropped.
+    /// Reserves the memory that `json` takes once it is parsed, until the result is dropped. `collection` is the one in the path.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`].
-    pub(super) fn reserve(self, json: &[u8]) -> Result<OwnedSemaphorePermit, RequestError> {
-        let bytes = parsed_bytes(json).saturating_sub(FREE_BYTES).min(MAX_RESERVED_BYTES);
-        self.0.try_acquire_many_owned(bytes as u32).map_err(|_| RequestError::Overloaded("large queries"))
+    pub(super) fn reserve(self, collection: &str, json: &[u8]) -> Result<ReservedBytes, RequestError> {
+        let bytes = parsed_bytes(json).min(FREE_BYTES + MAX_RESERVED_BYTES);
+        // This skips the other fields without storing them. The handler reports a malformed body.
+        let owner = (bytes > FREE_BYTES).then(|| serde_json::from_slice::<Owner<'_>>(json).ok());
+        let Owner { partition, fence } = owner.flatten().unwrap_or_default();
+        let mut reserved =
+            self.0.reservation(Tenant::new(collection, fence, (), partition.map(RawValue::get)));
+        reserved.grow_to(bytes)?;
+        Ok(reserved)
     }
 }
 
@@ -75,13 +99,27 @@ mod tests {
     #[test]
     fn filters_use_up_the_budget_sooner_than_vectors_of_the_same_length() {
         let (budget, numbers) = (Budget::default(), "1,".repeat(1_000_000));
-        let reserve = |json: &str| budget.clone().reserve(json.as_bytes());
+        let reserve = |json: &str| budget.clone().reserve("a", json.as_bytes());
         let filter = format!(r#"{{"filter":{{"vector":{{"$in":["vector",{numbers}1]}}}}}}"#);
         let mut held: Vec<_> = (0..4).map_while(|_| reserve(&filter).ok()).collect();
         assert_eq!(held.len(), 3);
-        assert_eq!(reserve(r#"{"filter":{"a":{"$in":[1,2]}}}"#).unwrap().num_permits(), 0);
-        let released = held.pop().unwrap().num_permits();
+        assert_eq!(reserve(r#"{"filter":{"a":{"$in":[1,2]}}}"#).unwrap().counted_bytes(), 0);
+        let released = held.pop().unwrap().counted_bytes();
         let vector = reserve(&format!(r#"{{"vector": [{numbers}1]}}"#)).unwrap();
-        assert!(vector.num_permits() < released / 3);
+        assert!(vector.counted_bytes() < released / 3);
+    }
+
+    #[test]
+    fn queries_of_one_tenant_leave_memory_for_the_others() {
+        let (budget, numbers) = (Budget::default(), "1,".repeat(100_000));
+        let reserve = |collection: &str, owner: &str| {
+            budget.clone().reserve(collection, format!(r#"{{"query":[{numbers}1],{owner}}}"#).as_bytes()).ok()
+        };
+        let busy = r#""partition":"busy""#;
+        let held: Vec<_> = std::iter::from_fn(|| reserve("a", busy)).collect();
+        assert!(held.iter().map(ReservedBytes::counted_bytes).sum::<usize>() <= BUDGET_BYTES);
+        assert!(reserve("b", busy).is_some());
+        assert!(reserve("a", r#""partition":"quiet""#).is_some());
+        assert!(reserve("a", r#""partition":"busy","fence":{"collection":2}"#).is_some());
     }
 }

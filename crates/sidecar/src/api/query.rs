@@ -92,7 +92,7 @@ pub(super) async fn query(
     }
     missing.extend(errors.iter().map(|error| error.shard));
     missing.sort();
-    let mut reservation = service.responses.reservation();
+    let mut reservation = service.responses.reservation(node.collection_id(), node.partition());
     reservation.grow_to(results.iter().map(String::len).sum())?;
     let shards_missing = options.partial.then_some(missing);
     let body = move || {

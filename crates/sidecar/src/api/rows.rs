@@ -197,14 +197,14 @@ pub(super) async fn scroll(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let (collection, options, mut reservation) =
-        (node.collection_id(), requested_options(&uri)?, responses.reservation());
+    let (collection, options) = (node.collection_id(), requested_options(&uri)?);
     let take = move |ScrollBody { cursor, limit, partition }| {
         Scroll::requested(cursor.as_deref(), limit, collection).map(|scroll| (scroll, partition))
     };
     let (scroll, partition) = parse(&headers, body, "`partition`, `cursor` and `limit`", take).await?;
     let node = in_partition(&node, partition.as_deref())?;
     let mut scroll = scroll.within(&node)?;
+    let mut reservation = responses.reservation(collection, node.partition());
     while let Some(window) = scroll.window(count_shards(&node)) {
         let mut round = Round::default();
         for found in node.try_search_with(Query::Scroll(window), &options).await?.found {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 
-use super::host::{CORES, MAX_OPENS, QUERIES_PER_CORE};
+use super::host::MAX_OPENS;
 use crate::program::Link;
 
 pub(crate) struct Collection {
@@ -15,8 +15,6 @@ pub(crate) struct Collection {
     pub(crate) config: Box<RawValue>,
     /// Fewer than the node's, so that a config on which `open` hangs doesn't keep the other collections closed.
     pub(super) opens: Semaphore,
-    /// Likewise, so that slow queries leave threads for the other collections.
-    pub(super) queries: Semaphore,
     pub(super) crashes: Mutex<Crashes>,
     is_dropped: AtomicBool,
     is_partitioned: AtomicBool,
@@ -35,9 +33,8 @@ pub(super) struct Crashes {
 impl Collection {
     pub(crate) fn new(config: Box<RawValue>) -> Arc<Self> {
         let (crashes, is_dropped, is_partitioned) = Default::default();
-        let [opens, queries] =
-            [MAX_OPENS as usize, *CORES * QUERIES_PER_CORE].map(|on_node| Semaphore::new(on_node * 3 / 4));
-        Arc::new(Self { config, opens, queries, crashes, is_dropped, is_partitioned })
+        let opens = Semaphore::new(MAX_OPENS as usize * 3 / 4);
+        Arc::new(Self { config, opens, crashes, is_dropped, is_partitioned })
     }
 
     pub(crate) fn set_partitioned(&self) {

@@ -25,8 +25,9 @@ pub(super) const MAX_OPENS: u32 = 8;
 const MAX_VALIDATIONS: usize = 4;
 /// How often an empty validation shows that the program doesn't hang.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How many queries may have started, for each core. The data node library has as many threads for searches that pause.
-pub(super) const QUERIES_PER_CORE: usize = 16;
+/// How many queries of a lone tenant may have started, for each core. The node allows half as many again, and the data node
+/// library has as many threads for searches that pause.
+const QUERIES_PER_CORE: usize = 12;
 
 pub(super) static CORES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
@@ -38,7 +39,7 @@ pub(crate) struct Indexes {
     /// A thousand indexes that were all rebuilt at once would slow each other down beyond the timeout.
     pub(super) opens: Semaphore,
     pub(super) batches: Semaphore,
-    pub(super) queries: Semaphore,
+    pub(super) queries: Permits,
     all: Mutex<Vec<Weak<Index>>>,
     idle_validators: Mutex<Vec<Connection>>,
     late_validators: Mutex<Vec<(CollectionId, Connection)>>,
@@ -59,7 +60,7 @@ impl Indexes {
             validations,
             opens,
             batches,
-            queries: Semaphore::new(*CORES * QUERIES_PER_CORE),
+            queries: Permits::new(*CORES * QUERIES_PER_CORE),
             all,
             idle_validators,
             late_validators: Mutex::default(),

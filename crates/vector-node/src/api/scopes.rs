@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
-use ruvector_cluster_data_node::node::{DataNode, SearchOptions};
+use ruvector_cluster_data_node::node::SearchOptions;
 use ruvector_cluster_server::http::ApiError;
 
 use super::Service;
@@ -45,9 +45,9 @@ impl<S: Store> Scopes<S> {
         Ok(Self(scopes))
     }
 
-    /// Returns the handle that all searches use, if there is one.
-    pub(super) fn common_node(&self) -> Option<&DataNode<S>> {
-        if let [only] = &self.0[..] { Some(&only.service.node) } else { None }
+    /// Returns the service that all searches use, if there is one.
+    pub(super) fn common_service(&self) -> Option<&Service<S>> {
+        if let [only] = &self.0[..] { Some(&only.service) } else { None }
     }
 
     /// Returns the hits of each search, in the order of the request.

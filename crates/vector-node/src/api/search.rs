@@ -236,7 +236,9 @@ async fn run<'a, S: Store, T: Serialize>(
     metric: Metric,
     body_of: impl FnOnce(Vec<Results>) -> T + Send + 'static,
 ) -> Result<Response, ApiError> {
-    shards.node = scopes.common_node().unwrap_or(shards.node);
+    if let Some(service) = scopes.common_service() {
+        shards = Shards { options: shards.options, ..service.primaries() };
+    }
     shards.options.partial = !searches.partial.is_empty() && searches.partial.iter().all(|partial| *partial);
     let (searches, mut attempts) = (Arc::new(searches), 1..=ATTEMPTS);
     let (hits, values) = loop {

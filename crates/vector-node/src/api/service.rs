@@ -50,7 +50,7 @@ impl<S: Store> Service<S> {
         Shards {
             node: &self.node,
             options: SearchOptions::default(),
-            reservation: self.responses.reservation(),
+            reservation: self.responses.reservation(self.node.collection_id(), self.node.partition()),
         }
     }
 }

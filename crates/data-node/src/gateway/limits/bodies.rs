@@ -6,16 +6,14 @@
 
 use std::ops::Deref;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{Stream, StreamExt};
 use http::HeaderMap;
 use ruvector_cluster_protocol::{BodyError, decode_json_body, is_plain_body};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{is_from_peer, is_message};
+use super::{ByteBudget, ReservedBytes, Tenant, is_from_peer, is_message};
 use crate::gateway::request_error::RequestError;
 use crate::peers::MAX_PEER_BODY_BYTES;
 
@@ -32,85 +30,44 @@ const BODY_WITHIN: Duration = Duration::from_secs(60);
 /// The maximum bytes drained from a rejected body.
 const DRAINED_BYTES: u64 = 4 * MAX_PEER_BODY_BYTES as u64;
 
-/// The memory budget for one kind of body.
-#[derive(Clone)]
-struct Budget {
-    free: Arc<Semaphore>,
-    bytes: usize,
-    what: &'static str,
-}
-
-impl Budget {
-    fn new(bytes: usize, what: &'static str) -> Self {
-        Self { free: Arc::new(Semaphore::new(bytes)), bytes, what }
-    }
-
-    fn reservation(&self) -> Reservation<'_> {
-        Reservation { of: self, held: None }
-    }
-}
-
-/// One body's reservation in a budget. It grows with the body.
-struct Reservation<'a> {
-    of: &'a Budget,
-    held: Option<OwnedSemaphorePermit>,
-}
-
-impl Reservation<'_> {
-    /// Extends the reservation to `bytes`. A body that exceeds the whole budget is accepted if it is the only one.
-    fn grow_to(&mut self, bytes: usize) -> Result<(), RequestError> {
-        let held = self.held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = bytes.saturating_sub(FREE_BYTES).min(self.of.bytes).saturating_sub(held);
-        if more == 0 {
-            return Ok(());
-        }
-        let refused = |_| RequestError::Overloaded(self.of.what);
-        let more = u32::try_from(more).unwrap_or(u32::MAX);
-        let permit = self.of.free.clone().try_acquire_many_owned(more).map_err(refused)?;
-        match &mut self.held {
-            Some(held) => held.merge(permit),
-            None => self.held = Some(permit),
-        }
-        Ok(())
-    }
-}
-
 /// A node's memory budgets.
 pub(crate) struct Budgets {
-    clients: Budget,
-    forwarded: Budget,
-    messages: Budget,
-    values: Budget,
+    clients: ByteBudget,
+    forwarded: ByteBudget,
+    messages: ByteBudget,
+    values: ByteBudget,
 }
 
 impl Default for Budgets {
     fn default() -> Self {
         Self {
-            clients: Budget::new(CLIENTS_BYTES, "large request bodies"),
-            forwarded: Budget::new(FORWARDED_BYTES, "large forwarded requests"),
-            messages: Budget::new(MESSAGES_BYTES, "large replication messages"),
-            values: Budget::new(CLIENTS_BYTES, "large writes"),
+            clients: ByteBudget::new(CLIENTS_BYTES, FREE_BYTES, "large request bodies"),
+            forwarded: ByteBudget::new(FORWARDED_BYTES, FREE_BYTES, "large forwarded requests"),
+            messages: ByteBudget::new(MESSAGES_BYTES, FREE_BYTES, "large replication messages"),
+            values: ByteBudget::new(CLIENTS_BYTES, FREE_BYTES, "large writes"),
         }
     }
 }
 
 impl Budgets {
-    fn of(&self, path: &str) -> &Budget {
-        match (is_from_peer(path), is_message(path)) {
-            (false, _) => &self.clients,
-            (true, false) => &self.forwarded,
-            (true, true) => &self.messages,
-        }
+    /// Starts the reservation of a body. Before it is parsed, only a client's collection is known, or the shard in a peer's path.
+    fn body(&self, path: &str, collection: &str) -> ReservedBytes {
+        let (budget, group) = match (is_from_peer(path), is_message(path)) {
+            (false, _) => (&self.clients, collection),
+            (true, false) => (&self.forwarded, path),
+            (true, true) => (&self.messages, path),
+        };
+        budget.reservation(Tenant::new(group, (), (), ()))
     }
 
-    /// Reserves `bytes` for values, until the permit is dropped.
+    /// Reserves `bytes` for values, until the result is dropped.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`].
-    pub(crate) fn write(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, RequestError> {
-        let mut reservation = self.values.reservation();
+    pub(crate) fn write(&self, tenant: Tenant, bytes: usize) -> Result<ReservedBytes, RequestError> {
+        let mut reservation = self.values.reservation(tenant);
         reservation.grow_to(bytes)?;
-        Ok(reservation.held)
+        Ok(reservation)
     }
 }
 
@@ -118,7 +75,7 @@ impl Budgets {
 #[derive(Debug)]
 pub struct ReceivedBody {
     bytes: Bytes,
-    budget: Option<OwnedSemaphorePermit>,
+    reservation: ReservedBytes,
 }
 
 impl Deref for ReceivedBody {
@@ -129,31 +86,32 @@ impl Deref for ReceivedBody {
     }
 }
 
-/// Reads the body of a request to `path`. `length` is its `Content-Length`, if it has one.
+/// Reads the body of a request to `path`, which is in `collection`. `length` is its `Content-Length`, if it has one.
 ///
 /// # Errors
 /// [`RequestError`]. The body is drained even on error, up to a bound.
 pub(crate) async fn receive<E>(
     budgets: &Budgets,
     path: &str,
+    collection: &str,
     length: Option<u64>,
     body: impl Stream<Item = Result<Bytes, E>>,
 ) -> Result<ReceivedBody, RequestError> {
     let mut body = pin!(body);
-    let mut reservation = budgets.of(path).reservation();
+    let mut reservation = budgets.body(path, collection);
     let receiving = async {
         let mut seen = 0;
         let refused = match buffer(&mut reservation, length, &mut body, &mut seen).await {
             Err(refused) if refused != RequestError::BrokenOff => refused,
             buffered => return buffered,
         };
-        reservation.held = None;
+        reservation.release();
         discard(&mut body, seen).await;
         Err(refused)
     };
     let too_slow = |_| RequestError::TooSlow(BODY_WITHIN.as_secs());
     let bytes = tokio::time::timeout(BODY_WITHIN, receiving).await.map_err(too_slow)??;
-    Ok(ReceivedBody { bytes, budget: reservation.held })
+    Ok(ReceivedBody { bytes, reservation })
 }
 
 /// Decodes a client's JSON body. The decoded bytes also count against the budget for client bodies.
@@ -161,16 +119,14 @@ pub(crate) async fn receive<E>(
 /// # Errors
 /// [`RequestError::Undecodable`] and [`RequestError::Overloaded`].
 pub(crate) async fn decode_json(
-    budgets: &Budgets,
     headers: &HeaderMap,
     body: ReceivedBody,
 ) -> Result<ReceivedBody, RequestError> {
-    let clients = budgets.clients.clone();
     if is_plain_body(headers, &body) {
-        return decode_within(&clients, headers, body);
+        return decode_within(headers, body);
     }
     let headers = headers.clone();
-    match tokio::task::spawn_blocking(move || decode_within(&clients, &headers, body)).await {
+    match tokio::task::spawn_blocking(move || decode_within(&headers, body)).await {
         Ok(decoded) => decoded,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down.
@@ -178,19 +134,15 @@ pub(crate) async fn decode_json(
     }
 }
 
-fn decode_within(
-    budget: &Budget,
-    headers: &HeaderMap,
-    body: ReceivedBody,
-) -> Result<ReceivedBody, RequestError> {
-    let (mut total, mut reservation) = (body.len(), Reservation { of: budget, held: body.budget });
+fn decode_within(headers: &HeaderMap, body: ReceivedBody) -> Result<ReceivedBody, RequestError> {
+    let (mut total, mut reservation) = (body.len(), body.reservation);
     let reserve = |bytes| {
         total += bytes;
         reservation.grow_to(total).is_ok()
     };
     match decode_json_body(headers, body.bytes, MAX_PEER_BODY_BYTES, reserve) {
-        Ok(bytes) => Ok(ReceivedBody { bytes, budget: reservation.held }),
-        Err(BodyError::Overloaded) => Err(RequestError::Overloaded(budget.what)),
+        Ok(bytes) => Ok(ReceivedBody { bytes, reservation }),
+        Err(BodyError::Overloaded) => Err(reservation.overloaded()),
         Err(error) => Err(RequestError::Undecodable(error)),
     }
 }
@@ -207,7 +159,7 @@ pub(crate) async fn discard<E>(body: impl Stream<Item = Result<Bytes, E>>, mut s
 
 /// Reads a body to its end, or until it exceeds a limit. `seen` counts the bytes that were read.
 async fn buffer<E>(
-    reservation: &mut Reservation<'_>,
+    reservation: &mut ReservedBytes,
     length: Option<u64>,
     body: &mut (impl Stream<Item = Result<Bytes, E>> + Unpin),
     seen: &mut u64,

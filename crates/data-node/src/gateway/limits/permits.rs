@@ -42,7 +42,7 @@ impl Permits {
     }
 
     /// Takes `count` permits without waiting. Returns `None` if they exceed the tenant's share.
-    pub(super) fn try_acquire(&self, tenant: Tenant, count: usize) -> Option<Permit> {
+    pub fn try_acquire(&self, tenant: Tenant, count: usize) -> Option<Permit> {
         let is_taken = self.shares().take(tenant, count);
         is_taken.then(|| self.permit(tenant, count))
     }
@@ -96,6 +96,18 @@ impl Permits {
 fn move_to_back(queue: &mut VecDeque<Waiter>, tag: usize) {
     // The sort is stable.
     queue.make_contiguous().sort_by_key(|waiter| waiter.tag == tag);
+}
+
+impl Permit {
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Adds `other`, which must be of the same pool and tenant.
+    pub(super) fn merge(&mut self, mut other: Self) {
+        self.count += other.count;
+        other.pool = None;
+    }
 }
 
 impl Drop for Permit {

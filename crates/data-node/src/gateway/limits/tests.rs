@@ -30,7 +30,7 @@ fn pieces(count: usize, taken: &AtomicUsize) -> impl Stream<Item = io::Result<By
 }
 
 async fn receive_mib(budgets: &Budgets, path: &str, mib: usize) -> Result<ReceivedBody, RequestError> {
-    receive(budgets, path, Some((mib * MIB) as u64), pieces(mib, &AtomicUsize::new(0))).await
+    receive(budgets, path, "a", Some((mib * MIB) as u64), pieces(mib, &AtomicUsize::new(0))).await
 }
 
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn oversized_body_is_drained_and_rejected() {
     for path in [CLIENTS, WRITES, MESSAGES] {
         for length in [None, Some((mib * MIB) as u64)] {
             let taken = AtomicUsize::new(0);
-            let refused = receive(&budgets, path, length, pieces(mib, &taken)).await.unwrap_err();
+            let refused = receive(&budgets, path, "a", length, pieces(mib, &taken)).await.unwrap_err();
             assert_eq!(refused.status(), StatusCode::PAYLOAD_TOO_LARGE, "{path}");
             assert!(refused.to_string().contains(&MAX_PEER_BODY_BYTES.to_string()), "{refused}");
             assert_eq!(taken.load(Ordering::SeqCst), mib, "{path}: the client would see a broken connection");
@@ -104,12 +104,36 @@ async fn client_budget_exempts_small_bodies_and_peers() {
     assert!((4..=16).contains(&held.len()), "{} bodies of 16 MiB", held.len());
     assert_eq!((refused.status(), refused.is_retryable()), (StatusCode::TOO_MANY_REQUESTS, true));
     let short = stream::iter([io::Result::Ok(Bytes::from_static(b"{}"))]);
-    assert_eq!(&***receive(&budgets, CLIENTS, None, short).await.as_ref().unwrap(), b"{}");
+    assert_eq!(&***receive(&budgets, CLIENTS, "a", None, short).await.as_ref().unwrap(), b"{}");
     for path in [WRITES, MESSAGES] {
         assert!(receive_mib(&budgets, path, 16).await.is_ok(), "{path} waits for clients");
     }
     held.pop();
     assert!(receive_mib(&budgets, CLIENTS, 16).await.is_ok(), "an answered request makes room");
+}
+
+#[tokio::test]
+async fn bodies_of_one_collection_or_shard_leave_memory_for_the_others() {
+    let (budgets, taken) = (Budgets::default(), AtomicUsize::new(0));
+    for (busy, quiet, collection) in [(CLIENTS, CLIENTS, "b"), (WRITES, "/peer/v1/shards/4/writes", "a")] {
+        let mut held = Vec::new();
+        while let Ok(body) = receive_mib(&budgets, busy, 16).await {
+            held.push(body);
+        }
+        assert!(receive(&budgets, quiet, collection, None, pieces(16, &taken)).await.is_ok(), "{quiet}");
+    }
+}
+
+#[test]
+fn values_for_a_dead_shard_leave_memory_for_the_others() {
+    let budgets = Budgets::default();
+    let write =
+        |shard: u32, partition: u32| budgets.write(Tenant::new((), (), shard, partition), 2 * MIB).ok();
+    let mut held: Vec<_> = std::iter::from_fn(|| write(0, 0)).collect();
+    assert_eq!(held.len(), 66, "128 MiB, and the exempt part of each write");
+    held.extend((1..1_000).filter_map(|partition| write(0, partition)));
+    assert!((67..=74).contains(&held.len()), "{} writes", held.len());
+    assert!(write(1, 0).is_some());
 }
 
 #[tokio::test]
@@ -119,7 +143,7 @@ async fn body_over_budget_is_drained() {
         receive_mib(&budgets, CLIENTS, 64).await.unwrap(),
         receive_mib(&budgets, CLIENTS, 63).await.unwrap(),
     );
-    let refused = receive(&budgets, CLIENTS, Some(8 * MIB as u64), pieces(8, &taken)).await.unwrap_err();
+    let refused = receive(&budgets, CLIENTS, "a", Some(8 * MIB as u64), pieces(8, &taken)).await.unwrap_err();
     assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(taken.load(Ordering::SeqCst), 8);
 }
@@ -130,8 +154,8 @@ async fn stalled_body_times_out_and_frees_budget() {
     let taken = AtomicUsize::new(0);
     let endless = || pieces(1, &taken).chain(stream::pending()).boxed_local();
     let both = (
-        receive(&budgets, CLIENTS, Some(64 * MIB as u64), endless()),
-        receive(&budgets, CLIENTS, Some(64 * MIB as u64), endless()),
+        receive(&budgets, CLIENTS, "a", Some(64 * MIB as u64), endless()),
+        receive(&budgets, CLIENTS, "a", Some(64 * MIB as u64), endless()),
     );
     let both = tokio::join!(both.0, both.1);
     assert_eq!(both.0.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
@@ -143,7 +167,7 @@ async fn stalled_body_times_out_and_frees_budget() {
 async fn truncated_body_is_an_error() {
     let taken = AtomicUsize::new(0);
     let broken = pieces(1, &taken).chain(stream::iter([Err(io::ErrorKind::BrokenPipe.into())]));
-    let refused = receive(&Budgets::default(), CLIENTS, None, broken.boxed_local()).await.unwrap_err();
+    let refused = receive(&Budgets::default(), CLIENTS, "a", None, broken.boxed_local()).await.unwrap_err();
     assert_eq!(refused, RequestError::BrokenOff);
 }
 

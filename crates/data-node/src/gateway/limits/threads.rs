@@ -18,7 +18,7 @@ use super::turns::{Scheduler, Search, Turn};
 /// Read threads per core. Some of them wait for the disk.
 const READS_PER_CORE: usize = 4;
 /// How many long searches can pause on all cores at once. Each needs a spare thread per core.
-const PAUSED_SEARCHES: usize = 16;
+const PAUSED_SEARCHES: usize = 18;
 /// Threads for the searches that run beyond one per core: at most half as many again, or this many.
 const EXTRA_SEARCHES: usize = 4;
 /// The nice increment of search threads. Under contention, a search gets a third of another thread's CPU time.

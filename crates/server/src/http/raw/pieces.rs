@@ -28,7 +28,7 @@ const MAP_WAIT_MS: u64 = 1_000;
 /// 503 while the node's map has no shards of the collection.
 pub async fn list_pieces<P: RawService>(service: P, uri: Uri) -> Result<Response, ApiError> {
     reject_parameters(&uri)?;
-    let mut reservation = service.responses().reservation();
+    let mut reservation = service.responses().reservation(service.node().collection_id(), None);
     reservation.grow_to(count_shards(service.node()) * PIECE_BYTES)?;
     let unknown = || ApiError::unavailable("this node knows no shards of the collection yet".to_owned());
     reservation.respond(move || pieces_of(service.node()).ok_or_else(unknown)).await
@@ -83,7 +83,8 @@ pub async fn read_piece<P: RawService>(
     let max_bytes = in_range("max_bytes", max_bytes.unwrap_or(DEFAULT_BYTES), ROUND_BYTES)?;
 
     let (shard, parts) = (piece.shard, count_parts(service.node(), &piece).await?);
-    let (options, mut reservation) = (search_options_of(piece), service.responses().reservation());
+    let options = search_options_of(piece);
+    let mut reservation = service.responses().reservation(node.collection_id(), node.partition());
     let mut scroll = Scroll::new(after, limit);
     while let Some(window) = scroll.window_of_first_rows(parts, max_bytes) {
         let mut round = Round::default();
