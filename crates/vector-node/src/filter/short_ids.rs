@@ -11,6 +11,8 @@ use ruvector_cluster_protocol::hashing::{Partition, Separator};
 
 use super::{Condition, Filter};
 
+type KeyRange = (Bound<Key>, Bound<Key>);
+
 /// The conditions of a filter whose operands are no ids in the request's scope.
 pub(crate) struct ShortIds<'a> {
     separator: Separator,
@@ -18,7 +20,7 @@ pub(crate) struct ShortIds<'a> {
     /// Ids that the filter leaves out.
     spared: BTreeSet<&'a str>,
     /// Each with whether the filter selects the ids inside it, or those outside.
-    ranges: Vec<(&'a (Bound<Key>, Bound<Key>), bool)>,
+    ranges: Vec<(&'a KeyRange, bool)>,
 }
 
 impl<'a> ShortIds<'a> {
