@@ -84,7 +84,8 @@ fn describe(verification: &Verification, follow: &str) -> String {
     if !unverified_nodes.is_empty() && verification.compact {
         lines.push(format!(
             "Not {done} on {}: a node is down, has a stalled disk, runs a build that can't compact, or could \
-             not read, compare or compact a copy. Its log says why a compaction failed.",
+             not read, compare or compact a copy. Its log says why. If a shard's writes were in the way, \
+             pause them and repeat the command for that shard.",
             some(unverified_nodes)
         ));
     } else if !unverified_nodes.is_empty() {

@@ -183,6 +183,7 @@ impl<S: ShardStore> IndexTransfers<S> {
         // A repair doesn't wait for the index, so the shard's copies may change meanwhile.
         while let Some(source) = self.sources(shard).into_iter().find(|source| !tried.contains(source))
             && self.is_assigned(shard)
+            && store.inner().check_fetch(SystemClock.boot_ms()).is_ok()
         {
             let (from, begun_ms) = (&source.node, SystemClock.boot_ms());
             self.note_progress(shard, store, 0);
@@ -212,9 +213,10 @@ impl<S: ShardStore> IndexTransfers<S> {
         store: &Store<S>,
         source: &NodeAddr,
     ) -> Result<Option<u64>, StoreFault> {
+        let begun_ms = SystemClock.boot_ms();
         let Some(offer) = self.request_offer(shard, store, source).await? else { return Ok(None) };
-        let incoming =
-            Arc::new(store.run(move |kept| kept.receive_index(offer.bytes)).await.ok_or(STOPPED)??);
+        let incoming = store.run(move |kept| kept.receive_index(offer.bytes, begun_ms));
+        let incoming = Arc::new(incoming.await.ok_or(STOPPED)??);
         let downloaded = self.download(shard, store, (source, offer), &incoming).await;
         let import = store.run(move |kept| {
             let imported = downloaded.and_then(|()| kept.import_index(&incoming));
@@ -261,6 +263,7 @@ impl<S: ShardStore> IndexTransfers<S> {
             if !self.is_assigned(shard) {
                 return Err("this copy has left the shard".into());
             }
+            store.inner().check_fetch(incoming.begun_ms)?;
             let (call, begun_ms) =
                 (PartCall { offer: offer.id, offset, max_bytes: pace.bytes() }, SystemClock.boot_ms());
             let part = match self.peers.post(&source.node, &source.addr, &path, &call, PART_TIMEOUTS).await {

@@ -11,6 +11,7 @@
 
 mod calls;
 mod compare;
+mod erasure;
 mod repair;
 mod scrub;
 mod supply;

@@ -11,7 +11,8 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::causes::with_causes;
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::ids::{Revision, ShardId};
 use ruvector_cluster_protocol::wire::{CopyIntegrity, VerifyProgress, VerifyRequest};
 use tokio::time::{Instant, sleep};
 
@@ -73,6 +74,12 @@ impl<S: ShardStore> Integrity<S> {
 
     /// Starts the new ones of the leader's requests, and forgets those that it no longer lists.
     pub(crate) fn set_requests(&self, listed: &[VerifyRequest]) {
+        let shared = &self.copies.node_store().repairs;
+        if listed.iter().any(|request| request.compact) {
+            shared.begin_erasure();
+        } else {
+            shared.end_erasure(SystemClock.boot_ms());
+        }
         let listed = &listed[..listed.len().min(VerifyRequest::MAX_PER_RESPONSE)];
         let mut requests = self.requests();
         requests.retain(|known| listed.iter().any(|request| request.id == known.progress.id));
@@ -102,9 +109,10 @@ impl<S: ShardStore> Integrity<S> {
                 self.new_request.notified().await;
                 continue;
             };
-            // The scrub comes first. If it is complete, the copy was in sync, and so has all deletes from before the request.
             let mut is_complete = self.scrub(shard, REQUESTED).await;
             if compact {
+                // A request's id is the revision that started it.
+                is_complete &= self.await_deletes(shard, Revision(id)).await;
                 is_complete &= self.compact(shard).await;
             }
             // A request that was forgotten and listed again has started over.
@@ -133,7 +141,9 @@ impl<S: ShardStore> Integrity<S> {
 
     /// Removes the deleted rows from a copy's files. Returns whether it did.
     async fn compact(&self, shard: ShardId) -> bool {
-        let mut why = "writes, a fill, a split, a search or another compaction were in the way".to_owned();
+        let mut why = "writes, a fill, a split, a search or another compaction were in the way: repeat the \
+                       command for this shard, and pause its writes if it is busy"
+            .to_owned();
         for attempt in 0..COMPACTION_ATTEMPTS {
             let Some(store) = self.copies.store(shard) else { return false };
             let erased = store.run(Kept::erase_deleted).await;

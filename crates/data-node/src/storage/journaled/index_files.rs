@@ -36,6 +36,8 @@ impl Exported {
 pub(crate) struct Incoming {
     file: File,
     path: PathBuf,
+    /// When the fetch began, on the boot clock.
+    pub(crate) begun_ms: u64,
 }
 
 impl Incoming {
@@ -92,8 +94,17 @@ impl<S: ShardStore> Kept<S> {
         }
     }
 
+    /// Refuses a fetch that began at `begun_ms` if it overlaps an erasure. The source may not have been compacted yet, and its
+    /// index would bring deleted rows back into this copy's files.
+    pub(crate) fn check_fetch(&self, begun_ms: u64) -> Result<(), StoreFault> {
+        if self.repairs.shared.has_erased_since(begun_ms) {
+            return Err("it may have deleted rows that are being erased".into());
+        }
+        Ok(())
+    }
+
     /// Creates the file for an index of this size.
-    pub(crate) fn receive_index(&self, bytes: u64) -> Result<Incoming, StoreFault> {
+    pub(crate) fn receive_index(&self, bytes: u64, begun_ms: u64) -> Result<Incoming, StoreFault> {
         // Like the halves of a split, the file must leave space for writes.
         let (needed, free) = (split_space_bytes(bytes), self.available_bytes()?);
         if free < needed {
@@ -101,12 +112,14 @@ impl<S: ShardStore> Kept<S> {
         }
         let path = self.copy()?.database_path().with_added_extension(RECEIVED);
         let file = self.unless_discarded(|| File::open(&path, Mode::Truncate))??;
-        Ok(Incoming { file, path })
+        Ok(Incoming { file, path, begun_ms })
     }
 
     pub(crate) fn import_index(&self, incoming: &Incoming) -> Result<(), StoreFault> {
         self.flush_for_index();
         let database = self.copy()?.database()?;
+        // An erasure that begins after this check replaces `database`.
+        self.check_fetch(incoming.begun_ms)?;
         database.import_index_file(&incoming.path)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ruvector_cluster_protocol::causes::with_causes;
@@ -36,6 +36,24 @@ pub(crate) struct SharedRepairs {
     pub(crate) alarm: Notify,
     /// A node replaces one damaged database at a time, since that needs extra disk space and memory.
     rewriting: tokio::sync::Mutex<()>,
+    /// When the last erasure ended, on the boot clock, or the maximum while one runs.
+    erasure_end_ms: AtomicU64,
+}
+
+impl SharedRepairs {
+    /// Records that the leader lists a request to compact.
+    pub(crate) fn begin_erasure(&self) {
+        self.erasure_end_ms.store(u64::MAX, Ordering::SeqCst);
+    }
+
+    /// Records that it lists none. Only the first call after an erasure has an effect.
+    pub(crate) fn end_erasure(&self, now_ms: u64) {
+        self.erasure_end_ms.compare_exchange(u64::MAX, now_ms, Ordering::SeqCst, Ordering::SeqCst).ok();
+    }
+
+    pub(super) fn has_erased_since(&self, since_ms: u64) -> bool {
+        since_ms < self.erasure_end_ms.load(Ordering::SeqCst)
+    }
 }
 
 /// A store's state for repairs. It outlives the store's copies.

@@ -241,3 +241,24 @@ fn erasure_is_not_claimed_while_other_files_may_have_the_rows() {
     std::fs::remove_dir_all(dir.path().join("7.damaged")).unwrap();
     while !store.erase_deleted().unwrap() {}
 }
+
+#[test]
+fn index_fetch_that_overlaps_an_erasure_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    let reaches_database = |begun_ms: u64| {
+        let error = store.import_index(&store.receive_index(0, begun_ms).unwrap()).unwrap_err().to_string();
+        assert!(error.contains("cannot import an index") || error.contains("being erased"), "{error}");
+        error.contains("cannot import an index")
+    };
+    let shared = &store.repairs.shared;
+    shared.end_erasure(10);
+    assert!(reaches_database(5), "no erasure has run");
+    shared.begin_erasure();
+    assert!(!reaches_database(5) && !reaches_database(15));
+    shared.end_erasure(20);
+    shared.end_erasure(30);
+    assert!(!reaches_database(15), "the source may have offered the file before its compaction");
+    assert!(reaches_database(25));
+}
