@@ -70,7 +70,7 @@ pub(crate) fn resources(metadata: &Metadata, leader_view: &LeaderView, options: 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Excess {
     pub(crate) size: Size,
-    /// Why it sheds no more. `None` in a cluster that doesn't shed.
+    /// Why it sheds no more. `None` if its state, the strategy or the command version rules shedding out.
     pub(crate) obstacle: Option<&'static str>,
 }
 
@@ -96,7 +96,12 @@ pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMa
         let left = Gauges::of(&room, row).space(sizes.fold(Size::default(), Size::plus));
         let size = left.lacking(Size::default().at_least_1());
         let sheds = layout.puts_resources_first(&goal) && built.problem.overall_usage(node).gives();
-        let obstacle = sheds.then(|| obstacle(&layout, &built.machines[node], node, &held[node]));
+        let is_small = policy.strategy == Strategy::Balanced
+            && goal.may_unbalance_counts
+            && !layout.puts_resources_first(&goal);
+        let obstacle = sheds
+            .then(|| obstacle(&layout, &built.machines[node], node, &held[node]))
+            .or(is_small.then_some("shedding starts once the nodes are known to store 1 GiB on average"));
         (size == Size::default() || layout.for_resources.len() < MAX_STEPS)
             .then(|| (row.id.clone(), Excess { size, obstacle }))
     };

@@ -67,8 +67,8 @@ pub(crate) struct Options {
     #[arg(long)]
     skip_lost: bool,
     /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection. Older ones are removed
-    /// only once the new one is complete. If TARGET is too full for that, delete its oldest directories. The last backup before
-    /// each large loss of rows is spared.
+    /// only once the new one is complete. If TARGET is too full for that, choose a directory to delete with `backups list`. The
+    /// last backup before each large loss of rows is spared.
     #[arg(long, value_name = "N", value_parser = keep)]
     keep: Option<NonZeroUsize>,
     /// Remove the backups of purged collections once they are this old, such as 30d. By default, they stay.

@@ -68,7 +68,8 @@ pub(crate) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyho
     let is_all = request.collections.is_empty();
     let wanted = if is_all {
         warnings.extend(unsaved_aliases(&history[first..], &current));
-        request.with_partitions(all(&current, &dropped, request, warnings)?, warnings)?
+        let saved = Vec::from_iter(dropped.iter().filter(|record| !backups_of(history, record).is_empty()));
+        request.with_partitions(all(&current, &saved, request, warnings)?, warnings)?
     } else {
         named(&current, &dropped, request)?
     };
@@ -91,7 +92,7 @@ pub(crate) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyho
         }
     }
     if !incomplete.is_empty() {
-        obstacles.push(describe_incomplete(history, &incomplete, choices, request.program));
+        obstacles.push(describe_incomplete(history, &incomplete, choices, request));
     }
     if request.new_name.is_some() && choices.len() != 1 {
         ensure!(obstacles.is_empty(), obstacles.join("\n"));
@@ -178,14 +179,23 @@ fn listed_records<'a>(history: &[&'a Folder]) -> impl DoubleEndedIterator<Item =
     history.iter().copied().flat_map(|folder| &folder.header.collections)
 }
 
-fn describe_incomplete(history: &[&Folder], names: &[&str], choices: &[Choice<'_>], program: &str) -> String {
+fn describe_incomplete(
+    history: &[&Folder],
+    names: &[&str],
+    choices: &[Choice<'_>],
+    request: &Request<'_>,
+) -> String {
     let mut text = format!(
-        "the backup of {} is incomplete: repeat its `{program} backup` to finish it",
-        names.join(", ")
+        "the backup of {} is incomplete, or --keep has removed it: repeat an interrupted `{} backup` to finish it",
+        names.join(", "),
+        request.program
     );
     let is_whole = |folder: &Folder| {
         let records = &folder.header.collections;
-        !records.is_empty() && records.iter().all(|record| complete_in(folder, record).is_some())
+        let has = |name: &&str| records.iter().any(|record| record.name == *name);
+        !records.is_empty()
+            && (request.collections.is_empty() || names.iter().all(has))
+            && records.iter().all(|record| complete_in(folder, record).is_some())
     };
     if let Some(older) = history.iter().rev().skip(1).find(|folder| is_whole(folder)) {
         text += &format!(", or use an older backup with `--backup {}`", older.header.id);
@@ -200,7 +210,7 @@ fn describe_incomplete(history: &[&Folder], names: &[&str], choices: &[Choice<'_
 /// Returns the collections to restore without `--collection`, and adds a warning for each other one.
 fn all<'a>(
     current: &'a [CollectionRecord],
-    dropped: &[CollectionRecord],
+    dropped: &[&CollectionRecord],
     request: &Request<'_>,
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<Vec<&'a CollectionRecord>> {

@@ -247,7 +247,7 @@ impl Series {
             let id = &self.folders[*newest].header.id;
             print_line(&format!(
                 "warning: --keep spares {} of {name} from before a large loss: if data is missing, restore the latest with \
-                 `--backup {id}`; --keep-spared limits their age",
+                 `--backup {id}` and `--collection {name}`; --keep-spared limits their age",
                 counted(spared.len() as u64, "backup")
             ));
         }

@@ -160,7 +160,9 @@ fn advice_for(text: &str) -> Option<&'static str> {
         _ => NAMED_MONTHS.iter().any(|format| NaiveDate::parse_and_remainder(text, format).is_ok()),
     };
     let amount = text.trim_matches(['-', '$', '€', '£', '%', ' ', '\u{a0}']);
-    if is_date {
+    if is_date && first_word.contains('.') {
+        Some("if it has dates, pass their format, such as --date-format '%d.%m.%Y'")
+    } else if is_date {
         Some("if it has dates, pass their format, such as --date-format '%d/%m/%Y'")
     } else if text.contains([',', '$', '€', '£', '%']) && amount.split([',', '.']).all(is_digits) {
         Some(
