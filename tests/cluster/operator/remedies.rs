@@ -38,7 +38,8 @@ const FOLDERS: [(&str, Printer); 12] = [
 ];
 
 /// Flags and names of other software, and the route that a sidecar offers to its attached server.
-const FOREIGN: [&str; 4] = ["--ulimit", "close_notify", "search_kwargs", "POST /v1/sync"];
+const FOREIGN: [&str; 5] =
+    ["--ulimit", "client_max_body_size", "close_notify", "search_kwargs", "POST /v1/sync"];
 
 /// The commands, flags, routes and identifiers that exist.
 struct Known {
