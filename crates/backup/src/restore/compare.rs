@@ -91,7 +91,8 @@ impl<D: Destination> Comparison<'_, D> {
             }
             self.progress.borrow_mut().advance(batch.len(), None);
         }
-        let are_all_absent = keys.len() == rows.len() && keys.values().all(Option::is_none);
+        let are_all_absent =
+            !rows.is_empty() && keys.len() == rows.len() && keys.values().all(Option::is_none);
         Ok((Missing { part, keys: (!are_all_absent).then_some(keys) }, tally))
     }
 
