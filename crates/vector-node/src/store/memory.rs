@@ -21,9 +21,11 @@ use super::graph::Graph;
 use super::indexer::{Counts, RebuildPermit};
 use super::table::Table;
 
-/// Each thread adds at least this many vectors while the indexer holds the lock. A search may have to wait for them: 1 to 4 ms.
+/// Each thread adds up to this many vectors in one step of the indexer, which holds the lock.
 const VECTORS_PER_LOCK: usize = 4;
-/// Replaces that in a shard that nobody queries, so that the threads wait less for each other.
+/// A search may have to wait for a step. So a step has fewer vectors if it would take longer than this, as in a large graph.
+const STEP_MS: usize = 3;
+/// The size of a step in a shard that nobody queries, so that the threads wait less for each other.
 const VECTORS_PER_QUIET_LOCK: usize = 32;
 /// A shard counts as queried for this long after a query.
 const QUERIED_MS: u64 = 10_000;
@@ -103,6 +105,11 @@ impl Saves {
         (is_quiet && (is_late || !self.has_failed) && unsaved > vectors / 100)
             || (is_late && unsaved > vectors / 10)
     }
+}
+
+/// Returns the vectors for each thread in the next step, after a step in which `vectors` took `took_ms`.
+fn next_step(vectors: usize, took_ms: u64) -> usize {
+    (vectors * STEP_MS / usize::try_from(took_ms).unwrap_or(usize::MAX).max(1)).clamp(1, VECTORS_PER_LOCK)
 }
 
 impl Indexing {
@@ -235,6 +242,7 @@ impl Memory {
     fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
         self.start_due_rebuild(indexing)?;
         let (mut added, is_credited) = (0, !self.is_half.load(Ordering::Relaxed));
+        let mut step = VECTORS_PER_LOCK;
         while added < VECTORS_PER_TURN && self.read().can_index(indexing.threshold) {
             let asked_ms = SystemClock.boot_ms();
             if indexing.counts.is_paused(asked_ms) {
@@ -242,12 +250,14 @@ impl Memory {
             }
             let is_queried = asked_ms < self.queried_until_ms.load(Ordering::Relaxed);
             let threads = indexing.counts.threads_for_shard();
-            let per_thread = if is_queried { VECTORS_PER_LOCK } else { VECTORS_PER_QUIET_LOCK };
+            let per_thread = if is_queried { step } else { VECTORS_PER_QUIET_LOCK };
             self.change(|table| {
                 let locked_ms = SystemClock.boot_ms();
                 let until_ms = locked_ms + locked_ms.saturating_sub(asked_ms).min(MAX_HOLD_MS);
                 loop {
+                    let began_ms = SystemClock.boot_ms();
                     let moved = table.index_some(per_thread, threads)?;
+                    step = next_step(per_thread, SystemClock.boot_ms().saturating_sub(began_ms));
                     added += moved;
                     indexing
                         .counts
@@ -301,6 +311,12 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slow_steps_of_the_indexer_shrink_and_fast_ones_grow_again() {
+        assert_eq!([0, 3, 6, 500].map(|took_ms| next_step(4, took_ms)), [4, 4, 2, 1]);
+        assert_eq!([0, 1, 3].map(|took_ms| next_step(1, took_ms)), [3, 3, 1]);
+    }
 
     #[test]
     fn graph_is_saved_when_quiet_and_at_intervals_under_writes() {
