@@ -67,6 +67,10 @@ impl<S: ShardStore> Content<'_, S> {
             }
             Request::States(ids) => states_in(self.view, ids).map(Reply::States),
             Request::Scroll { after, upto, limit, filter, payload } => {
+                // An import begins with a scroll of one point, to find its collection. No query follows that.
+                if *limit > 1 {
+                    self.points.memory.expect_queries();
+                }
                 let ids = self.all_candidates(after.clone(), *limit, filter.as_ref());
                 let ids = ids.take_while(|id| upto.as_ref().is_none_or(|upto| id <= upto));
                 self.page(ids, *limit, filter.as_ref(), *payload).map(Reply::Page)
@@ -177,7 +181,7 @@ impl<S: ShardStore> Content<'_, S> {
 
     /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
     fn candidates(&self, after: Option<&Key>, limit: usize, filter: Option<&Filter>) -> Vec<Key> {
-        let table = self.points.memory.query();
+        let table = self.points.memory.read();
         let (slots, undecided) = self.select_flushed(&table, filter);
         let slots = slots.into_owned() | undecided;
         let flushed = table.first_ids(self.view.partition(), &slots, after, limit).into_iter();

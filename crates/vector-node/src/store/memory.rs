@@ -177,9 +177,14 @@ impl Memory {
         self.table.upgradable_read()
     }
 
-    /// Like [`Memory::read`], and makes the indexer hold the lock only briefly for a while.
-    pub(super) fn query(&self) -> RwLockReadGuard<'_, Table> {
+    /// Makes the indexer hold the lock only briefly for a while, which slows it down.
+    pub(super) fn expect_queries(&self) {
         self.queried_until_ms.store(SystemClock.boot_ms() + QUERIED_MS, Ordering::Relaxed);
+    }
+
+    /// Like [`Memory::read`], after [`Memory::expect_queries`].
+    pub(super) fn query(&self) -> RwLockReadGuard<'_, Table> {
+        self.expect_queries();
         self.read()
     }
 
