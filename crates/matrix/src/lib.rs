@@ -154,6 +154,16 @@ impl Matrix {
         }
     }
 
+    /// Returns the [errors](Row::error) of the rows that [`Matrix::scan`] visits together with `first`. Reading them in one pass is
+    /// several times faster than locating each row.
+    #[inline]
+    pub fn errors(&self, first: usize) -> impl Iterator<Item = f32> {
+        let (block, words, _) = self.locate(first);
+        let (dimensions, precision) = (self.dimensions, self.precision);
+        let rows = self.blocks[block].words[words.start..].chunks_exact(self.row_words);
+        rows.map(move |words| Row { words, remainders: &[], dimensions, precision }.error())
+    }
+
     /// Appends a row of zeros, and returns its words and its remainders.
     fn grow(&mut self) -> (&mut [u32], &mut [u32]) {
         let (number, rows) = (self.locate(self.rows).0, self.block_rows as usize);

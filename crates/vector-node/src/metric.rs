@@ -57,6 +57,7 @@ impl Metric {
     }
 
     /// Converts the result of [`Metric::measure`] to a score, which is not finite after an overflow.
+    #[inline]
     pub(crate) fn score_of(self, sum: f32) -> f32 {
         match self {
             Self::Euclidean => sum.sqrt(),

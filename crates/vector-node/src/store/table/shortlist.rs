@@ -107,11 +107,17 @@ impl<'a> Shortlist<'a> {
             let score = self.score(sum, row);
             return (score, score);
         }
-        let score = self.metric.score_of(sum);
-        let uncertainty = self.slope * row.error() + self.rounding * score.abs() + MIN_UNCERTAINTY;
         // A score that would overflow is clamped, so an interval must not end beyond the largest float either.
-        let (low, high) = (score - uncertainty, score + uncertainty);
+        let (low, high) = self.bounds(sum, row.error());
         if low.is_finite() && high.is_finite() { (low, high) } else { (f32::MIN, f32::MAX) }
+    }
+
+    /// Returns bounds that include the [interval](Self::interval), unless one of them is not finite.
+    #[inline(always)]
+    fn bounds(&self, sum: f32, error: f32) -> (f32, f32) {
+        let score = self.metric.score_of(sum);
+        let uncertainty = self.slope * error + self.rounding * score.abs() + MIN_UNCERTAINTY;
+        (score - uncertainty, score + uncertainty)
     }
 
     fn add(&mut self, slot: Slot, row: Row<'_>, (mut low, mut high): (f32, f32)) {
@@ -159,12 +165,16 @@ impl<'a> Shortlist<'a> {
     /// Compares each row for whose index `owner` returns a point.
     pub(super) fn scan(&mut self, vectors: &Matrix, owner: impl Fn(usize) -> Option<Slot>) {
         vectors.scan(self.metric.measure(), self.query, &mut |first, sums| {
-            for (index, sum) in (first..).zip(sums) {
-                let row = vectors.row(index);
+            for (offset, (sum, error)) in sums.iter().zip(vectors.errors(first)).enumerate() {
+                // Nearly all rows end here. With few dimensions, a call for each would cost more than measuring it.
+                let (low, high) = self.bounds(*sum, error);
+                if low > self.cutoff && high < f32::INFINITY {
+                    continue;
+                }
+                let Some(slot) = owner(first + offset) else { continue };
+                let row = vectors.row(first + offset);
                 let interval = self.interval(*sum, row);
-                if interval.0 <= self.cutoff
-                    && let Some(slot) = owner(index)
-                {
+                if interval.0 <= self.cutoff {
                     self.add(slot, row, interval);
                 }
             }
@@ -233,6 +243,25 @@ mod tests {
                     let (low, high) = Shortlist::new(&query, metric, precision, 1, &|_| unreachable!()).interval(sum, encoded.row());
                     let score = metric.score(&query, &vector);
                     prop_assert!((low..=high).contains(&score), "{metric}, {precision:?}: {score} in {low}..={high}");
+                }
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn scan_finds_what_comparing_each_row_finds(query in vector(), points in proptest::collection::vec(vector(), 40), k in 0..4_usize) {
+            let ids: Vec<Key> = (0..points.len()).map(|n| format!("{n:02}").into()).collect();
+            let id_of = |slot: Slot| &ids[slot as usize];
+            for metric in [Metric::Euclidean, Metric::Cosine, Metric::Dot] {
+                let query = metric.prepare(query.clone());
+                for precision in [Precision::F32, Precision::SplitF32, Precision::F16, Precision::I8] {
+                    let mut vectors = Matrix::new(DIMENSIONS, precision);
+                    points.iter().for_each(|point| vectors.push(&metric.prepare(point.clone())));
+                    let [mut scanned, mut offered] = [(); 2].map(|()| Shortlist::new(&query, metric, precision, k, &id_of));
+                    scanned.scan(&vectors, |index| Some(index as Slot));
+                    (0..points.len()).for_each(|index| offered.offer(index as Slot, vectors.row(index)));
+                    prop_assert_eq!(scanned.finish().points, offered.finish().points);
                 }
             }
         }
