@@ -192,17 +192,17 @@ pub struct HotNode {
     pub advice: String,
 }
 
-/// The request body of `POST /v1/nodes/{id}/drain`.
+/// The request body of `POST /v1/nodes/{id}/drain`. An impossible drain gets 422 with the reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
-    /// Checks whether the drain could finish, without starting it.
+    /// Checks whether the drain could finish, without starting it. The response is then the plan.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// The request body of `POST /v1/nodes/{id}/maintenance`.
+/// The request body of `POST /v1/nodes/{id}/maintenance`. It gets 409 if the node is draining or drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]

@@ -97,7 +97,7 @@ pub struct AssignmentsResponse {
     pub node: NodeId,
     /// The node's current incarnation. If it differs from the caller's, the caller must register again.
     pub incarnation: Incarnation,
-    /// Whether `assignments` is the complete set, rather than the changes.
+    /// Whether `assignments` is the complete set, rather than the changes. It may be true even if the node requested a delta.
     pub full: bool,
     /// The assignments, sorted by shard id.
     pub assignments: Vec<Assignment>,
@@ -126,6 +126,13 @@ pub struct InSyncProposal {
 }
 
 /// A data node's report about one shard.
+///
+/// If a report sets several of `retired`, `lost`, `in_sync_set`, `error` and `done`, only the first in this list takes effect.
+/// `done`, `error`, `bytes_done` and `bytes_total` need a `migration`. Three combinations are exempt from both rules:
+///
+/// - `lost` with `error: "set_back"` reports a rolled-back disk.
+/// - `lost` with `error: "create_failed"`, from the primary of an initializing shard, starts another epoch.
+/// - `in_sync_set` with `error: "peer_ahead"` hands the primary role to the set's only member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Report {

@@ -71,7 +71,7 @@ impl PartialCopy {
     }
 }
 
-/// A shard with all fields of `GET /v1/shards`.
+/// A shard with all fields of `GET /v1/shards`. Watch events lack `waiting_for`, `must_stop`, `into` and `split`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -95,8 +95,8 @@ pub struct ShardDetails {
     /// Only for an unavailable shard: the damaged and the half-filled copies on live nodes. Not replicated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub partial_copies: Vec<PartialCopy>,
-    /// Only for an unavailable shard: the nodes whose out-of-sync copies may be newer than `candidates`,
-    /// because they are down or have not reported yet. Not replicated.
+    /// Only for an unavailable shard: the nodes whose out-of-sync or damaged copies can't be compared with `candidates`, and may
+    /// be newer. Those nodes are down or have not reported yet. Not replicated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreported: Vec<NodeId>,
     /// The shard that this one was split off from.

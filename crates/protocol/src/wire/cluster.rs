@@ -108,7 +108,7 @@ pub struct HealthReason {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ShardCounts {
-    /// All shards.
+    /// All shards, including the split-off ones. For the cluster, it covers all collections.
     pub total: u64,
     /// Shards with all copies in sync.
     pub active: u64,
@@ -141,7 +141,7 @@ pub struct Health {
     pub failures_tolerated: u64,
 }
 
-/// The request body of `POST /v1/members`.
+/// The request body of `POST /v1/members`. It gets 422 if the node belongs to another cluster, or if `peer_url` is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -152,7 +152,7 @@ pub struct AddMemberRequest {
     pub client_url: String,
     /// The node's URL for traffic from other control nodes.
     pub peer_url: String,
-    /// The existing control node that the new one replaces.
+    /// The existing control node that the new one replaces. Repeating a completed replacement succeeds without effect.
     #[serde(default)]
     pub replaces: Option<NodeId>,
     /// If true, the node stays a learner and is never promoted to voter.
@@ -160,7 +160,7 @@ pub struct AddMemberRequest {
     pub learner_only: bool,
 }
 
-/// The request body of `POST /v1/leader/transfer`.
+/// The request body of `POST /v1/leader/transfer`. It gets 409 if another node than `to` wins the election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -232,6 +232,14 @@ pub struct Event {
     pub migration: Option<crate::ids::MigrationId>,
     /// A human-readable description.
     pub detail: String,
-    /// Who caused the event: `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
+    /// Who caused the event: `coordinator`, `node:<id>`, `token:<name>`, `control:<id>`, or `client` for an unknown caller.
+    ///
+    /// Automatic elections and membership changes have the actor `coordinator`. For the others, it is:
+    ///
+    /// - `member_change_requested`: the caller of `members add`, `members remove` or `leader transfer`, even if that was refused.
+    /// - `leader_elected`: the caller of `leader transfer`, within the preceding 30 s.
+    /// - `member_added`: the caller of `members add`, or the node if it joined by itself.
+    /// - `member_moved`: the node, which has a new address.
+    /// - `member_promoted`, `member_demoted`, `member_removed`: the caller of `members add` or `members remove`.
     pub actor: String,
 }

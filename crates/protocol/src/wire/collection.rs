@@ -76,7 +76,7 @@ pub struct CollectionRecord {
     pub name: String,
     /// Its other names, sorted.
     pub aliases: Vec<String>,
-    /// Its state.
+    /// Its state. It doesn't say whether the collection serves; `health` does.
     pub state: CollectionState,
     /// The number of shards that it was created with. Splits don't change it.
     pub num_shards: u32,
@@ -134,7 +134,8 @@ pub struct Collection {
     pub vectors: Option<u64>,
     /// Why a data node can't create its copies. Null while a creation can still finish on other nodes. Not replicated.
     pub error: Option<String>,
-    /// A sentence for each way in which its placement rules do less than they seem to, such as a value that no node has.
+    /// A sentence for each way in which its placement rules do less than they seem to, such as a value that no node has. Others
+    /// name the data nodes that can't serve a partitioned collection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The primaries that may not have the last change yet. Once this is empty, no new request is served by a name that the
@@ -143,7 +144,8 @@ pub struct Collection {
     /// Whether it serves. Null if it is dropped, or is a `default` that no data node holds. Not replicated, so a stale read may
     /// have null.
     pub health: Option<CollectionHealth>,
-    /// When the last complete backup of its data started. Absent if none was reported. It doesn't affect `revision`.
+    /// When the last complete backup of its data started. Absent if none was reported. It doesn't affect `revision`. A purge
+    /// removes it. Restored control nodes have the time from their snapshot until the next backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_at: Option<Time>,
 }

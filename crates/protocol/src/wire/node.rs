@@ -58,7 +58,8 @@ pub struct Node {
     pub capacity: Thousandths,
     /// Maximum number of bytes that the node may store.
     pub capacity_bytes: Option<u64>,
-    /// The node's liveness. `suspect` appears only in responses that include the leader's observations.
+    /// The node's liveness. `suspect` appears only in responses that include the leader's observations. Watches and stale reads
+    /// from followers never show it.
     pub status: NodeStatus,
     /// The scheduling state that the operator has requested.
     pub intent: Intent,
@@ -94,7 +95,7 @@ pub struct RegisterRequest {
     /// The node's rack: a failure domain that contains nodes.
     #[serde(default)]
     pub rack: Option<String>,
-    /// Arbitrary labels.
+    /// Up to 64 arbitrary labels, with keys of up to 64 bytes and values of up to 256 bytes.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// The node's weight: its share of copies relative to other nodes. Defaults to the node's current value, or 1 for a new node.
@@ -104,7 +105,7 @@ pub struct RegisterRequest {
     #[serde(default)]
     pub capacity_bytes: Option<u64>,
     /// Allows a new store to register under this node id even if the old store has the last in-sync copy of a shard. That data is
-    /// lost.
+    /// lost. The node's previous process may still run, and writes to it are lost too.
     #[serde(default)]
     pub accept_data_loss: bool,
 }
@@ -130,6 +131,8 @@ pub struct RegisterResponse {
 }
 
 /// A shard copy that a node lists in its heartbeat.
+///
+/// Sizes, counts and rates may be fractional, and are rounded. `null`, `NaN`, `Infinity` and negative numbers mean unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeldShard {
@@ -161,7 +164,7 @@ pub struct HeldShard {
     pub begins: bool,
 }
 
-/// A data node's memory, within the limits of its machine and its cgroups.
+/// A data node's memory, within the limits of its machine and its cgroups. A node omits it unless it knows both sizes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -270,7 +273,9 @@ pub struct HeartbeatResponse {
     pub want_all: bool,
 }
 
-/// The request body of `PATCH /v1/nodes/{id}`. Absent fields are left unchanged.
+/// The request body of `PATCH /v1/nodes/{id}`. Absent and null fields are left unchanged.
+///
+/// The labels that it changes outlast the node's registrations. A registration that gives one of the other fields overrides it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]

@@ -22,7 +22,7 @@ pub struct Finding {
     /// The cluster status that this problem causes. `healthy` marks a notice.
     #[serde(default = "degraded")]
     pub status: HealthStatus,
-    /// The affected nodes.
+    /// The first 100 affected nodes.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
     /// When to run the remedy, and what it does.
@@ -45,14 +45,15 @@ impl Finding {
     }
 }
 
-/// The response of `GET /v1/health`.
+/// The response of `GET /v1/health`. The HTTP status is 200, whatever `status` is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct HealthReport {
     /// The worst status among the reasons.
     pub status: HealthStatus,
-    /// The reasons for the status, worst first. A healthy cluster may still have notices.
+    /// The reasons for the status, worst first. A healthy cluster may still have notices. At most 16 reasons have the same
+    /// `code`.
     pub reasons: Vec<Finding>,
     /// Number of data nodes that are alive.
     pub healthy_nodes: u64,
@@ -64,7 +65,8 @@ pub struct HealthReport {
     pub leader: Option<NodeId>,
     /// How many more control nodes may fail before the control cluster loses its quorum.
     pub failures_tolerated: u64,
-    /// Present if `status`, `reasons` and `shards` are only about this collection.
+    /// Present if `status`, `reasons` and `shards` are only about this collection. Without a leader, or if the leader doesn't
+    /// support the parameter `collection`, it is absent, and all problems of the cluster count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collection: Option<CollectionId>,
 }
@@ -139,7 +141,8 @@ pub struct ClusterStatus {
     pub vectors: Option<VectorCount>,
 }
 
-/// The number of vectors in the cluster, as the primaries of the shards last reported it.
+/// The number of vectors in the cluster, as the primaries of the shards last reported it. It lags by a heartbeat, plus up to 10 s
+/// in very large clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -209,9 +212,10 @@ pub struct NodeDetails {
     pub usage: Usage,
     /// When the node's maintenance expires.
     pub maintenance_until: Option<Time>,
-    /// The progress of the drain, while the node's intent is `draining`. Not replicated.
+    /// The progress of the drain, while the node's intent is `draining`. Not replicated. Only responses to `GET` have a value.
     pub drain: Option<DrainProgress>,
-    /// The progress of the node's start. Present only while a node with the status `down` opens its copies.
+    /// The progress of the node's start. Present only while a node with the status `down` opens its copies. A change of this
+    /// field raises no revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starting: Option<StartProgress>,
     /// Whether the node may be stopped now. Present only in `GET /v1/nodes/{id}`, for a node that is in maintenance, draining or
@@ -241,15 +245,24 @@ impl From<Node> for NodeDetails {
     }
 }
 
-/// Whether a data node may be stopped now, and why.
+/// Whether a data node may be stopped now, and why. The leader computes it at each read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct StopSafety {
     /// Whether stopping the node leaves each of its shards with enough working copies.
     pub safe: bool,
-    /// `safe`, or the obstacle: `queued`, `holds_primaries`, `too_few_copies`, `no_spare_copy`, `draining` or `unknown`.
-    /// Later releases may add codes.
+    /// The reason. Later releases may add codes.
+    ///
+    /// - `safe`: the node is drained, or its drain lacks only deletions that it can't carry out. Or it has its turn in
+    ///   maintenance, it has no primaries, and its shards have enough other copies.
+    /// - `queued`: it waits for its turn.
+    /// - `holds_primaries`: it has its turn, and still hands over primaries.
+    /// - `too_few_copies`: a shard needs its copy. `detail` names the shard, and says why the other copies don't count.
+    /// - `no_spare_copy`: a shard has one copy, or its `min_in_sync` equals its replication factor. That lasts until you change
+    ///   the collection.
+    /// - `draining`: its drain has not finished.
+    /// - `unknown`: the leader has no recent heartbeat from a node that matters, the cluster is suspended, or the read was stale.
     pub code: String,
     /// The same as a sentence, with the shard and the nodes concerned.
     pub detail: String,
@@ -281,7 +294,7 @@ pub struct Usage {
     pub reads_per_s: Option<u64>,
     /// Writes per second, summed over the node's copies.
     pub writes_per_s: Option<u64>,
-    /// Number of vectors, summed over the node's copies. Null if the node reports no counts.
+    /// Number of vectors, summed over the node's copies. Null if the count of a copy is unknown.
     pub vectors: Option<u64>,
 }
 
@@ -304,7 +317,7 @@ pub struct DrainProgress {
     pub eta_ms: Option<u64>,
     /// Whether the drain is stalled. Waiting for a migration slot or for the rate limit does not count as stalled.
     pub stalled: bool,
-    /// The first few blocked shards.
+    /// Up to 3 blocked shards.
     pub blocked: Vec<BlockedShard>,
 }
 
@@ -326,10 +339,10 @@ pub struct EventDetails {
     /// The basic fields of the event.
     #[serde(flatten)]
     pub event: Event,
-    /// The IP address that the actor's request came from.
+    /// The IP address that the actor's request came from. Behind a proxy, it is the proxy's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The fields that the event changed.
+    /// The fields that the event changed. It includes up to 8 of a node's labels, with values cut to 64 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<FieldChange>,
 }

@@ -31,6 +31,9 @@ impl DominantPartition {
 }
 
 /// The response of `GET /v1/route` with `partition`.
+///
+/// The request gets 422 if the collection has no partitions, or if `partition` is empty, contains the separator, or is not the
+/// partition of `key`. In a partitioned collection, a key without a partition gets 422 too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{NodeId, Revision};
 
 /// The memory, disk and load of the data nodes.
+///
+/// Each request runs the planner, and counts against the limit for plans. To monitor memory and disks, use the metrics instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -27,7 +29,7 @@ pub struct Resources {
 pub struct NodeResources {
     /// The node's id.
     pub id: NodeId,
-    /// In bytes. Null if the node reports no memory.
+    /// In bytes, of the machine or the cgroup. Null if the node reports no memory.
     pub memory: Option<ResourceUse>,
     /// In bytes, of the file system or of `capacity_bytes`, whichever has less left. Null if the node has neither.
     pub disk: Option<ResourceUse>,

@@ -49,7 +49,7 @@ pub struct FullTokenRequest {
     pub name: String,
     /// The role that the token grants.
     pub role: Role,
-    /// The SHA-256 of the token's text.
+    /// The SHA-256 of the token's text. It is written in hexadecimal.
     pub sha256: Digest,
     /// The token's lifetime, measured by the leader's wall clock. If absent, the token is valid until it is revoked.
     #[serde(default)]
@@ -96,7 +96,8 @@ pub struct TokenInfo {
     pub expires_at: Option<Time>,
 }
 
-/// The request body of `POST /v1/security/enforce`.
+/// The request body of `POST /v1/security/enforce`. Turning enforcement on gets 409 while `GET /v1/security` has `findings`,
+/// unless `anyway` is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
@@ -107,7 +108,7 @@ pub struct EnforceRequest {
     pub anyway: bool,
 }
 
-/// The request body of `POST /v1/nodes/{id}/certificate`.
+/// The request body of `POST /v1/nodes/{id}/certificate`. It gets 409 while the node has a different recorded key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateRequest {

@@ -98,6 +98,15 @@ impl RuntimeSettings {
 }
 
 /// The request body of `PATCH /v1/settings`. It must have at least one setting.
+///
+/// It gets 422 if `min_in_sync` would exceed `replication_factor`. It gets 409 while the cluster's `command_version` is below the
+/// one that a setting needs:
+///
+/// - 6 for `without_quorum`
+/// - 8 for `min_in_sync` and `memory_watermark`
+/// - 10 for `stop_grace_ms`, `start_limit_ms` and `start_stall_ms`
+/// - 11 for `failure_timeout_ms` and `set_aside_slow_nodes`
+/// - 7 for the others
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]

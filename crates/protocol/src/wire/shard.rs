@@ -12,7 +12,13 @@ use crate::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 
 pub use checkpoint::*;
 
-/// Status of a shard. If several values apply, the worst is reported.
+/// The status of a shard. It is the first of these that applies:
+///
+/// - `unassigned`: no primary has initialized the shard yet.
+/// - `unavailable`: no in-sync copy is alive, or the last in-sync copy has lost its data.
+/// - `degraded`: the shard serves, with fewer than `replication_factor` live in-sync copies.
+/// - `migrating`: all copies are present, and a migration is running.
+/// - `active`: all copies are in sync on live nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -275,7 +281,7 @@ pub struct Migration {
     pub revision: Revision,
 }
 
-/// The request body of `POST /v1/migrations`.
+/// The request body of `POST /v1/migrations`. An impossible migration gets 409 or 422 with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -287,23 +293,25 @@ pub struct MigrateRequest {
     /// The source node, which gives up its copy. Defaults to the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<NodeId>,
-    /// If set, the request is rejected unless the shard has this epoch.
+    /// If set, the request gets 409 `stale_epoch` unless the shard has this epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_epoch: Option<Epoch>,
 }
 
 /// The request body of `POST /v1/shards/{id}/force-primary`.
+///
+/// It gets 409 while an in-sync copy is alive, unless the node brought its copy along when it joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ForcePrimaryRequest {
     /// The node that becomes the primary and the only in-sync copy.
     pub node: NodeId,
-    /// Must be true. Writes that only other copies have are lost.
+    /// Must be true. Writes that only other copies have are lost. If false, the request gets a 422 that says what would be lost.
     pub accept_data_loss: bool,
 }
 
-/// The request body of `POST /v1/nodes/{id}/discard`.
+/// The request body of `POST /v1/nodes/{id}/discard`. It gets 404 if the node has no such copy, and 422 for an attached server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]

@@ -50,7 +50,11 @@ impl Split {
     }
 }
 
-/// The request body of `POST /v1/shards/{id}/split`.
+/// The request body of `POST /v1/shards/{id}/split`. It queues a split, unless one is in progress.
+///
+/// The cluster's first split gets 409 if a data node cannot split. The request gets 422 if the shard is uninitialized or lost, or
+/// if disk space is short. In a partitioned collection, it waits up to 3 s for the primary to report its dominant partition, and
+/// then gets 409.
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -61,7 +65,8 @@ pub struct SplitRequest {
     pub if_epoch: Option<Epoch>,
 }
 
-/// The response of `GET /v1/map`, with all fields.
+/// The response of `GET /v1/map`, with all fields. The top-level `num_shards`, `replication_factor`, `shards` and `split_off`
+/// describe the collection `default`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -131,6 +136,10 @@ pub struct SplitOffShard {
 }
 
 /// The request body of `PUT /v1/nodes/{id}`, with all fields.
+///
+/// With the same `store_id`, a node may register again at once. With a new one, it leaves every in-sync set, or gets 409
+/// `node_alive` or `last_copy`. A store that was removed within the last day registers as drained. A node gets 422 if it could no
+/// longer serve a copy that it has, or if its `kind` is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -188,6 +197,9 @@ pub struct SeenState {
 }
 
 /// The response of `GET /v1/nodes/{id}/assignments`, with all fields.
+///
+/// The request is a long poll for changes after the revision `since`, or a stream with `Accept: text/event-stream`. Without
+/// `since`, it returns at once. With `delta=true`, it gets 410 if the changes were compacted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

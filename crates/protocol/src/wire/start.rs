@@ -14,7 +14,7 @@ pub struct StartReport {
     pub store_id: String,
     /// Any number that differs between two starts of the process.
     pub start_id: u64,
-    /// Number of copies that are open.
+    /// Number of copies that are open. The report gets 422 if this exceeds `copies_total`.
     pub copies_opened: u64,
     /// Number of copies in the data directory.
     pub copies_total: u64,

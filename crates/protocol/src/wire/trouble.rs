@@ -16,7 +16,8 @@ use crate::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId};
 pub struct FullHeartbeat {
     /// The incarnation that the node received at registration.
     pub incarnation: Incarnation,
-    /// The revision of the assignments that the node has installed.
+    /// The revision of the assignments that the node has installed. If it exceeds the cluster's revision, the heartbeat gets 422
+    /// and no lease. A suspended cluster grants no leases, and skips this check.
     pub installed_revision: Revision,
     /// Whether `shards` lists only the copies that changed.
     #[serde(default, deserialize_with = "lenient::or_default")]
@@ -69,6 +70,7 @@ pub struct FullHeartbeat {
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub index_sizes: Vec<(ShardId, u64)>,
     /// The version of the code that builds the node's indexes, at most 64 bytes. Empty if a sidecar's program declares none.
+    /// Health shows a notice while nodes differ in it.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub index_version: Option<String>,
     /// Present if the node measures how long its disk takes.
@@ -152,8 +154,9 @@ pub struct FullHeartbeatResponse {
     /// or the primary's index fails too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urgent_moves: Vec<ShardId>,
-    /// The lower median of `disk.slowest_ms` of the other live data nodes, or 0 if none of them measures its disk. Absent while the
-    /// leader has heard from fewer than half of them, and if this node's disk is not stalled and its `slowest_ms` is below 100.
+    /// The lower median of `disk.slowest_ms` of the other live data nodes, or 0 if none of them measures its disk. Absent while
+    /// the leader has heard from fewer than half of them, and if this node's disk is not stalled and its `slowest_ms` is below
+    /// 100. A node without copies doesn't count if it is draining or drained, or has capacity 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_disk_ms: Option<u64>,
     /// If this node's disk is slow: up to 64 other data nodes whose disks have stalled.

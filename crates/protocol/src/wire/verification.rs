@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::{CopyIntegrity, Time};
 use crate::ids::{NodeId, ShardId};
 
-/// The request body of `POST /v1/verifications`.
+/// The request body of `POST /v1/verifications`. It gets 409 while 16 verifications are running, or while the cluster's
+/// `command_version` is below 8.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -14,7 +15,7 @@ pub struct VerificationRequest {
     /// The shard to verify. If absent, all shards are verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<ShardId>,
-    /// Also remove the deleted and overwritten rows from each copy's files.
+    /// Also remove the deleted and overwritten rows from each copy's files. It needs `command_version` 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
 }
@@ -50,7 +51,7 @@ pub struct Verification {
     /// Present and true if it compacts the copies. A copy then counts as verified only once it is compacted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
-    /// Whether it has ended, and how.
+    /// `running`, or the result. An ended verification is `damaged` while `damaged_files` is above 0.
     pub status: VerificationStatus,
     /// When it was requested.
     pub created_at: Time,
@@ -83,7 +84,7 @@ pub struct Verification {
     pub damage: Vec<DamagedCopy>,
 }
 
-/// A data node's report about a damaged copy.
+/// A data node's report about a damaged copy. Its counters start at 0 with the node's process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

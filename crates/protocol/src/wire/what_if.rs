@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, Revision, ShardId, Thousandths};
 
-/// The request body of `POST /v1/rebalance/what-if`. All changes happen together.
+/// The request body of `POST /v1/rebalance/what-if`. All changes happen together. A name that matches no data node gets 422.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

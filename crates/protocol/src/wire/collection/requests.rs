@@ -7,6 +7,8 @@ use crate::hashing::Separator;
 use crate::wire::settings::present;
 
 /// The request body of `POST /v1/collections`. An absent setting is taken from the cluster's settings.
+///
+/// A name that is taken gets 409. A placement that no node satisfies gets 422.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -27,7 +29,8 @@ pub struct CreateCollectionRequest {
     /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
-    /// Shards with more bytes than this are split. Null turns that off.
+    /// Shards with more bytes than this are split. Null turns that off. Defaults to the cluster's setting, or to 1 GiB if the
+    /// cluster has none.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,
     /// Whether the size limit of shards grows with the collection. True by default, unless the request or the cluster sets
@@ -40,7 +43,8 @@ pub struct CreateCollectionRequest {
     /// How long after its last split a shard is not split automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_interval_ms: Option<u64>,
-    /// What the data nodes need to know to create a copy, such as `{"dimensions": 384}`. At most 4 KiB.
+    /// What the data nodes need to know to create a copy, such as `{"dimensions": 384}`. At most 4 KiB. Only data nodes check it,
+    /// so a bad config appears later, as the collection's `error`.
     #[serde(default)]
     pub config: CollectionConfig,
     /// Which data nodes may hold its copies. At most 4 KiB.
@@ -56,6 +60,9 @@ impl CreateCollectionRequest {
 }
 
 /// The request body of `PATCH /v1/collections/{id}`. Absent fields are left unchanged.
+///
+/// The path must not name an alias (422). `default` can't have `split_auto`. Its other settings are the cluster's, so the request
+/// changes those.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -84,7 +91,7 @@ pub struct PatchCollectionRequest {
     pub placement: Option<PlacementRules>,
 }
 
-/// The request body of `POST /v1/collections/{id}/undrop`.
+/// The request body of `POST /v1/collections/{id}/undrop`. The path names the dropped collection as `@ID`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -103,7 +110,8 @@ pub struct UndropRequest {
 pub struct AliasChange {
     /// The alias.
     pub alias: String,
-    /// The name or `@ID` of the collection that the alias must refer to now. Null creates the alias.
+    /// The name or `@ID` of the collection that the alias must refer to now. Null creates the alias. If the alias refers to
+    /// another collection, the request gets 409.
     pub from: Option<String>,
     /// The name or `@ID` of its new collection. Null removes the alias.
     pub to: Option<String>,
