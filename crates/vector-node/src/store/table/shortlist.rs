@@ -252,9 +252,9 @@ mod tests {
         #[test]
         fn scan_finds_what_comparing_each_row_finds(query in vector(), points in proptest::collection::vec(vector(), 40), k in 0..4_usize) {
             let ids: Vec<Key> = (0..points.len()).map(|n| format!("{n:02}").into()).collect();
-            let id_of = |slot: Slot| &ids[slot as usize];
             for metric in [Metric::Euclidean, Metric::Cosine, Metric::Dot] {
                 let query = metric.prepare(query.clone());
+                let id_of = |slot: Slot| &ids[slot as usize];
                 for precision in [Precision::F32, Precision::SplitF32, Precision::F16, Precision::I8] {
                     let mut vectors = Matrix::new(DIMENSIONS, precision);
                     points.iter().for_each(|point| vectors.push(&metric.prepare(point.clone())));
