@@ -24,23 +24,23 @@ group() {
 data=^crates/data-node/src
 group 2 \
     "chaos=^(raft|storage|verify/(chaos|faults))/|^src/(server|state_machine)" \
-    "chaos with data=$data/(agent|gateway|replica)|^src/(coordinator|liveness|migration)" \
+    "chaos with data=$data/(agent|gateway|replica)|^src/(driver|engine/(coordinator|liveness|migration))" \
     "chaos with TLS=^crates/security/|^src/security" \
     "chaos with collections=^(src|crates)/.*collection" \
     "chaos with attached servers=^(src|crates|verify)/.*(attach|takeover|brought)" \
     "chaos with sidecars=^crates/(sidecar|row-file)/" \
     "chaos with tenants=^(src|crates)/.*partition" \
-    "chaos with a broken link=$data/peers|^src/liveness/reach" \
-    "chaos with a stalled disk=$data/disk|^src/liveness/stalls|^src/coordinator/peer_disks" \
+    "chaos with a broken link=$data/peers|^src/engine/liveness/reach" \
+    "chaos with a stalled disk=$data/disk|^src/engine/liveness/stalls|^src/engine/coordinator/peer_disks" \
     "chaos with a slow node=^(src|crates)/.*slow_(node|peer)" \
     "chaos with maintenances=^src/.*maintenance" \
-    "chaos with a broken collection=^src/(health|node_report)/collections|^src/coordinator/shared_faults" \
+    "chaos with a broken collection=^src/engine/(health|node_report)/collections|^src/engine/coordinator/shared_faults" \
     "chaos without control nodes=$data/(control_thread|replica/fencing)" \
-    "damaged files=^storage/|$data/(storage|integrity)|^src/coordinator/damage"
+    "damaged files=^storage/|$data/(storage|integrity)|^src/engine/coordinator/damage"
 group 1 \
-    "simulation=^(raft|storage|verify/simulation)/|^src/(coordinator|liveness|metadata)|$data/agent" \
-    "migrations=^src/(migration|metadata/apply/migrations)" \
-    "model=^verify/model/|$data/replica|^src/metadata/apply/(migrations|reports|shards|splits)"
+    "simulation=^(raft|storage|verify/simulation)/|^src/(driver|engine/(coordinator|liveness|metadata))|$data/agent" \
+    "migrations=^src/engine/(migration|metadata/apply/migrations)" \
+    "model=^verify/model/|$data/replica|^src/engine/metadata/apply/(migrations|reports|shards|splits)"
 group 1 \
     "demo=^(verify/demo/|scripts/demo)" \
     "openapi=^(tests/openapi/|src/api/(openapi|routes)|crates/protocol/src/wire)" \

@@ -1,8 +1,8 @@
 //! The HTTP API of a control node (docs/reference/api.md).
 //!
 //! A handler parses its input, calls a pure function, proposes a command or reads the *published state* (the latest immutable
-//! copy of this node's replicated state), and renders the result. It makes no decisions: `crate::admission` turns a request
-//! into commands, the state machine decides what is allowed, and `crate::health` diagnoses problems.
+//! copy of this node's replicated state), and renders the result. It makes no decisions: `crate::engine::admission` turns a request
+//! into commands, the state machine decides what is allowed, and `crate::engine::health` diagnoses problems.
 //!
 //! A module imports only from the lines below its own. tests/tidy.rs checks that no files import each other in a cycle.
 //!

@@ -18,8 +18,8 @@ use ruvector_cluster_storage::{Damage, SnapshotDecoder, SnapshotEncoder, Snapsho
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
-use crate::metadata::check::{Violation, check};
-use crate::metadata::{Metadata, RowsError};
+use crate::engine::metadata::check::{Violation, check};
+use crate::engine::metadata::{Metadata, RowsError};
 
 /// The format version of the header and trailer. The underlying snapshot format has its own.
 const FORMAT: u32 = 1;

@@ -57,7 +57,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
 use crate::config::SecurityOptions;
-use crate::metadata::Metadata;
+use crate::engine::metadata::Metadata;
 use config::Checked;
 pub use config::ClusterConfig;
 pub use error::{ClusterError, Result};

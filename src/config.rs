@@ -19,7 +19,7 @@ use ruvector_cluster_process::filter;
 use ruvector_cluster_protocol::ids::{NodeId, check_host_port};
 use ruvector_cluster_raft::Timing;
 
-use crate::metadata::Settings;
+use crate::engine::metadata::Settings;
 
 pub use environment::{environment, unknown_variables};
 pub use error::ConfigError;

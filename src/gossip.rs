@@ -20,7 +20,8 @@ use ruvector_cluster_security::Credentials;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::coordinator::{Coordinator, HeardOf};
+use crate::driver::Coordinator;
+use crate::engine::leader_view::HeardOf;
 
 /// How often to check for a new cluster id or changed membership.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -97,7 +97,6 @@
 
 #[doc(hidden)]
 pub mod admin;
-mod admission;
 #[doc(hidden)]
 pub mod api;
 #[doc(hidden)]
@@ -108,25 +107,11 @@ pub mod cluster;
 mod compat;
 #[doc(hidden)]
 pub mod config;
-#[doc(hidden)]
-pub mod coordinator;
+mod driver;
+mod engine;
 mod gossip;
-mod health;
-#[doc(hidden)]
-pub mod leader_view;
-#[doc(hidden)]
-pub mod liveness;
-#[doc(hidden)]
-pub mod load;
-#[doc(hidden)]
-pub mod metadata;
 #[doc(hidden)]
 pub mod metrics;
-#[doc(hidden)]
-pub mod migration;
-mod node_report;
-#[doc(hidden)]
-pub mod placement;
 #[doc(hidden)]
 pub mod proposer;
 #[doc(hidden)]
@@ -137,16 +122,17 @@ pub mod security;
 pub mod server;
 #[doc(hidden)]
 pub mod state_machine;
-mod text;
 #[doc(hidden)]
 pub mod unstable;
 
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
 #[allow(deprecated, reason = "released paths")]
 #[doc(hidden)]
-pub use compat::{machine, soft};
+pub use compat::{coordinator, machine, soft};
 #[doc(inline)]
 pub use config::SecurityOptions;
+#[doc(hidden)]
+pub use engine::{leader_view, liveness, load, metadata, migration, placement};
 pub use ruvector_cluster_client as client;
 pub use ruvector_cluster_data_node::handler::ShardHandler;
 pub use ruvector_cluster_protocol::ids::ShardId;

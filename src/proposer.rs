@@ -11,8 +11,8 @@ use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeError};
 
-use crate::metadata::members::{MemberChange, RecordMembers, SeenMember, SeenMembers};
-use crate::metadata::{Command, LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
+use crate::engine::metadata::members::{MemberChange, RecordMembers, SeenMember, SeenMembers};
+use crate::engine::metadata::{Command, LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
 use crate::state_machine::encode;
 
 #[allow(deprecated, reason = "released paths")]
@@ -118,7 +118,7 @@ fn outcome(committed: Committed) -> Result<Outcome, ProposeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::COMMAND_VERSION;
+    use crate::engine::metadata::COMMAND_VERSION;
 
     #[test]
     fn newer_command_is_rejected_until_its_version_is_in_force() {

@@ -13,7 +13,7 @@ use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
 
 use crate::backup::{self, Backup, BackupError};
 use crate::config::Config;
-use crate::metadata::RowsError;
+use crate::engine::metadata::RowsError;
 use crate::security::enforcement::Marker;
 
 pub use steps::next_steps;
@@ -88,7 +88,7 @@ pub struct Target {
 }
 
 /// Like [`restore`], but from a loaded backup, and with an id from
-/// [`Metadata::restored_id`](crate::metadata::Metadata::restored_id).
+/// [`Metadata::restored_id`](crate::engine::metadata::Metadata::restored_id).
 ///
 /// # Errors
 /// The same as for `restore`.

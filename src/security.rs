@@ -26,7 +26,7 @@ use ruvector_cluster_security::{
 use tokio::time::Instant;
 
 pub use crate::config::SecurityOptions;
-use crate::metadata::{FirstTokens, Metadata};
+use crate::engine::metadata::{FirstTokens, Metadata};
 
 /// How long a data node's report stays valid: three reporting intervals.
 const REPORT_TTL: Duration = Duration::from_secs(30);

@@ -35,9 +35,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, App, Limits, Setup};
 use crate::config::{Config, Extras};
-use crate::coordinator::Coordinator;
+use crate::driver::Coordinator;
+use crate::engine::metadata::{COMMAND_VERSION, Metadata, Settings};
 use crate::gossip;
-use crate::metadata::{COMMAND_VERSION, Metadata, Settings};
 use crate::metrics::Metrics;
 use crate::security::enforcement::{self, Marker};
 use crate::security::{Security, handshakes};

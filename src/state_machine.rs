@@ -23,7 +23,7 @@ use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_raft::{Applied, RestoreError, StateMachine, StoredState};
 use tokio::sync::watch;
 
-use crate::metadata::{
+use crate::engine::metadata::{
     COMMAND_VERSION, FIRST_VERSION, LogEntry, Metadata, Modified, Reader, RowId, RowsError, apply_for,
     local_home,
 };

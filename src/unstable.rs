@@ -5,13 +5,17 @@ use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 use ruvector_cluster_raft::{Node, ProposeError};
 use serde_json::{Value, json};
 
-pub use crate::coordinator::for_tools::*;
-use crate::leader_view::LeaderView;
-use crate::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
-pub use crate::metadata::for_tools::*;
-use crate::metadata::profile::{Feature, NodeProfile, RegisterNode};
-use crate::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
-use crate::text::quoted;
+pub use crate::engine::coordinator::decide::{Decision, Lane, decide};
+pub use crate::engine::coordinator::heartbeat::{
+    Heartbeat, HeartbeatOutcome, HeartbeatRefusal, handle_heartbeat,
+};
+pub use crate::engine::coordinator::routine::Observed;
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
+pub use crate::engine::metadata::for_tools::*;
+use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
+use crate::engine::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
+use crate::engine::text::quoted;
 
 /// Proposes an entry on the leader, and waits for its outcome.
 ///
@@ -90,5 +94,5 @@ pub fn what_if(
     request: &WhatIfRequest,
     now_ms: u64,
 ) -> Result<Forecast, String> {
-    crate::placement::what_if(state, view, request, now_ms, &|| false)
+    crate::engine::placement::what_if(state, view, request, now_ms, &|| false)
 }

@@ -12,7 +12,7 @@ use super::connected::Connected;
 use super::failure::{Exit, Failure};
 use super::target::Target;
 use super::terminal::note;
-use crate::text::{counted, some};
+use crate::engine::text::{counted, some};
 
 /// The longest delay for a note about the cluster's condition.
 const TIMEOUT_MS: u64 = 3_000;
@@ -67,7 +67,7 @@ pub(super) async fn is_default_unused(cluster: &Connected) -> bool {
 
 /// For a drain or a removal that began while `default` was in use.
 pub(super) async fn note_release(cluster: &Connected) {
-    note_unused_default(cluster, crate::health::collections::RELEASE_WARNING).await;
+    note_unused_default(cluster, crate::engine::health::collections::RELEASE_WARNING).await;
 }
 
 /// For a command that concerns `default`.

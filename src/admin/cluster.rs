@@ -19,8 +19,8 @@ use super::terminal::{Consent, note};
 use super::tokens::Tokens;
 use super::waiting;
 use crate::config::parse_duration_ms;
-use crate::health::must_stop;
-use crate::text::some;
+use crate::engine::health::must_stop;
+use crate::engine::text::some;
 
 const RESUME: &str = "/v1/cluster/resume";
 

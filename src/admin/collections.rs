@@ -24,7 +24,7 @@ use super::failure::Failure;
 use super::output::{View, list, maybe, time, word};
 use super::target::Target;
 use super::terminal::Consent;
-use crate::text::{bytes, some};
+use crate::engine::text::{bytes, some};
 use options::{Rules, Settings};
 pub(super) use options::{has_second_label, reference};
 use settlement::Settlement;

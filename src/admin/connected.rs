@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::failure::{Exit, Failure};
-use crate::text::quoted;
+use crate::engine::text::quoted;
 
 pub(super) struct Connected {
     pub(super) urls: Vec<String>,

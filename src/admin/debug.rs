@@ -17,7 +17,7 @@ use super::new_file::NewFile;
 use super::output::{View, counted};
 use super::target::Target;
 use super::terminal::Progress;
-use crate::text::{bytes, some};
+use crate::engine::text::{bytes, some};
 
 /// The number of nodes queried concurrently, and the timeout and size limit of each response.
 const CONCURRENCY: usize = 32;

@@ -14,8 +14,8 @@ use super::rebalance;
 use super::target::Target;
 use super::terminal::note;
 use super::waiting::{self, Wait};
-use crate::health::safe_to_stop::{self, DrainEnd};
-use crate::text::bytes;
+use crate::engine::health::safe_to_stop::{self, DrainEnd};
+use crate::engine::text::bytes;
 
 #[derive(clap::Args)]
 pub(super) struct Drain {

@@ -25,7 +25,7 @@ use super::output::{View, list, maybe, time};
 use super::target::Target;
 use super::waiting::{self, Wait};
 use crate::config::parse_duration_ms;
-use crate::health::safe_to_stop::{self, Redundancy, Shortfall};
+use crate::engine::health::safe_to_stop::{self, Redundancy, Shortfall};
 
 /// Primaries that have not moved for this long are diagnosed. Each diagnosis costs a full plan.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);

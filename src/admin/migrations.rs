@@ -14,7 +14,7 @@ use super::repeated;
 use super::shards::waiting_line;
 use super::target::Target;
 use super::waiting::{self, Wait};
-use crate::text::{bytes, duration};
+use crate::engine::text::{bytes, duration};
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {

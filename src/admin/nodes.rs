@@ -18,7 +18,7 @@ use super::output::{View, list, maybe, time, word, yes_or_no};
 use super::repeated::Removal;
 use super::target::Target;
 use super::terminal::{Consent, note};
-use crate::text::{bytes, counted, percent, some};
+use crate::engine::text::{bytes, counted, percent, some};
 
 /// The number of concurrent requests of `nodes remove --dead`. They share the log's syncs.
 const REMOVALS_IN_FLIGHT: usize = 8;

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::failure::{Failure, printable};
-pub(super) use crate::text::counted;
-use crate::text::duration;
+pub(super) use crate::engine::text::counted;
+use crate::engine::text::duration;
 
 /// Longer lines are hard to read, however wide the terminal is.
 const MAX_WIDTH: usize = 120;

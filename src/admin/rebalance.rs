@@ -15,7 +15,7 @@ use super::connected::{Connected, typed};
 use super::failure::{Exit, Failure};
 use super::output::{View, counted, maybe, word};
 use super::target::Target;
-use crate::text::{MAX_NAMED, bytes};
+use crate::engine::text::{MAX_NAMED, bytes};
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::failure::{Exit, Failure};
 use super::output::{View, time};
 use super::target::Target;
-use crate::text::{duration, quoted};
+use crate::engine::text::{duration, quoted};
 
 const ROTATION: &str = "\
 To rotate the CA, run these steps on a single copy of the security directory:

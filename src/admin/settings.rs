@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::output::View;
 use super::rebalance::pair;
 use super::target::Target;
-use crate::text::{bytes, duration, share};
+use crate::engine::text::{bytes, duration, share};
 
 const PATH: &str = "/v1/settings";
 const WITHOUT_QUORUM: &str = "without_quorum";

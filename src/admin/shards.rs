@@ -15,8 +15,8 @@ use super::output::{View, list, maybe, word, yes_or_no};
 use super::target::Target;
 use super::terminal::Consent;
 use super::{repeated, splits, verify};
-use crate::health::{must_stop, newest_copy};
-use crate::text::bytes;
+use crate::engine::health::{must_stop, newest_copy};
+use crate::engine::text::bytes;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {

@@ -16,7 +16,7 @@ use super::output::{View, counted};
 use super::target::Target;
 use super::terminal::Progress;
 use crate::backup::{self, Backup};
-use crate::text::bytes;
+use crate::engine::text::bytes;
 
 /// The idle timeout of the download. The control node validates the whole state before it sends the first byte.
 const IDLE_TIMEOUT_MS: u64 = 60_000;

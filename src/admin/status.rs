@@ -10,8 +10,8 @@ use super::failure::{Exit, Failure};
 use super::output::{Mode, View, counted, maybe, time, time_left};
 use super::target::Target;
 use super::{collections, drain, health, members, nodes, splits};
-use crate::health::splits::SHARDS_SPLITTING;
-use crate::text::{MAX_NAMED, bytes, percent, some};
+use crate::engine::health::splits::SHARDS_SPLITTING;
+use crate::engine::text::{MAX_NAMED, bytes, percent, some};
 
 /// The maximum number of data nodes shown. Those that need attention come first.
 const MAX_NODES: usize = 12;

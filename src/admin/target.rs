@@ -14,7 +14,7 @@ use super::connected::Connected;
 use super::failure::{Exit, Failure};
 use super::output::Mode;
 use super::probe::{self, Needs};
-use crate::text::quoted;
+use crate::engine::text::quoted;
 
 const DEFAULT_URL: &str = "127.0.0.1:7000";
 /// The timeout of one attempt. It allows for a large plan, or for a node to find that it has no leader.

@@ -9,9 +9,9 @@ use super::failure::{Exit, Failure};
 use super::output::{View, word};
 use super::target::Target;
 use super::waiting::{self, Wait};
-use crate::health::backups::RESTORE_ADVICE;
-use crate::health::damage::{FILES_ADVICE, PROBLEMS};
-use crate::text::{counted, some};
+use crate::engine::health::backups::RESTORE_ADVICE;
+use crate::engine::health::damage::{FILES_ADVICE, PROBLEMS};
+use crate::engine::text::{counted, some};
 
 #[derive(clap::Args)]
 pub(super) struct Verify {

@@ -7,7 +7,7 @@ use futures::future::OptionFuture;
 use super::failure::{Exit, Failure};
 use super::terminal::Progress;
 use crate::config::parse_duration_ms;
-use crate::text::duration;
+use crate::engine::text::duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 

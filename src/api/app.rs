@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::backups::ReportBudget;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::limits::Limits;
@@ -30,9 +29,10 @@ use crate::api::local::settlements::Settlements;
 use crate::api::local::stalls::Stalls;
 use crate::api::local::vector_count::VectorCountCache;
 use crate::api::parameters::{Consistency, Params};
-use crate::coordinator::{self, Coordinator};
-use crate::leader_view::{LeaderView, Now};
-use crate::metadata::{
+use crate::driver::{Coordinator, aside};
+use crate::engine::admission::backups::ReportBudget;
+use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::metadata::{
     Answer, Command, KNOWS_SECURITY, LogEntry, Metadata, Op, Outcome, Rejection, RequestKey,
 };
 use crate::metrics::Metrics;
@@ -287,7 +287,7 @@ impl App {
             work()
         };
         let failed = |e| HttpError::new(ErrorCode::Internal, format!("planning failed: {e}"));
-        coordinator::aside(work).await.map_err(failed)
+        aside(work).await.map_err(failed)
     }
 
     /// Returns the outcome that `state` has recorded for this idempotency key. Call it before any check or computation outside

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_security::Identity;
 
-use crate::metadata::{ACTOR_FROM, KEEPS_HISTORY};
+use crate::engine::metadata::{ACTOR_FROM, KEEPS_HISTORY};
 
 /// The sender of a request.
 #[derive(Clone, Debug)]

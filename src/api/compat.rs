@@ -16,8 +16,8 @@ use super::app::App;
 use super::caller::Caller;
 use super::limits::{Limits, Permit};
 use super::wakeups::wakeups;
-use crate::leader_view::LeaderView;
-use crate::metadata::{Answer, Command, Metadata, RequestKey};
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::{Answer, Command, Metadata, RequestKey};
 
 impl App {
     /// The former name of [`App::leader_view`].

@@ -11,10 +11,10 @@ use ruvector_cluster_protocol::wire::security::CHALLENGE;
 use ruvector_cluster_raft::{MembershipError, ProposeError, ReadError};
 use ruvector_cluster_security::Denied;
 
-use crate::admission::Refusal;
-use crate::coordinator::HeartbeatError;
-use crate::metadata::{Founded, Metadata, Rejection, RejectionCode};
-use crate::text::reword_stored;
+use crate::driver::HeartbeatError;
+use crate::engine::admission::Refusal;
+use crate::engine::metadata::{Founded, Metadata, Rejection, RejectionCode};
+use crate::engine::text::reword_stored;
 
 /// The `Content-Type` of a problem.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";

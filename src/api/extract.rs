@@ -26,14 +26,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::bounded::Budget;
-use crate::admission::nodes::Existence;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::limits::PARSED_LIMIT_BYTES;
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::Params;
-use crate::metadata::{RejectionCode, RequestKey};
+use crate::engine::admission::nodes::Existence;
+use crate::engine::metadata::{RejectionCode, RequestKey};
 
 /// The maximum length of an Idempotency-Key.
 pub(crate) const KEY_LIMIT_BYTES: usize = 256;

@@ -31,8 +31,8 @@ use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::limits::Place;
-use crate::health::cluster::LeaderReport;
-use crate::metadata::RejectionCode;
+use crate::engine::health::cluster::LeaderReport;
+use crate::engine::metadata::RejectionCode;
 
 /// The timeout of a call to the leader. It is longer than the proposal timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);

@@ -31,7 +31,6 @@ use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
 use serde_json::Value;
 
-use crate::admission::resume::ResumeOptions;
 use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
@@ -46,6 +45,7 @@ use crate::api::route::AnsweredBy::{Any, Leader, Peers};
 use crate::api::route::Query::{self, Ignored, Only};
 use crate::api::route::Route;
 use crate::api::shapes::{Empty, Events, File, Metrics, Or, Page, Shape, With};
+use crate::engine::admission::resume::ResumeOptions;
 
 macro_rules! routes {
     ($($(#[doc = $summary:literal])? $method:ident $path:literal, $need:ident, $answered_by:expr, $query:expr, $body:ty => $answer:ty, $handler:expr;)+) => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::metadata::Metadata;
+use crate::engine::metadata::Metadata;
 
 /// The pause per waiter. A wakeup that finds nothing costs 1 to 2 microseconds, so wakeups use at most about 40 % of one core.
 /// The added delay is at most 5 ms with 1,000 waiters, and 100 ms with 20,000.

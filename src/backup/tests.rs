@@ -3,7 +3,9 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::NodeId;
 
 use super::*;
-use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Register, Settings, apply_log_entry, view};
+use crate::engine::metadata::{
+    COMMAND_VERSION, Command, LogEntry, Register, Settings, apply_log_entry, view,
+};
 
 fn state() -> Metadata {
     let settings = Settings {

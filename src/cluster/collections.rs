@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::live::Live;
 use super::stable::POLL_INTERVAL;
 use super::{Cluster, ClusterError, Result, millis};
-use crate::metadata::Metadata;
-use crate::metadata::collections::CollectionRow;
+use crate::engine::metadata::Metadata;
+use crate::engine::metadata::collections::CollectionRow;
 
 /// The long-poll timeout while waiting for a collection. The request is repeated until the deadline.
 const WAIT_MS: u64 = 1_000;

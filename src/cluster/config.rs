@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::types::RESOLVE_TIMEOUT;
 use super::{ClusterError, Result, millis};
 use crate::config::{Config, LogFormat, PEER_PORT_OFFSET};
-use crate::metadata::Settings;
+use crate::engine::metadata::Settings;
 use crate::security::{Security, SecurityOptions};
 use crate::server::ServerError;
 

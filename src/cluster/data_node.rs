@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Result;
 use super::config::Checked;
-use crate::metadata::Metadata;
+use crate::engine::metadata::Metadata;
 use crate::security::NO_KEY_PEM;
 
 /// The layout tag of the data directory. The handler manages its copies itself.

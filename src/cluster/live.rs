@@ -20,7 +20,7 @@ use super::data_node::DataNode;
 use super::local::{LocalFirst, LocalRouter, RouterGuard};
 use super::{ClusterError, Result};
 use crate::config::Extras;
-use crate::metadata::{Metadata, Settings};
+use crate::engine::metadata::{Metadata, Settings};
 use crate::server::{self, Parts, Running, ServerError};
 use ruvector_cluster_protocol::causes::with_causes;
 

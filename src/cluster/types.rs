@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::{self, Intent, NodeStatus, ShardStatus};
 
 use tokio::time::timeout;
 
-use crate::metadata::{Metadata, view};
+use crate::engine::metadata::{Metadata, view};
 
 /// A node's name: 1 to 64 of `A-Z a-z 0-9 . _ -`.
 pub type NodeId = String;

@@ -5,7 +5,7 @@
 use ruvector_cluster_raft::{Leadership, Node, ProposeError};
 
 use super::propose_log_entry;
-use crate::metadata::{Entry, Envelope, Outcome};
+use crate::engine::metadata::{Entry, Envelope, Outcome};
 
 /// Proposes a command and waits for its outcome. Works only on the leader.
 ///

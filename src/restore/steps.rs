@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use crate::backup;
-use crate::text::quoted;
+use crate::engine::text::quoted;
 
 /// Returns the follow-up commands that `snapshot restore` prints after restoring `file`. `args` is its command line.
 pub fn next_steps(args: &[OsString], file: &Path, url: &str, security_dir: Option<&Path>) -> String {

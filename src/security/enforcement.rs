@@ -23,7 +23,7 @@ use ruvector_cluster_storage::{Disk, OpenError, Storage};
 use tokio::sync::watch;
 
 use super::Security;
-use crate::metadata::Metadata;
+use crate::engine::metadata::Metadata;
 
 const FILE: &str = "security-enforced";
 /// The polling interval for the state. A stream ends within this time after its token is revoked.

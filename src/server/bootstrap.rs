@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::upgrade::{Blocker, upgrade};
-use crate::metadata::{Command, FirstTokens, LogEntry, Metadata, Settings};
+use crate::engine::metadata::{Command, FirstTokens, LogEntry, Metadata, Settings};
 use crate::proposer;
 
 /// The retry interval while neither the state nor the leadership changes.

@@ -12,9 +12,9 @@ use ruvector_cluster_raft::Node;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::metadata::{EventRow, Metadata, StoredEvent};
+use crate::engine::metadata::{EventRow, Metadata, StoredEvent};
+use crate::engine::text::reword_stored;
 use crate::metrics::Metrics;
-use crate::text::reword_stored;
 
 /// The period to which the following limits apply. It begins with a change of the state.
 const WINDOW: Duration = Duration::from_secs(10);

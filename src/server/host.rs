@@ -7,8 +7,9 @@ use futures::FutureExt;
 use ruvector_cluster_raft::{Leadership, LeadershipState, Node, ProposeError, ReadError};
 use tokio::sync::watch;
 
-use crate::coordinator::{Host, LocalFacts, SecurityDirectory};
-use crate::metadata::{LogEntry, Op, Outcome};
+use crate::driver::Host;
+use crate::engine::coordinator::{LocalFacts, SecurityDirectory};
+use crate::engine::metadata::{LogEntry, Op, Outcome};
 use crate::proposer;
 use crate::security::Security;
 use crate::state_machine::LogClock;

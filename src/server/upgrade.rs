@@ -17,7 +17,7 @@ use ruvector_cluster_raft::{Leadership, Node, ProposeError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::metadata::{COMMAND_VERSION, Command, Metadata, Outcome};
+use crate::engine::metadata::{COMMAND_VERSION, Command, Metadata, Outcome};
 use crate::proposer;
 
 /// How often the other members are queried.

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use ruvector_cluster_protocol::ids::Revision;
 use smallvec::SmallVec;
 
-use crate::metadata::view::Noted;
-use crate::metadata::{Metadata, Modified, NodeRow};
+use crate::engine::metadata::view::Noted;
+use crate::engine::metadata::{Metadata, Modified, NodeRow};
 
 /// Lower bound for the capacity, in changes.
 const MIN_RETAINED: usize = 100_000;

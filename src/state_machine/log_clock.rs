@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ruvector_cluster_protocol::clock::Clock;
 use tokio::sync::watch;
 
-use crate::metadata::{DayOffset, KNOWS_DAYTIME, Metadata};
+use crate::engine::metadata::{DayOffset, KNOWS_DAYTIME, Metadata};
 
 /// The wall clock is trusted once it has run this long without a jump.
 const STEADY_MS: u64 = 10_000;

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 
 use super::*;
-use crate::metadata::{Command, DayOffset, LogEntry, Outcome, Register, Settings};
+use crate::engine::metadata::{Command, DayOffset, LogEntry, Outcome, Register, Settings};
 
 fn settings() -> Settings {
     Settings {

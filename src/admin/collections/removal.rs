@@ -18,7 +18,7 @@ use crate::admin::repeated;
 use crate::admin::target::Target;
 use crate::admin::terminal::Consent;
 use crate::config::parse_duration_ms;
-use crate::text::duration;
+use crate::engine::text::duration;
 
 #[derive(clap::Args)]
 pub(in crate::admin) struct Removal {

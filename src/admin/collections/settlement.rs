@@ -15,7 +15,7 @@ use crate::admin::connected::{Connected, typed};
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::waiting;
 use crate::config::parse_duration_ms;
-use crate::text::some;
+use crate::engine::text::some;
 
 /// The timeout of each long poll. Progress is shown between them.
 const POLL_MS: u64 = 500;

@@ -54,7 +54,7 @@ fn ratio(text: &str) -> Result<Thousandths, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text::{bytes, duration};
+    use crate::engine::text::{bytes, duration};
 
     fn with(key: &str, value: &str) -> Result<RebalancePolicy, String> {
         let mut policy = json!(RebalancePolicy::default());

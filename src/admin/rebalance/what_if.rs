@@ -11,7 +11,7 @@ use crate::admin::connected::Connected;
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::{View, counted, maybe};
 use crate::admin::target::Target;
-use crate::text::{MAX_NAMED, bytes, share, some};
+use crate::engine::text::{MAX_NAMED, bytes, share, some};
 
 /// The timeout of one attempt. It is longer than usual, since a retry would plan from the start.
 const ATTEMPT_TIMEOUT_MS: u64 = 30_000;

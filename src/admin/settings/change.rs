@@ -17,7 +17,7 @@ use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::word;
 use crate::admin::target::Target;
 use crate::admin::terminal::{Consent, note};
-use crate::text::{duration, some};
+use crate::engine::text::{duration, some};
 
 /// The settings that a collection copies when it is created.
 const INHERITED: [&str; 5] = [REPLICATION_FACTOR, MIN_IN_SYNC, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS];

@@ -8,8 +8,8 @@ use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_raft::{MembershipError, ProposeError, ReadError};
 
 use crate::api::error::{ErrorCode, HttpError};
-use crate::coordinator::HeartbeatError;
-use crate::metadata::{Rejection, RejectionCode};
+use crate::driver::HeartbeatError;
+use crate::engine::metadata::{Rejection, RejectionCode};
 
 /// The machine-readable error code.
 #[deprecated(note = "read the `code` of the response's `Problem`")]

@@ -11,7 +11,7 @@ use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use crate::metadata::view::collections::RESERVED_KEY;
+use crate::engine::metadata::view::collections::RESERVED_KEY;
 
 /// The first allocation of a `Vec` has room for this many elements.
 const FIRST_ELEMENTS: usize = 4;

@@ -17,7 +17,7 @@ use crate::api::error::{ErrorCode, HttpError};
 use crate::api::limits::Permit;
 use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::response;
-use crate::metadata::{Metadata, view};
+use crate::engine::metadata::{Metadata, view};
 
 /// `GET /v1/nodes/{id}/assignments`.
 pub(crate) async fn assignments(

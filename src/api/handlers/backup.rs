@@ -23,9 +23,9 @@ use crate::api::limits::Permit;
 use crate::api::parameters::Params;
 use crate::api::response::{CLUSTER_REVISION, HandlerResult};
 use crate::backup;
-use crate::coordinator::aside;
-use crate::metadata::check::check;
-use crate::metadata::{Metadata, view};
+use crate::driver::aside;
+use crate::engine::metadata::check::check;
+use crate::engine::metadata::{Metadata, view};
 
 /// The deadline of one backup: about 600 MB (a million shards with their names and copies) at 1 MB/s.
 const MAX_TIME: Duration = Duration::from_secs(600);
@@ -114,7 +114,7 @@ mod tests {
 
     use super::*;
     use crate::api::limits::Limits;
-    use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Settings, ShardRow, apply_log_entry};
+    use crate::engine::metadata::{COMMAND_VERSION, Command, LogEntry, Settings, ShardRow, apply_log_entry};
 
     fn chunks(count: usize) -> impl Iterator<Item = Bytes> + Send + 'static {
         std::iter::repeat_n(Bytes::from_static(b"piece"), count)

@@ -12,14 +12,14 @@ use ruvector_cluster_protocol::wire::security::{
 use ruvector_cluster_security::{Identity, NodeKind};
 use serde_json::json;
 
-use crate::admission::security::{Credential, must_renew, needs_roster, plan_key};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::handlers::resume::recovery;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Command, SecurityChange};
+use crate::engine::admission::security::{Credential, must_renew, needs_roster, plan_key};
+use crate::engine::metadata::{Command, SecurityChange};
 use crate::security::roster_of;
 
 /// Bounds the report that the leader retains for each data node. The largest legitimate report is about half this size.

@@ -14,7 +14,7 @@ use crate::api::error::{HttpError, bootstrapped};
 use crate::api::handlers::members;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::Metadata;
+use crate::engine::metadata::Metadata;
 
 /// The response of `GET /v1/cluster`.
 #[derive(Serialize, schemars::JsonSchema)]

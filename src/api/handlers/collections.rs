@@ -14,20 +14,20 @@ use ruvector_cluster_protocol::wire::{
 };
 use tokio::time::Instant;
 
-use crate::admission::collections::{
-    check_known_fields, check_look_up, plan_aliases, plan_creation, plan_drop, plan_update,
-};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::coordinator;
-use crate::health::collections::assessment::{Assessor, has_health};
-use crate::health::collections::describe;
-use crate::metadata::collections::{CollectionCommand, CollectionRow};
-use crate::metadata::{Answer, Metadata, Op};
+use crate::driver::aside;
+use crate::engine::admission::collections::{
+    check_known_fields, check_look_up, plan_aliases, plan_creation, plan_drop, plan_update,
+};
+use crate::engine::health::collections::assessment::{Assessor, has_health};
+use crate::engine::health::collections::describe;
+use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
+use crate::engine::metadata::{Answer, Metadata, Op};
 
 /// A long poll depends on heartbeats, which wake no waiter. So it looks again after a pause that doubles within these bounds.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -111,7 +111,7 @@ pub(super) async fn health(
     }
     let state = app.published();
     let view = app.leader_view().or_else(|| (consistency == Consistency::Stale).then(Arc::default))?;
-    coordinator::aside(move || Assessor::new(&state, &view).assess(&row)).await.ok()
+    aside(move || Assessor::new(&state, &view).assess(&row)).await.ok()
 }
 
 fn ends_wait(collection: &Collection, consistency: Consistency) -> bool {
@@ -242,7 +242,7 @@ async fn described(
     };
     let failed =
         |error| HttpError::new(ErrorCode::Internal, format!("cannot describe the collections: {error}"));
-    let mut collections: Vec<Collection> = coordinator::aside(describe_all).await.map_err(failed)?;
+    let mut collections: Vec<Collection> = aside(describe_all).await.map_err(failed)?;
     app.settlements.confirm(&mut collections).await;
     Ok(collections)
 }

@@ -6,15 +6,15 @@ use axum::extract::{Path, State};
 use ruvector_cluster_protocol::wire::{BackupReport, BackupResponse};
 use ruvector_cluster_security::{Identity, Need, Proof};
 
-use crate::admission::backups::plan_report;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Write;
 use crate::api::handlers::collections::resolve;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::collections::CollectionRow;
-use crate::metadata::{Op, view};
+use crate::engine::admission::backups::plan_report;
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Op, view};
 
 pub(crate) async fn record(
     State(app): State<Arc<App>>,

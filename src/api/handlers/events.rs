@@ -10,7 +10,7 @@ use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{HandlerResult, Page};
-use crate::metadata::{Metadata, StoredEvent, view};
+use crate::engine::metadata::{Metadata, StoredEvent, view};
 
 /// The maximum number of words in `kind`. There are no more event kinds than this.
 const MAX_WORDS: usize = 32;

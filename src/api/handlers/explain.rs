@@ -11,8 +11,8 @@ use crate::api::handlers::rows;
 use crate::api::handlers::shards::no_shard;
 use crate::api::parameters::{Consistency, Params, shard_id};
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator;
-use crate::health::newest_copy;
+use crate::engine::coordinator;
+use crate::engine::health::newest_copy;
 
 /// `GET /v1/shards/{id}/explain`.
 ///

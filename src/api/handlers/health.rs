@@ -1,4 +1,4 @@
-//! `GET /v1/health`: collects the inputs from which [`crate::health`] assesses the cluster.
+//! `GET /v1/health`: collects the inputs from which [`crate::engine::health`] assesses the cluster.
 //!
 //! The inputs are the replicated state, the leader's report about the data nodes, and each control node's report about itself.
 
@@ -25,11 +25,11 @@ use crate::api::handlers::security;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
-use crate::health::cluster::{self, ControlCluster, LeaderReport};
-use crate::health::collections::assessment;
-use crate::health::control_links::ControlLinks;
-use crate::health::{control_nodes, unheard};
-use crate::metadata::Metadata;
+use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
+use crate::engine::health::collections::assessment;
+use crate::engine::health::control_links::ControlLinks;
+use crate::engine::health::{control_nodes, unheard};
+use crate::engine::metadata::Metadata;
 
 /// How long a health check waits for a leader. This covers many elections at the default timeout.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::handlers::new_leader;
 use crate::api::response::{self, HandlerResult};
-use crate::placement;
+use crate::engine::placement;
 
 /// `GET /v1/hotspots`. Only the leader has load data, so stale reads are not supported.
 pub(crate) async fn hotspots(State(app): State<Arc<App>>) -> HandlerResult {

@@ -20,7 +20,6 @@ use ruvector_cluster_raft as raft;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::admission::members::{self as admission, Newcomer};
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
@@ -29,9 +28,10 @@ use crate::api::parameters::{Params, node_id};
 use crate::api::peers::HELLO_TIMEOUT;
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::health::control_nodes::GONE_MS;
-use crate::metadata::members::MemberChange;
-use crate::metadata::{Command, Rejection, RejectionCode, RequestKey};
+use crate::engine::admission::members::{self as admission, Newcomer};
+use crate::engine::health::control_nodes::GONE_MS;
+use crate::engine::metadata::members::MemberChange;
+use crate::engine::metadata::{Command, Rejection, RejectionCode, RequestKey};
 use crate::proposer;
 use crate::security::handshakes;
 

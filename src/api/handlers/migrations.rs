@@ -9,8 +9,6 @@ use http::StatusCode;
 use ruvector_cluster_protocol::ids::{MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{MigrateRequest, Phase};
 
-use crate::admission::migrations;
-use crate::admission::shards::check_initialized;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
@@ -18,7 +16,9 @@ use crate::api::handlers::rows;
 use crate::api::parameters::{Consistency, Params, shard_id};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::metadata::{Answer, Command, Metadata};
+use crate::engine::admission::migrations;
+use crate::engine::admission::shards::check_initialized;
+use crate::engine::metadata::{Answer, Command, Metadata};
 
 /// How long to wait for a target that is still deleting an earlier copy of the shard, for example after a cancelled migration. It
 /// can't take a new copy until then. Deletion takes milliseconds, or seconds for a large copy.

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 
 use crate::api::app::App;
 use crate::api::handlers::members;
-use crate::health::unheard;
+use crate::engine::health::unheard;
 
 /// How long after the election a response waits for data nodes. A heartbeat at the default interval is late by then, and the
 /// clients' default timeouts are longer.

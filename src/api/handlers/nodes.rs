@@ -17,7 +17,6 @@ use ruvector_cluster_protocol::wire::{
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::admission::nodes::plan_maintenance;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
@@ -28,12 +27,16 @@ use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::coordinator::maintenance::stop_safety;
-use crate::coordinator::{self, release};
-use crate::health::collections::RELEASE_WARNING;
-use crate::health::drain_plan::{self, Undrainable};
-use crate::metadata::brought::BroughtCommand;
-use crate::metadata::{Answer, Command, Metadata, NodeRow, Op, Rejection, RejectionCode, RequestKey, Wish};
+use crate::driver::aside;
+use crate::engine::admission::nodes::plan_maintenance;
+use crate::engine::coordinator::maintenance::stop_safety;
+use crate::engine::coordinator::release;
+use crate::engine::health::collections::RELEASE_WARNING;
+use crate::engine::health::drain_plan::{self, Undrainable};
+use crate::engine::metadata::brought::BroughtCommand;
+use crate::engine::metadata::{
+    Answer, Command, Metadata, NodeRow, Op, Rejection, RejectionCode, RequestKey, Wish,
+};
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
 pub(crate) use registration::{Registered, register};
@@ -147,7 +150,7 @@ async fn details(
     // After a stale read, this node may have been deposed without knowing it.
     let view = view.filter(|_| consistency == Consistency::Linearizable);
     let (state, row) = (Arc::clone(state), row.clone());
-    let stop = coordinator::aside(move || stop_safety(&state, view.as_deref(), &row, now)).await;
+    let stop = aside(move || stop_safety(&state, view.as_deref(), &row, now)).await;
     node.stop = stop.map_err(|_| HttpError::stopping())?;
     Ok(node)
 }

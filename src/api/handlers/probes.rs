@@ -71,7 +71,7 @@ pub(crate) async fn version(State(app): State<Arc<App>>) -> HandlerResult {
         "name": env!("CARGO_PKG_NAME"),
         "version": env!("CARGO_PKG_VERSION"),
         "wire_version": ruvector_cluster_raft::transport::WIRE_VERSION,
-        "command_version": crate::metadata::COMMAND_VERSION,
+        "command_version": crate::engine::metadata::COMMAND_VERSION,
     });
     response::ok(app.published().revision(), &body)
 }

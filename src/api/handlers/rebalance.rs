@@ -9,15 +9,15 @@ use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::{Plan, RebalancePolicy, RebalanceRequest, WhatIfRequest};
 use serde_json::json;
 
-use crate::admission::migrations::{forecast, plan_rebalance, rebalance_options};
 use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::extract::{JsonBody, NoBody, Write};
 use crate::api::handlers::new_leader;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Command};
-use crate::placement;
+use crate::engine::admission::migrations::{forecast, plan_rebalance, rebalance_options};
+use crate::engine::metadata::{Answer, Command};
+use crate::engine::placement;
 
 /// A what-if plan starts no further round after this time, so that a follower that forwarded it is still waiting.
 const WHAT_IF_BUDGET_MS: u64 = 5_000;

@@ -12,15 +12,15 @@ use schemars::JsonSchema;
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::admission::reports::{Batch, ExplainedResult, is_progress_only, plan_reports};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::limits::LARGE_PARSED_LIMIT_BYTES;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator::minority::must_wait;
-use crate::metadata::{Answer, MAX_BATCH};
+use crate::engine::admission::reports::{Batch, ExplainedResult, is_progress_only, plan_reports};
+use crate::engine::coordinator::minority::must_wait;
+use crate::engine::metadata::{Answer, MAX_BATCH};
 
 /// The most reports in a request, including progress reports: one for each migration that a policy can allow.
 const MAX_REPORTS: usize = 100_000;

@@ -8,7 +8,7 @@ use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::handlers::new_leader;
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator;
+use crate::engine::coordinator;
 
 /// `GET /v1/resources`. Each request runs the planner. Only the leader has the nodes' reports, so stale reads are not supported.
 pub(crate) async fn resources(State(app): State<Arc<App>>) -> HandlerResult {

@@ -12,16 +12,18 @@ use ruvector_cluster_protocol::wire::security::TokenDetails;
 use ruvector_cluster_protocol::wire::{CollectionRecord, ResumeResponse};
 use ruvector_cluster_raft::Leadership;
 
-use crate::admission::resume::{MAX_LISTED, ResumeOptions, Survey, nodes_to_stop, plan_batches, rejection};
 use crate::api::app::App;
 use crate::api::error::{HttpError, bootstrapped};
 use crate::api::extract::Write;
 use crate::api::handlers::health::self_report;
 use crate::api::handlers::members;
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator::ResumePlan;
-use crate::health::restore;
-use crate::metadata::{Choice, Command, Metadata};
+use crate::engine::admission::resume::{
+    MAX_LISTED, ResumeOptions, Survey, nodes_to_stop, plan_batches, rejection,
+};
+use crate::engine::coordinator::ResumePlan;
+use crate::engine::health::restore;
+use crate::engine::metadata::{Choice, Command, Metadata};
 
 /// The response to a resume.
 #[derive(serde::Serialize, schemars::JsonSchema)]

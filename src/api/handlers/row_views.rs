@@ -12,8 +12,8 @@ use crate::api::extract::JsonBody;
 use crate::api::local::read_queue::{Row, RowView};
 use crate::api::peers::messages::{RowViewsRequest, RowViewsResponse};
 use crate::api::response::{self, HandlerResult};
-use crate::leader_view::LeaderView;
-use crate::metadata::Metadata;
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::Metadata;
 
 /// `POST /v1/told`, called by other control nodes.
 pub(crate) async fn get(

@@ -8,11 +8,11 @@ use ruvector_cluster_protocol::wire::{AwaitedReport, HeldShard, MigrationDetails
 use crate::api::app::App;
 use crate::api::local::read_queue::NodeView;
 use crate::api::parameters::Params;
-use crate::coordinator::splits;
-use crate::health::{must_stop, newest_copy, slow_nodes, vectors};
-use crate::leader_view::LeaderView;
-use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
-use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
+use crate::engine::coordinator::splits;
+use crate::engine::health::{must_stop, newest_copy, slow_nodes, vectors};
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
+use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 
 /// Returns a data node with its current soft fields, which are null on a follower.
 pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetails {

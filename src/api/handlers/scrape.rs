@@ -21,11 +21,11 @@ use crate::api::handlers::new_leader;
 use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
-use crate::health::collections::assessment::Assessor;
-use crate::health::{backups, collections, damage};
-use crate::leader_view::{Cause, LeaderView};
-use crate::metadata::collections::CollectionRow;
-use crate::metadata::{Metadata, NodeRow};
+use crate::engine::health::collections::assessment::Assessor;
+use crate::engine::health::{backups, collections, damage};
+use crate::engine::leader_view::{Cause, LeaderView};
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Metadata, NodeRow};
 use crate::metrics::{Levels, by_status};
 
 pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> HandlerResult {

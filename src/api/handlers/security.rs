@@ -1,5 +1,5 @@
 //! Endpoints that show the security status of all nodes, and turn on the enforcement of access control. This module also collects
-//! the inputs from which [`crate::health::security`] finds security problems.
+//! the inputs from which [`crate::engine::health::security`] finds security problems.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use ruvector_cluster_protocol::wire::security::{
 };
 use serde_json::json;
 
-use crate::admission::security::{check_enforcement, needs_clean_status};
 use crate::api::app::App;
 use crate::api::extract::Write;
 use crate::api::handlers::members;
 use crate::api::peers::{NoSecurityReport, Peers};
 use crate::api::response::{self, HandlerResult};
-use crate::health::certificates::TlsReport;
-use crate::health::security::{self, ControlSecurity};
-use crate::metadata::{Command, Metadata, SecurityChange};
+use crate::engine::admission::security::{check_enforcement, needs_clean_status};
+use crate::engine::health::certificates::TlsReport;
+use crate::engine::health::security::{self, ControlSecurity};
+use crate::engine::metadata::{Command, Metadata, SecurityChange};
 use crate::security::{Security, no_key};
 
 /// `GET /v1/security`.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::extract::State;
 use ruvector_cluster_protocol::wire::PatchSettingsRequest;
 
-use crate::admission::settings::plan_change;
 use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::extract::Write;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Op};
+use crate::engine::admission::settings::plan_change;
+use crate::engine::metadata::{Answer, Op};
 
 /// `GET /v1/settings`.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {

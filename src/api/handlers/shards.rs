@@ -13,7 +13,6 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde::de::value::StrDeserializer;
 
-use crate::admission::shards::unconfirmed_force;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{JsonBody, Write};
@@ -21,9 +20,10 @@ use crate::api::handlers::{collections, rows};
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
-use crate::health::must_stop;
-use crate::metadata::collections::CollectionRow;
-use crate::metadata::{Answer, Command, Metadata, view};
+use crate::engine::admission::shards::unconfirmed_force;
+use crate::engine::health::must_stop;
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Answer, Command, Metadata, view};
 
 /// The maximum number of keys in one `POST /v1/route`.
 const MAX_KEYS: usize = 10_000;

@@ -11,14 +11,16 @@ use tokio::time::Instant;
 
 use super::rows;
 use super::shards::no_shard;
-use crate::admission::shards::{check_initialized, check_split, needs_split_check, unreported_partitions};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::shard_id;
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator::splits::NewSplit;
-use crate::metadata::{Answer, Op, RejectionCode, SplitCommand};
+use crate::engine::admission::shards::{
+    check_initialized, check_split, needs_split_check, unreported_partitions,
+};
+use crate::engine::coordinator::splits::NewSplit;
+use crate::engine::metadata::{Answer, Op, RejectionCode, SplitCommand};
 
 /// After a cut, a handover or an election, the report arrives with a later heartbeat. This is three default intervals.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,8 +13,8 @@ use crate::api::app::App;
 use crate::api::handlers::health::{self, HealthCheck};
 use crate::api::handlers::vector_count;
 use crate::api::response::{self, HandlerResult};
-use crate::health::backups;
-use crate::metadata::view;
+use crate::engine::health::backups;
+use crate::engine::metadata::view;
 
 /// `GET /v1/status`.
 pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {

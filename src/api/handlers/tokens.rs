@@ -15,8 +15,8 @@ use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::metadata::collections::CollectionCommand;
-use crate::metadata::{Command, Metadata, Op, SecurityChange, TokenRow};
+use crate::engine::metadata::collections::CollectionCommand;
+use crate::engine::metadata::{Command, Metadata, Op, SecurityChange, TokenRow};
 
 /// The maximum lifetime of an expiring token: 100 years.
 const MAX_LIFE_MS: u64 = 36_500 * 86_400_000;

@@ -13,9 +13,9 @@ use crate::api::extract::Write;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult};
-use crate::health::verifications;
-use crate::metadata::integrity::IntegrityChange;
-use crate::metadata::{Metadata, Op};
+use crate::engine::health::verifications;
+use crate::engine::metadata::integrity::IntegrityChange;
+use crate::engine::metadata::{Metadata, Op};
 
 /// `POST /v1/verifications`.
 pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<VerificationRequest>) -> HandlerResult {

@@ -19,14 +19,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::admission::recovery::is_of_predecessor;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::limits::Permit;
 use crate::api::local::map_cache::Coding;
 use crate::api::parameters::Params;
 use crate::api::response::{self, CLUSTER_REVISION};
-use crate::metadata::Metadata;
+use crate::engine::admission::recovery::is_of_predecessor;
+use crate::engine::metadata::Metadata;
 use crate::state_machine::{ChangeLog, Compacted, Logged};
 
 /// The bookmark interval of an idle stream. It is well below the clients' timeout for a dead stream, and also
@@ -297,7 +297,7 @@ mod tests {
     use ruvector_cluster_raft::StateMachine;
 
     use super::*;
-    use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Settings};
+    use crate::engine::metadata::{COMMAND_VERSION, Command, LogEntry, Settings};
     use crate::state_machine::{Machine, encode};
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use tokio::time::Instant;
 
-use crate::metadata::Metadata;
+use crate::engine::metadata::Metadata;
 
 /// Bounds each map.
 const MAX_NODES: usize = 10_000;

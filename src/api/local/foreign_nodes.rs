@@ -15,8 +15,8 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use tokio::time::Instant;
 
 use crate::api::error::{ErrorCode, HttpError};
-use crate::health::foreign_nodes;
-use crate::metadata::Metadata;
+use crate::engine::health::foreign_nodes;
+use crate::engine::metadata::Metadata;
 
 /// A rejected data node retries within seconds, so one that is silent for this long is gone.
 const RETAINED_FOR: Duration = Duration::from_secs(20);

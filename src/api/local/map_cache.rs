@@ -18,8 +18,8 @@ use ruvector_cluster_protocol::ids::Revision;
 use tokio::sync::watch;
 
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
-use crate::coordinator::aside;
-use crate::metadata::{Metadata, view};
+use crate::driver::aside;
+use crate::engine::metadata::{Metadata, view};
 
 /// The content encoding of a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

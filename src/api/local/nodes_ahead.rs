@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;
 use tokio::time::Instant;
 
-use crate::health::rolled_back;
+use crate::engine::health::rolled_back;
 
 /// Long enough for an operator to see it, and for a refused node to restart.
 const RETAINED_FOR: Duration = Duration::from_secs(60);

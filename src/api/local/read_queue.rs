@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use crate::api::error::HttpError;
 use crate::api::parameters::{node_id, shard_id};
-use crate::health::newest_copy::may_be_forced;
-use crate::metadata::Metadata;
-use crate::metadata::view::{NodeSoft, ShardSoft};
+use crate::engine::health::newest_copy::may_be_forced;
+use crate::engine::metadata::Metadata;
+use crate::engine::metadata::view::{NodeSoft, ShardSoft};
 
 /// The maximum number of reads per message, which keeps it far below the body size limit.
 const MAX_ROWS: usize = 1_024;

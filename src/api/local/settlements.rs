@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, Revision};
 use ruvector_cluster_protocol::wire::Collection;
 use tokio::time::Instant;
 
-use crate::metadata::collections::MAX_COLLECTIONS;
+use crate::engine::metadata::collections::MAX_COLLECTIONS;
 
 /// A copy's promise lets a replaced primary serve reads for 107 ms (`BOUND_MS` in the data node's `replica/fencing.rs`).
 const PROMISES_EXPIRE: Duration = Duration::from_millis(110);

@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::wire::operator::BlockedShard;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::placement::Excess;
+use crate::engine::placement::Excess;
 
 /// The last diagnoses of stalled drains, and of nodes that are over a watermark.
 #[derive(Default)]

@@ -7,10 +7,10 @@ use ruvector_cluster_protocol::wire::operator::VectorCount;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::coordinator;
-use crate::health::vectors;
-use crate::leader_view::LeaderView;
-use crate::metadata::Metadata;
+use crate::driver::aside;
+use crate::engine::health::vectors;
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::Metadata;
 
 /// A result is cached for this many times its computation time, so that counting takes at most 5% of a core.
 const CACHE_FACTOR: u32 = 20;
@@ -42,6 +42,6 @@ impl VectorCountCache {
             *cached = Some((count, started + MAX_CACHED_FOR.min(started.elapsed() * CACHE_FACTOR)));
             count
         };
-        coordinator::aside(count).await.ok()
+        aside(count).await.ok()
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
-use crate::health::redaction::{Redaction, may_have_data};
+use crate::engine::health::redaction::{Redaction, may_have_data};
 use crate::security::Security;
 
 /// These responses have no diagnoses, and are frequent, large or gzipped.

@@ -105,8 +105,8 @@ mod tests {
     use crate::api::local::read_queue::NodeView;
     use crate::api::peers::batch_error;
     use crate::api::peers::messages::RowViewsResponse;
-    use crate::metadata::RejectionCode;
-    use crate::metadata::view::{NodeSoft, ShardSoft};
+    use crate::engine::metadata::RejectionCode;
+    use crate::engine::metadata::view::{NodeSoft, ShardSoft};
 
     /// Otherwise the follower would forward each read of the batch separately.
     #[test]

@@ -7,8 +7,8 @@ use ruvector_cluster_protocol::wire::security::CertificateEnd;
 use serde::{Deserialize, Serialize};
 
 use crate::api::local::read_queue::{Row, RowView};
-use crate::health::certificates::TlsReport;
-use crate::health::control_links::RoundTrips;
+use crate::engine::health::certificates::TlsReport;
+use crate::engine::health::control_links::RoundTrips;
 
 /// The path on which a follower fetches the soft fields of rows from the leader.
 pub(super) const ROW_VIEWS_PATH: &str = "/v1/told";

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::metadata::{Command, FIRST_VERSION, LogEntry, Settings, apply_log_entry};
+use crate::engine::metadata::{Command, FIRST_VERSION, LogEntry, Settings, apply_log_entry};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 const DAY_MS: u64 = 1_000 * HOUR_MS;

@@ -56,7 +56,7 @@ mod summary;
 mod sweep;
 mod tenants;
 /// How this build displays stored texts. It is included by path, because the runner does not link the product.
-#[path = "../../../src/text"]
+#[path = "../../../src/engine/text"]
 mod text {
     pub(crate) mod stored;
 }

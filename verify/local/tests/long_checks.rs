@@ -53,6 +53,6 @@ fn seeds_reach_every_check_and_each_name_is_a_step() {
 #[test]
 fn run_without_a_cache_takes_one_check_of_each_group() {
     let all: BTreeSet<_> = (0..14).flat_map(|seed| left_out(&["README.md"], "", seed)).collect();
-    let changed = ["raft/src/lib.rs", "src/migration.rs", "src/ui/main.js", "deploy/Containerfile"];
+    let changed = ["raft/src/lib.rs", "src/engine/migration.rs", "src/ui/main.js", "deploy/Containerfile"];
     assert_eq!(all.len() - left_out(&changed, "--fewest", 3).len(), 3);
 }

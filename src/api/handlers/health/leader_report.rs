@@ -16,9 +16,9 @@ use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::peers::leader_wait::LeaderWait;
 use crate::api::response::{self, HandlerResult};
-use crate::health::cluster::LeaderReport;
-use crate::health::{restore, shedding, unheard};
-use crate::metadata::Metadata;
+use crate::engine::health::cluster::LeaderReport;
+use crate::engine::health::{restore, shedding, unheard};
+use crate::engine::metadata::Metadata;
 
 /// `GET /v1/troubles`. A stale read on a follower returns an empty report.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {

@@ -16,8 +16,8 @@ use crate::api::handlers::security;
 use crate::api::peers::Peers;
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
-use crate::health::control_links::{ControlLinks, RoundTrips};
-use crate::health::{control_faults, control_nodes};
+use crate::engine::health::control_links::{ControlLinks, RoundTrips};
+use crate::engine::health::{control_faults, control_nodes};
 
 /// `POST /v1/self`, from another control node.
 pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use crate::api::app::App;
 use crate::api::local::stalls::Cached;
-use crate::health::drains;
-use crate::leader_view::LeaderView;
-use crate::metadata::Metadata;
-use crate::placement::{self, Excess};
+use crate::engine::health::drains;
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::Metadata;
+use crate::engine::placement::{self, Excess};
 
 /// A result is cached for this long, or for ten times its computation time if that is longer.
 const FRESH_FOR: Duration = Duration::from_secs(2);

@@ -10,7 +10,6 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse};
 use serde::Serialize;
 
-use crate::admission::rollback;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::HttpError;
@@ -19,8 +18,9 @@ use crate::api::handlers::certificates::with_version;
 use crate::api::limits::{LARGE_PARSED_LIMIT_BYTES, PARSED_PER_CONFIG_BYTE};
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::Metadata;
-use crate::metadata::collections::{MAX_COLLECTIONS, MAX_JSON_BYTES};
+use crate::engine::admission::rollback;
+use crate::engine::metadata::Metadata;
+use crate::engine::metadata::collections::{MAX_COLLECTIONS, MAX_JSON_BYTES};
 
 /// The response to a heartbeat.
 #[derive(Serialize, schemars::JsonSchema)]

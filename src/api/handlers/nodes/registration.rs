@@ -9,8 +9,6 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde::Serialize;
 
-use crate::admission::nodes::{self, Existence};
-use crate::admission::rollback;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
@@ -19,9 +17,11 @@ use crate::api::handlers::resume::recovery;
 use crate::api::handlers::rows;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::health::newest_copy;
-use crate::metadata::profile::KNOWS_PROFILES;
-use crate::metadata::{Answer, RejectionCode, RequestKey, view};
+use crate::engine::admission::nodes::{self, Existence};
+use crate::engine::admission::rollback;
+use crate::engine::health::newest_copy;
+use crate::engine::metadata::profile::KNOWS_PROFILES;
+use crate::engine::metadata::{Answer, RejectionCode, RequestKey, view};
 
 /// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
 pub(crate) struct Registration(Write<FullRegistration>);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::wire::StartReport;
 
-use crate::admission::starts::{plan_record, respond};
 use crate::api::app::App;
 use crate::api::extract::Write;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
+use crate::engine::admission::starts::{plan_record, respond};
 
 /// `POST /v1/nodes/{id}/starting`.
 pub(crate) async fn starting(

@@ -14,16 +14,16 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CurrentGeneration, NodeHistory};
 
-use crate::admission::recovery;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{HttpError, bootstrapped};
 use crate::api::extract::Write;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::health::restore;
-use crate::health::returns::{Returns, RosterProgress};
-use crate::metadata::{Metadata, Op, RecoveryCommand, RequestKey};
+use crate::engine::admission::recovery;
+use crate::engine::health::restore;
+use crate::engine::health::returns::{Returns, RosterProgress};
+use crate::engine::metadata::{Metadata, Op, RecoveryCommand, RequestKey};
 use crate::security::no_key;
 
 /// `POST /v1/cluster/adopt`.

@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use http::StatusCode;
 
 use super::*;
-use crate::metadata::tests::states_of;
+use crate::engine::metadata::tests::states_of;
 
 fn state() -> Arc<Metadata> {
     Arc::new(states_of(1, 200, 20).remove(0))

@@ -1,0 +1,191 @@
+//! Admits the registration and the maintenance of a data node.
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, check_host_port};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
+
+use super::Refusal;
+use crate::engine::health::must_stop;
+use crate::engine::metadata::attached::KNOWS_ATTACHED;
+use crate::engine::metadata::collections::{
+    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS,
+};
+use crate::engine::metadata::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
+use crate::engine::metadata::{
+    Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
+    end_the_drain,
+};
+
+/// The maximum number of registered data nodes: ten times the largest cluster that was measured. Each is a row that every control
+/// node stores, and that planning iterates over.
+const MAX_DATA_NODES: usize = 100_000;
+
+/// A precondition on the row's existence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Existence {
+    /// The row must exist.
+    Required,
+    /// The row must not exist.
+    Forbidden,
+}
+
+/// The store that a registration with another `store_id` replaces.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ReplacedStore {
+    /// The address of the node's previous process, if that process may still acknowledge writes.
+    pub(crate) must_stop_addr: Option<String>,
+}
+
+/// Whether the registration is that of an attached server.
+fn is_attached(request: &FullRegistration) -> bool {
+    request.kind.as_deref().and_then(AttachedStorage::from_kind).is_some()
+}
+
+/// Refuses a data node that can't work in this cluster.
+pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -> Result<(), Refusal> {
+    if is_attached(request) {
+        if state.command_version() < KNOWS_ATTACHED {
+            return Err(Refusal::Busy(
+                "attached servers need all control nodes to run 0.1.16 or later: retry after their upgrade"
+                    .to_owned(),
+            ));
+        }
+        if request.collections {
+            return Err(Refusal::invalid("an attached server can't declare `collections`"));
+        }
+    } else if state.requires_splits() && !request.splits {
+        return Err(Refusal::invalid(
+            "this cluster splits shards, and this data node can't: run vector-node 0.1.7 or later, or a node that is built on \
+             `DataNode` of that version",
+        ));
+    }
+    if (request.collections && !request.splits) || (request.named_only && !request.collections) {
+        return Err(Refusal::invalid("field `named_only` requires `collections`, which requires `splits`"));
+    }
+    if request.partitions && !request.collections {
+        return Err(Refusal::invalid("field `partitions` requires `collections`"));
+    }
+    if request.named_only && state.command_version() < KNOWS_COLLECTIONS {
+        return Err(Refusal::Conflict(
+            "this data node holds only named collections, which need all control nodes to run 0.1.12 or later".to_owned(),
+        ));
+    }
+    check_host_port(&request.node.addr).map_err(|why| Refusal::invalid(format!("field `addr`: {why}")))
+}
+
+/// Checks `If-Match: *` and `If-None-Match: *`. Two concurrent first registrations may both pass. That is safe, because apply
+/// gives a registered name to another store only after its lease has expired.
+pub(crate) fn check_existence(state: &Metadata, id: &NodeId, existence: Existence) -> Result<(), Rejection> {
+    let detail = match (existence, state.node(id)) {
+        (Existence::Required, None) => format!("header `If-Match`: there is no node {id} yet"),
+        (Existence::Forbidden, Some(row)) => {
+            format!("header `If-None-Match`: {id} is registered, at revision {}", row.revision)
+        }
+        (Existence::Required, Some(_)) | (Existence::Forbidden, None) => return Ok(()),
+    };
+    Err(Rejection { code: RejectionCode::PreconditionFailed, detail })
+}
+
+/// Enforces the node limit, and returns the store that the registration replaces, if any.
+pub(crate) fn admit_store(
+    state: &Metadata,
+    id: &NodeId,
+    request: &FullRegistration,
+) -> Result<Option<ReplacedStore>, Refusal> {
+    let row = state.node(id);
+    check_node_limit(row.is_some(), state.num_nodes())?;
+    let replaced = row.filter(|row| row.store_id != request.node.store_id);
+    Ok(replaced.map(|row| ReplacedStore { must_stop_addr: must_stop::for_new_store(state, row) }))
+}
+
+/// Enforces the node limit before proposing. Concurrent registrations may exceed it together.
+fn check_node_limit(is_registered: bool, registered: usize) -> Result<(), Refusal> {
+    if is_registered || registered < MAX_DATA_NODES {
+        return Ok(());
+    }
+    Err(Refusal::invalid(format!(
+        "{MAX_DATA_NODES} data nodes are registered, which is the limit: remove those that will not come back"
+    )))
+}
+
+/// `lease_over_of` is the incarnation of a replaced store, if the leader has seen its lease expire.
+pub(crate) fn plan_registration(
+    state: &Metadata,
+    node: NodeId,
+    request: FullRegistration,
+    lease_over_of: Option<Incarnation>,
+    if_match: Option<Revision>,
+) -> Op {
+    // The kind says what a node stores in named collections, so it has always been ignored without those.
+    let has_kind = request.collections || is_attached(&request);
+    let body = request.node;
+    let register = Register {
+        node,
+        addr: body.addr,
+        store_id: body.store_id,
+        zone: body.zone,
+        rack: body.rack,
+        labels: body.labels,
+        capacity: body.capacity,
+        capacity_bytes: body.capacity_bytes,
+        accept_data_loss: body.accept_data_loss,
+        lease_over_of,
+        if_match,
+    };
+    if state.command_version() >= KNOWS_PROFILES {
+        let declared =
+            [(Feature::Collections, request.collections), (Feature::Partitions, request.partitions)];
+        let profile = NodeProfile {
+            features: declared.into_iter().filter_map(|(feature, is_on)| is_on.then_some(feature)).collect(),
+            kind: request.kind.filter(|_| has_kind),
+            named_only: request.named_only,
+        };
+        return Op::RegisterNode(RegisterNode { register, profile });
+    }
+    if request.partitions && state.command_version() >= KNOWS_PARTITIONS {
+        let (named_only, kind) = (request.named_only, request.kind);
+        return Op::Collection(CollectionCommand::RegisterPartitions { register, named_only, kind });
+    }
+    if let Some(kind) = request.kind.filter(|_| request.collections && state.command_version() >= KNOWS_KINDS)
+    {
+        return Op::Collection(CollectionCommand::RegisterKind {
+            register,
+            named_only: request.named_only,
+            kind,
+        });
+    }
+    // In an older version, the leader records the node's support later, from its heartbeats.
+    if request.collections && state.command_version() >= KNOWS_COLLECTIONS {
+        return Op::Collection(CollectionCommand::Register { register, named_only: request.named_only });
+    }
+    Command::Register(register).into()
+}
+
+/// Returns the command that starts maintenance. A node that is draining or drained is rejected.
+pub(crate) fn plan_maintenance(
+    state: &Metadata,
+    node: &NodeId,
+    duration_ms: u64,
+    if_match: Option<Revision>,
+) -> Result<Command, Rejection> {
+    let row = state.node(node);
+    if matches!(row.map(|row| row.intent), Some(Intent::Draining | Intent::Drained)) {
+        return Err(end_the_drain(node));
+    }
+    // Don't overwrite a drain that starts concurrently. Apply enforces this once all control nodes support the rule.
+    let is_enforced = state.command_version() >= DRAIN_OUTLASTS_MAINTENANCE;
+    let if_match = if_match.or(row.map(|row| row.revision).filter(|_| !is_enforced));
+    Ok(Command::SetIntent { node: node.clone(), if_match, wish: Wish::Maintain { duration_ms } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn number_of_data_nodes_is_bounded() {
+        assert!(check_node_limit(false, MAX_DATA_NODES - 1).is_ok());
+        assert!(check_node_limit(true, MAX_DATA_NODES).is_ok(), "it registers again");
+        assert!(matches!(check_node_limit(false, MAX_DATA_NODES), Err(Refusal::Invalid(_))));
+    }
+}

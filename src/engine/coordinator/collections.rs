@@ -1,0 +1,191 @@
+//! The leader's part in collections. It records which data nodes support them, purges the dropped ones, and knows when a change
+//! has reached every primary.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::wire::CollectionRecord;
+
+use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::metadata::collections::{
+    CollectionCommand, CollectionRow, KNOWS_COLLECTIONS, KNOWS_PARTITIONS,
+};
+use crate::engine::metadata::{Metadata, ShardRow};
+use crate::engine::node_report::{MAX_LISTED, NodeReport, ReportedCollections};
+
+/// The nodes that support collections or partitions, although the state doesn't say so.
+#[derive(Debug, Default)]
+pub(super) struct PendingSupport(BTreeMap<NodeId, Incarnation>);
+
+impl PendingSupport {
+    /// Records that an incarnation of `node` supports collections.
+    pub(super) fn observe(
+        &mut self,
+        state: &Metadata,
+        node: &NodeId,
+        incarnation: Incarnation,
+        report: &ReportedCollections,
+    ) {
+        if state.supports_collections(node)
+            && (!report.supports_partitions || state.supports_partitions(node))
+        {
+            self.0.remove(node);
+        } else {
+            self.0.insert(node.clone(), incarnation);
+        }
+        // Bounds the map while nodes come and go.
+        if self.0.len() > state.num_nodes() {
+            self.0.retain(|node, _| state.node(node).is_some());
+        }
+    }
+}
+
+/// What the data nodes' current incarnations report about collections.
+#[derive(Debug, Default)]
+pub(crate) struct CollectionReports(Vec<(NodeId, Arc<NodeReport>)>);
+
+impl CollectionReports {
+    /// Copies a pointer for each node that reports any collection.
+    pub(crate) fn new(state: &Metadata, view: &LeaderView) -> Self {
+        let current = view.liveness.reports().filter(|(node, incarnation, report)| {
+            let has_any =
+                report.details.collections.as_ref().is_some_and(|collections| !collections.is_empty());
+            (has_any || !report.errors.is_empty())
+                && state.node(node).is_some_and(|row| row.incarnation == *incarnation)
+        });
+        Self(current.map(|(node, _, report)| (node.clone(), report.clone())).collect())
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&NodeId, &ReportedCollections)> {
+        self.0.iter().filter_map(|(node, report)| Some((node, report.details.collections.as_ref()?)))
+    }
+
+    /// Iterates over the live nodes that can't create their copies of a collection, each with the cause.
+    pub(crate) fn errors<'a>(
+        &'a self,
+        state: &'a Metadata,
+        id: CollectionId,
+    ) -> impl Iterator<Item = (&'a NodeId, &'a str)> {
+        let live = self.0.iter().filter(|(node, _)| state.is_alive(node));
+        live.filter_map(move |(node, report)| {
+            Some((node, report.errors.iter().find(|(of, _)| *of == id)?.1.as_str()))
+        })
+    }
+
+    /// Returns the live nodes' notices about configs, by collection.
+    pub(crate) fn notices(&self, state: &Metadata) -> BTreeMap<CollectionId, Vec<(&NodeId, &str)>> {
+        let mut notices = BTreeMap::<_, Vec<_>>::new();
+        for (node, report) in self.iter().filter(|(node, _)| state.is_alive(node)) {
+            for notice in &report.notices {
+                notices.entry(notice.id).or_default().push((node, notice.detail.as_str()));
+            }
+        }
+        notices
+    }
+
+    /// Returns the *orphans*, with the nodes that have files of them: collections that the cluster has no record of.
+    pub(crate) fn orphans(&self, state: &Metadata) -> BTreeMap<CollectionId, Vec<&NodeId>> {
+        let mut orphans = BTreeMap::<_, Vec<_>>::new();
+        // Until the resume, any of them may be recovered.
+        for (node, report) in self.iter().take_while(|_| !state.is_suspended()) {
+            let unknown = report
+                .stored
+                .iter()
+                .filter(|stored| state.collection(stored.id).is_none() && !state.has_purged(**stored));
+            unknown.for_each(|stored| orphans.entry(stored.id).or_default().push(node));
+        }
+        orphans
+    }
+
+    /// Returns the id and the `created` of each collection that a node in `view` remembers as purged.
+    pub(crate) fn remembered_purges(&self, view: &LeaderView) -> BTreeSet<(CollectionId, Revision)> {
+        let heard = self.iter().filter(|(node, _)| view.nodes.contains_key(*node));
+        let named = heard.flat_map(|(_, report)| report.purged()).filter(|purged| !purged.id.is_default());
+        named.filter_map(|purged| Some((purged.id, purged.created?))).collect()
+    }
+
+    /// Returns the newest record of each collection, among the nodes that `view` has heard.
+    pub(crate) fn newest_records(&self, view: &LeaderView) -> Vec<&CollectionRecord> {
+        let heard = self.iter().filter(|(node, _)| view.nodes.contains_key(*node));
+        let mut records: Vec<_> = heard.flat_map(|(_, report)| report.records()).collect();
+        records.sort_by_key(|record| (record.id, std::cmp::Reverse(record.revision)));
+        records.dedup_by_key(|record| record.id);
+        records.truncate(MAX_LISTED);
+        records
+    }
+}
+
+/// Returns the primaries that may not have the collection's row yet, sorted by id.
+///
+/// A primary counts only once it serves at its current epoch. Until then, its predecessor may serve with an older row.
+pub(crate) fn unsettled_primaries(state: &Metadata, view: &LeaderView, row: &CollectionRow) -> Vec<NodeId> {
+    // No request depends on the row of `default` until it has an alias.
+    if row.id.is_default() && !row.has_had_alias {
+        return Vec::new();
+    }
+    // A suspended cluster has no serving primary. The resume gives each new one the current row.
+    if state.is_suspended() {
+        return Vec::new();
+    }
+    let has_row = |shard: &ShardRow| {
+        let reported = shard.primary.as_ref().and_then(|primary| view.nodes.get(primary));
+        reported.is_some_and(|reported| reported.installed_revision >= row.revision)
+    };
+    let is_heard = |shard: &ShardRow| {
+        view.has_heard_primary(state, shard, 0) || (is_on(Mutant::SettledBeforeSuccessor) && has_row(shard))
+    };
+    let unheard = state.shards_in(row.id).filter(|shard| !is_heard(shard));
+    let mut primaries: Vec<NodeId> = unheard.filter_map(|shard| shard.primary.clone()).collect();
+    primaries.sort();
+    primaries.dedup();
+    primaries
+}
+
+/// Returns the commands that are due.
+pub(super) fn due(
+    state: &Metadata,
+    view: &LeaderView,
+    pending: &PendingSupport,
+    now: Now,
+) -> Vec<CollectionCommand> {
+    if state.command_version() < KNOWS_COLLECTIONS {
+        return Vec::new();
+    }
+    let enable =
+        pending.0.iter().filter_map(|(node, incarnation)| plan_support(state, view, node, *incarnation));
+    let expired = state.named_collections().filter(|row| is_purge_due(state, view, row, now));
+    expired
+        .map(|row| CollectionCommand::Purge { id: row.id, if_revision: row.revision })
+        .chain(enable)
+        .chain(super::release::due(state, view))
+        .collect()
+}
+
+/// Returns the command that records what an incarnation supports, unless the state has all that it can record.
+fn plan_support(
+    state: &Metadata,
+    view: &LeaderView,
+    node: &NodeId,
+    incarnation: Incarnation,
+) -> Option<CollectionCommand> {
+    let node = state.node(node).filter(|row| row.incarnation == incarnation)?.id.clone();
+    let report = view.report(&node).details.collections.as_ref();
+    if report.is_some_and(|report| report.supports_partitions) && state.command_version() >= KNOWS_PARTITIONS
+    {
+        return (!state.supports_partitions(&node))
+            .then_some(CollectionCommand::EnablePartitions { node, incarnation });
+    }
+    (!state.supports_collections(&node)).then_some(CollectionCommand::Enable { node, incarnation })
+}
+
+/// After a purge, nobody can tell whether the drop has settled. So a purge waits for that, but a dead primary delays it only for
+/// one failure timeout.
+fn is_purge_due(state: &Metadata, view: &LeaderView, row: &CollectionRow, now: Now) -> bool {
+    let now_ms = now.wall_ms.max(state.log_time_ms());
+    let Some(late_ms) = row.purge_at_ms.and_then(|at_ms| now_ms.checked_sub(at_ms)) else { return false };
+    let timeout_ms = state.timeout().timeout_ms;
+    let may_serve = !state.is_suspended() && state.shards_in(row.id).any(ShardRow::was_opened);
+    !may_serve || late_ms >= timeout_ms || unsettled_primaries(state, view, row).is_empty()
+}

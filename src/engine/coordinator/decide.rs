@@ -1,0 +1,460 @@
+//! Decides which operations the leader should propose now. The decision is a pure function of the replicated
+//! state, the leader's soft state and the time.
+//!
+//! Decisions are grouped into [`Lane`]s by how soon they are needed and how long they take, so that the driver
+//! can keep the slow ones out of a failover's way.
+//!
+//! In a new cluster, the leader waits for data nodes to join, and then places the first copies of all shards in one plan. The
+//! leader makes that plan when no data node has joined for two heartbeat intervals, or at the latest 10 s after the first node
+//! joined.
+//! That wait applies only to the collection `default`. A named collection is placed at once, since a client waits for it.
+//! A shard that a data node has brought along starts on that node instead (`brought.rs`).
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
+
+use super::batches::batches;
+use super::brought;
+use super::maintenance::plan_grants;
+use super::routine::{self, Observed};
+use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
+use super::unfit_primaries::Handovers;
+use super::verdicts::{MAX_FAILOVERS, Verdicts};
+use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::load::{LoadWatch, SHORT_MS};
+use crate::engine::metadata::{Change, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand};
+use crate::engine::migration::{self, Parties, Slots, Turn};
+use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, Room, planned};
+
+/// The initial assignment waits until no node has joined for this many heartbeat intervals.
+const SETTLED_INTERVALS: u64 = 2;
+
+/// The initial assignment waits at most this long after the first node joined.
+const MAX_SETTLING_MS: u64 = 10_000;
+
+/// A starting node finds a new leader within this time.
+const FIRST_START_REPORT_MS: u64 = 10_000;
+
+/// A group of decisions.
+#[derive(Clone, Copy, Debug)]
+pub enum Lane<'a> {
+    /// Verdicts, failovers and migration steps. The cost grows with what is down or migrating.
+    Urgent,
+    /// Steps of splits, and records of what the leader has observed, such as checkpoints and damage.
+    Routine(&'a Observed),
+    /// Completed drains, grants of maintenance, stray copies, initial assignments, moves and automatic splits.
+    /// These walk the whole state.
+    Background,
+}
+
+/// The result of one decision.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The operations to propose, in order. A batch has at most `MAX_BATCH` changes.
+    pub ops: Vec<Op>,
+    /// The new value of [`LeaderView::levelling`], or `None` if it was not evaluated.
+    pub balancing: Option<bool>,
+    /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
+    pub load_watch: Option<LoadWatch>,
+}
+
+impl Decision {
+    /// Returns whether the decision has reached the limit on failovers, so that more may be due.
+    pub(crate) fn is_partial(&self) -> bool {
+        let changes = self.ops.iter().filter_map(Op::changes).flatten();
+        changes.filter(|change| matches!(change, Change::Failover { .. })).count() >= MAX_FAILOVERS
+    }
+}
+
+/// Computes the operations that are due in `lanes`. The same inputs always give the same operations.
+pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[Lane<'_>]) -> Decision {
+    let (mut decision, mut changes) = (Decision::default(), Vec::new());
+    if metadata.founded().is_none() {
+        return decision;
+    }
+    for lane in lanes {
+        match lane {
+            Lane::Routine(observed) => {
+                decision.ops.extend(routine::due(metadata, leader_view, observed, now))
+            }
+            // After a restore, the map is outdated until the operator resumes.
+            Lane::Urgent | Lane::Background if metadata.is_suspended() => {}
+            Lane::Urgent => {
+                changes.extend(urgent_changes(metadata, leader_view, now));
+                decision.ops.extend(super::takeovers::due(metadata, leader_view, now));
+            }
+            Lane::Background => {
+                changes.extend(intents(metadata, leader_view, now.wall_ms.max(metadata.log_time_ms())));
+                changes.extend(strays(metadata, leader_view));
+                changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
+                decision.ops.extend(brought::due(metadata, leader_view).into_iter().map(Op::Brought));
+                decision.ops.extend(plan_grants(metadata, leader_view, now));
+                decision.ops.extend(super::slow_nodes::due(metadata, leader_view, now).map(Op::SlowNode));
+                decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
+            }
+        }
+    }
+    let batches = batches(changes, metadata).into_iter();
+    let batches =
+        batches.map(|changes| CoordinateStops::batch(changes, metadata, leader_view.liveness.stopped()));
+    // Failovers and moves come first. A split that they make stale is dropped or rejected.
+    decision.ops.splice(..0, batches);
+    decision
+}
+
+fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+    let verdicts = Verdicts::due(metadata, leader_view, now);
+    let mut changes = verdicts.changes(metadata);
+    let failovers = verdicts.failovers(metadata, leader_view, now);
+    let is_partial = failovers.len() >= MAX_FAILOVERS;
+    changes.extend(failovers);
+    // Any other change might concern a shard whose failover is left to the next decision.
+    if is_partial {
+        return changes;
+    }
+    // The other changes follow the verdicts in the log, so they must fit the state after those.
+    let after_verdicts = verdicts.answering(metadata);
+    let handovers = Handovers::due(&after_verdicts, leader_view, now);
+    let mut steps = migration::steps(&after_verdicts, leader_view, now);
+    steps.retain(|step| handovers.leaves(step) && !brought::is_premature(metadata, leader_view, step, now));
+    let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
+    changes.extend(others);
+    changes
+}
+
+/// Runs the planner if its result could be used. Records the state of balancing in `decision`.
+fn planned_changes(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    now: Now,
+    decision: &mut Decision,
+) -> Vec<Change> {
+    // Log time may be ahead of this leader's clock.
+    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let counts = metadata.shard_counts();
+    let is_settled = is_settled(metadata, now_ms);
+    let has_new_named =
+        || metadata.named_collections().any(|row| metadata.shard_counts_in(row.id).unassigned > 0);
+    let may_assign = counts.unassigned > 0 && (is_settled || has_new_named());
+    // While a new cluster's nodes join, there is nothing to move, and a plan would only delay the real one.
+    let may_migrate = counts.unassigned < counts.total
+        && !metadata.paused()
+        && !Slots::wanted(metadata, leader_view, now).is_full();
+    if !may_assign && !may_migrate {
+        // If all slots are taken, load balancing is still in progress, although nothing is planned.
+        if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some() {
+            decision.load_watch = Some(leader_view.load_watch.seen(true, now.boot_ms));
+        }
+        return Vec::new();
+    }
+    let mut planned = plan(metadata, leader_view, now);
+    // Any of these nodes may turn out to have brought a shard of `default`.
+    let awaited = brought::awaited(metadata, leader_view, now);
+    let may_start_default = is_settled && awaited.is_empty();
+    planned.assigned.retain(|(shard, copies)| match metadata.collection_of(*shard).is_default() {
+        true => may_start_default,
+        false => copies.iter().all(|node| awaited.binary_search(&node).is_err()),
+    });
+    let mut changes = assignments(metadata, leader_view, &planned);
+    if may_start_default {
+        changes.extend(brought::adoptions(metadata));
+    }
+    if !leader_view.all_holders_reported(metadata) || is_measuring(leader_view) {
+        // Skip balancing until every node with copies has reported whether it can serve.
+        planned.plan.moves.truncate(planned.forced);
+        planned.for_load = 0;
+    } else {
+        decision.balancing = Some(planned.is_levelling);
+        decision.load_watch = watched(metadata, leader_view, &planned, now);
+    }
+    if may_migrate {
+        changes.extend(migrations(metadata, leader_view, &planned, now));
+    }
+    changes
+}
+
+/// Whether a new leader still lacks sizes or loads that may have outweighed the counts. Balancing would then undo its predecessor's.
+pub(super) fn is_measuring(leader_view: &LeaderView) -> bool {
+    let reports = || leader_view.nodes.values();
+    let is_large = || {
+        let bytes = reports().map(|last| last.size_bytes()).fold(0, u64::saturating_add);
+        bytes / leader_view.nodes.len().max(1) as u64 >= FLOOR_BYTES / 2
+    };
+    reports().all(|last| last.load.observed_ms() < SHORT_MS)
+        && (reports().any(|last| !last.complete) || is_large())
+}
+
+fn automatic_splits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<SplitCommand> {
+    // A split that is about to start doesn't occupy its nodes yet, so they would get a second one.
+    let may_queue = metadata.any_split_policy(|policy| policy.is_automatic())
+        && plan_split_steps(metadata, leader_view, now).is_empty();
+    if may_queue { plan_automatic_splits(metadata, leader_view, now) } else { Vec::new() }
+}
+
+/// Returns the `others` that don't concern a shard with a failover in `changes`. The failover makes such a change stale.
+fn except_failed_over(
+    metadata: &Metadata,
+    changes: &[Change],
+    others: impl Iterator<Item = Change>,
+) -> Vec<Change> {
+    let shard_of = |change: &Change| match change {
+        Change::Failover { shard, .. } | Change::Migrate(NewMigration { shard, .. }) => Some(*shard),
+        Change::Step { migration, .. } => metadata.migration(*migration).map(|row| row.shard),
+        Change::Down { .. }
+        | Change::Alive { .. }
+        | Change::Assign { .. }
+        | Change::Retire { .. }
+        | Change::Drained { .. }
+        | Change::MaintenanceOver { .. } => None,
+    };
+    let failed_over: BTreeSet<ShardId> = changes.iter().filter_map(shard_of).collect();
+    others.filter(|change| shard_of(change).is_none_or(|shard| !failed_over.contains(&shard))).collect()
+}
+
+fn plan(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Planned {
+    planned(metadata, leader_view, metadata.policy(), &plan_options(metadata, leader_view, now))
+}
+
+/// Returns the options of the coordinator's automatic plan.
+pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> PlanOptions {
+    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let purpose = Purpose::Automatic {
+        levelling: leader_view.levelling,
+        levelling_bytes: leader_view.load_watch.levels_bytes(),
+    };
+    let load =
+        if leader_view.load_watch.may_level(now.boot_ms) { LoadMoves::Settled } else { LoadMoves::Watched };
+    PlanOptions { purpose, load, ..PlanOptions::for_operator(now_ms, metadata.policy()) }
+}
+
+/// Returns the load watch after this plan. Load balancing counts as unfinished while a migration is in flight.
+fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now: Now) -> Option<LoadWatch> {
+    let Some(is_uneven) = planned.is_load_uneven else {
+        return planned.is_levelling_bytes.then(|| leader_view.load_watch.with_bytes(true));
+    };
+    let is_in_flight =
+        leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some();
+    let seen = leader_view.load_watch.seen(is_uneven || is_in_flight, now.boot_ms);
+    // The shards in flight may be the ones that the next plan needs.
+    let continues = leader_view.load_watch.levels_bytes() && metadata.live_migrations().next().is_some();
+    Some(seen.with_bytes(planned.is_levelling_bytes || continues))
+}
+
+/// Ends the drains that are complete and the maintenance windows that have expired.
+fn intents(metadata: &Metadata, leader_view: &LeaderView, now_ms: u64) -> Vec<Change> {
+    let change = |row: &NodeRow| match row.intent {
+        Intent::Draining => {
+            let is_done =
+                metadata.is_emptied(row) && !super::release::delays_drain(metadata, leader_view, row);
+            is_done.then(|| Change::Drained { node: row.id.clone() })
+        }
+        Intent::Maintenance => {
+            let is_over = row.maintenance_until_ms.is_some_and(|until_ms| until_ms <= now_ms)
+                && metadata.provisional_maintenance_start_ms(row).is_none();
+            is_over.then(|| Change::MaintenanceOver { node: row.id.clone() })
+        }
+        Intent::Schedulable | Intent::Drained => None,
+    };
+    metadata.nodes().filter_map(change).collect()
+}
+
+/// Retires copies that a node holds but is not assigned, once the shard has all its wanted copies in sync.
+///
+/// Skips a node that has not installed the latest assignment, since it may list a copy that it has deleted since. Also skips a
+/// copy with a higher epoch than its shard's, since that belongs to another, unknown cluster, and one that was brought along.
+fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for (node, reported) in &leader_view.nodes {
+        if !metadata.node(node).is_some_and(|row| row.incarnation == reported.incarnation && !row.is_down()) {
+            continue;
+        }
+        // Both lists are sorted, so one pass finds the copies that are held but not assigned.
+        let mut assigned = metadata.roles_of(node).map(|(shard, _)| shard).peekable();
+        for (id, held) in &reported.held {
+            while assigned.next_if(|shard| shard < id).is_some() {}
+            if assigned.peek() == Some(id) {
+                continue;
+            }
+            let Some(shard) = metadata.shard(*id) else { continue };
+            let changed = metadata.assignment_changed_at(node, *id);
+            if changed.is_some_and(|changed| reported.installed_revision < changed)
+                || held.epoch > shard.epoch
+                || brought::is_spared(metadata, node, reported, held)
+            {
+                continue;
+            }
+            let wanted = metadata.replication_factor_of(*id).min(metadata.num_nodes());
+            let is_whole = shard.in_sync.len() >= wanted
+                && shard.full_copies().all(|copy| shard.in_sync.contains(copy) && metadata.is_alive(copy));
+            // A single copy whose node has just restarted may be about to be reported lost.
+            let is_checked = || wanted > 1 || leader_view.has_heard_primary(metadata, shard, u64::MAX);
+            if is_whole && is_checked() && shard.primary.is_some() && !shard.founding && !shard.lost {
+                changes.push(Change::Retire { shard: *id, node: node.clone(), if_epoch: shard.epoch });
+            }
+        }
+    }
+    changes
+}
+
+/// Returns whether the shards of `default` may be assigned: none of its nodes has joined recently, or the first one has waited
+/// long enough.
+pub(super) fn is_settled(metadata: &Metadata, now_ms: u64) -> bool {
+    if metadata.shard_counts().unassigned == 0 {
+        return false;
+    }
+    let heartbeat_interval_ms =
+        metadata.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
+    let is_eligible = |node: &&NodeRow| metadata.exclusion(CollectionId::DEFAULT, node).is_none();
+    let joined = || metadata.nodes().filter(is_eligible).map(|node| node.joined_ms);
+    let (Some(first_ms), Some(last_ms)) = (joined().min(), joined().max()) else { return false };
+    let settling_ms = heartbeat_interval_ms.saturating_mul(SETTLED_INTERVALS);
+    now_ms >= last_ms.saturating_add(settling_ms) || now_ms >= first_ms.saturating_add(MAX_SETTLING_MS)
+}
+
+fn assignments(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned) -> Vec<Change> {
+    let change = |(id, copies): &(ShardId, Vec<NodeId>)| {
+        let shard = metadata.shard(*id)?;
+        let copies = super::release::first_copies(metadata, leader_view, shard, copies)?;
+        let (primary, replicas) = copies.split_first()?;
+        Some(Change::Assign {
+            shard: *id,
+            if_epoch: shard.epoch,
+            primary: primary.clone(),
+            replicas: replicas.to_vec(),
+        })
+    };
+    planned.assigned.iter().filter_map(change).collect()
+}
+
+/// Returns migrations for the planned moves that get a slot, at most one per shard. Skips shards whose last migration failed
+/// recently, and balancing moves of shards that are cooling down. Primaries are balanced only once no copy is being moved, so
+/// that none is handed over twice.
+pub(super) fn migrations(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    planned: &Planned,
+    now: Now,
+) -> Vec<Change> {
+    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let waits = migration::retry_waits(metadata);
+    let cooling = migration::cooling(metadata);
+    let mut free = Free {
+        slots: Slots::wanted(metadata, leader_view, now),
+        room: Room::of(metadata, leader_view, metadata.policy()),
+    };
+    let mut seen = BTreeSet::new();
+    let copies = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
+    let is_moving = planned.plan.moves.iter().any(|step| copies(step.kind))
+        || metadata.live_migrations().any(|row| copies(row.kind));
+    let mut changes = Vec::new();
+    let (moves, for_load) = planned.plan.moves.split_at(planned.plan.moves.len() - planned.for_load);
+    for (index, step) in moves.iter().enumerate() {
+        if free.slots.is_full() {
+            break;
+        }
+        // A shard has one migration at a time. Its later moves wait for the next plan.
+        let is_first = seen.insert(step.shard);
+        let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+        let is_forced = index < planned.forced;
+        let too_early = step.kind == MigrationKind::Promote && is_moving;
+        // Repairs and drains are never held back for the sake of balance.
+        let is_held = !is_forced
+            && (too_early
+                || is_dividing(metadata, step.shard)
+                || cooling.is_cooling(step.shard, step.kind, now_ms));
+        if is_first && !waits && !is_held && !awaits_start_report(metadata, leader_view, step, now) {
+            let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
+            changes.extend(migrate(metadata, step, turn, &mut free));
+        }
+    }
+    let is_free = |step: &Move| {
+        let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+        !waits && !is_dividing(metadata, step.shard) && !cooling.is_cooling(step.shard, step.kind, now_ms)
+    };
+    changes.extend(for_load_migrations(metadata, for_load, free, is_free));
+    changes
+}
+
+/// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old
+/// only because the cluster had no leader.
+fn awaits_start_report(metadata: &Metadata, leader_view: &LeaderView, step: &Move, now: Now) -> bool {
+    let Some(source) = step.from.as_ref().and_then(|node| metadata.node(node)) else { return false };
+    metadata.awaited_until_ms(source, metadata.policy()).is_some()
+        && !leader_view.nodes.contains_key(&source.id)
+        && leader_view
+            .liveness
+            .silence_ms(&source.id, now.boot_ms)
+            .is_some_and(|ms| ms < FIRST_START_REPORT_MS)
+        && metadata.shard(step.shard).is_some_and(|shard| metadata.can_await_restart(shard))
+}
+
+/// Returns whether `second` is the opposite half of an exchange with `first`.
+pub(super) fn is_swap(first: &Move, second: &Move) -> bool {
+    second.kind == first.kind && second.from == first.to && second.to == first.from
+}
+
+/// Returns migrations for the load-balancing moves that get a slot. Starts both halves of an exchange or neither, since one half
+/// alone would unbalance the copy or primary counts.
+fn for_load_migrations<'a>(
+    metadata: &'a Metadata,
+    mut moves: &'a [Move],
+    mut free: Free<'a>,
+    is_free: impl Fn(&Move) -> bool,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
+    while let Some(first) = moves.first() {
+        let halves = 1 + usize::from(moves.get(1).is_some_and(|second| is_swap(first, second)));
+        let (exchange, rest) = moves.split_at(halves);
+        moves = rest;
+        // Reserved on a copy, which is discarded unless every half fits.
+        let mut taken = free.clone();
+        let turns = [Turn::Queue, Turn::QueueToo];
+        let migrations = exchange
+            .iter()
+            .zip(turns)
+            .map(|(step, turn)| migrate(metadata, step, turn, &mut taken).filter(|_| is_free(step)));
+        if let Some(migrations) = migrations.collect::<Option<Vec<_>>>() {
+            changes.extend(migrations);
+            free = taken;
+        }
+    }
+    changes
+}
+
+/// The slots and free space that remain for new migrations.
+#[derive(Clone)]
+struct Free<'a> {
+    slots: Slots<'a>,
+    room: Room<'a>,
+}
+
+impl<'a> Free<'a> {
+    /// Reserves a slot for each party and the space for the copy, if all are available.
+    fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
+        let to = step.to.as_ref().filter(|_| step.bytes > 0);
+        let has_space =
+            to.is_none_or(|to| self.room.is_known(to) && self.room.fits(to, step.shard, step.bytes));
+        let is_taken = has_space && self.slots.try_take(parties, turn);
+        if let Some(to) = to.filter(|_| is_taken) {
+            self.room.reserve(to, step.shard, step.bytes);
+        }
+        is_taken
+    }
+}
+
+fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<'a>) -> Option<Change> {
+    let shard = metadata.shard(step.shard)?;
+    let parties = Parties { shard, kind: step.kind, from: step.from.as_ref(), to: step.to.as_ref() };
+    free.try_take(parties, step, turn).then(|| {
+        Change::Migrate(NewMigration {
+            shard: step.shard,
+            kind: Some(step.kind),
+            from: step.from.clone(),
+            to: step.to.clone(),
+            if_epoch: Some(shard.epoch),
+            reason: step.reason.clone(),
+        })
+    })
+}

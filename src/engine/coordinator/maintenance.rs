@@ -1,0 +1,207 @@
+//! Decides whose turn it is in the maintenance queue, and whether a data node may be stopped now.
+//!
+//! Both ask one question: would each of the node's shards keep enough copies (`Metadata::shortfall_without`)? Here a copy counts
+//! only if this leader has also heard from its node, and it is in no worse condition than the stopping one. A grant is committed once, but
+//! safety is computed at each read, since a copy may fail after the grant.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::operator::StopSafety;
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, Phase};
+
+use super::release::delays_drain;
+use crate::engine::leader_view::{Cause, LeaderView, Now, Purpose};
+use crate::engine::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
+use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, Op};
+use crate::engine::text::counted;
+
+/// Returns the grants that are due, in the order of the requests. A node that can't be granted now is passed over.
+pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Op> {
+    let (queue, mut ops) = (state.maintenance_queue(), Vec::new());
+    if queue.is_empty() {
+        return ops;
+    }
+    let mut copies = WorkingCopies::of(state, view, now);
+    for node in queue {
+        match copies.shortfall_without(node) {
+            None => {
+                copies.granted.insert(node);
+                ops.push(Op::GrantMaintenance(GrantMaintenance { node: node.clone() }));
+            }
+            // A heartbeat or a verdict follows within the failure timeout. Their order must not change the queue's.
+            Some(shortfall) if shortfall.has(&Absence::Unheard) => break,
+            Some(_) => {}
+        }
+    }
+    ops
+}
+
+/// Returns whether the node may be stopped, or `None` if it is schedulable. Without the leader's `view`, it never may.
+pub(crate) fn stop_safety(
+    state: &Metadata,
+    view: Option<&LeaderView>,
+    row: &NodeRow,
+    now: Now,
+) -> Option<StopSafety> {
+    let id = &row.id;
+    Some(match (row.intent, view) {
+        (Intent::Schedulable, _) => return None,
+        (_, None) => StopSafety::new("unknown", "only a linearizable read has the leader's knowledge"),
+        _ if state.is_suspended() => StopSafety::new("unknown", "the cluster is restored, but not resumed"),
+        (Intent::Draining, Some(view)) => while_draining(state, view, row),
+        (Intent::Drained, _) => StopSafety::new("safe", format!("{id} is drained")),
+        (Intent::Maintenance, Some(view)) => in_maintenance(&WorkingCopies::of(state, view, now), id),
+    })
+}
+
+/// A drain ends once the node has deleted its copies, or is down. So a node that can't delete them has to stop first.
+fn while_draining(state: &Metadata, view: &LeaderView, row: &NodeRow) -> StopSafety {
+    let (id, conditions) = (&row.id, view.conditions(state));
+    // A node that is merely unreachable, or has a failing index, still deletes.
+    let is_stuck = |shard: ShardId| {
+        [Cause::Stalled, Cause::Unusable, Cause::Storage]
+            .into_iter()
+            .any(|cause| conditions.confirmed(id, shard, cause).is_some())
+    };
+    let (copies, undeleted) = (state.copies_of(id), state.retiring_of(id).count());
+    let has_to_stop =
+        || state.retiring_of(id).all(|copy| is_stuck(copy.shard)) && !delays_drain(state, view, row);
+    if copies == 0 && undeleted > 0 && has_to_stop() {
+        let detail = format!(
+            "the copies of {id} have moved, but a fault holds up their deletion; the drain also ends once {id} is down"
+        );
+        return StopSafety::new("safe", detail);
+    }
+    StopSafety::new("draining", format!("copies left on {id}: {copies} to move, {undeleted} to delete"))
+}
+
+fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
+    let state = copies.state;
+    let is_waiting = state.awaits_grant(id);
+    if let Some(shortfall) = copies.shortfall_without(id) {
+        let shard = shortfall.shard;
+        // No wait helps, so a script must be able to tell this case from the others.
+        if state.min_in_sync_of(shard) as usize >= state.replication_factor_of(shard) {
+            let lower =
+                if state.min_in_sync_of(shard) > 1 { "lower its min_in_sync" } else { "accept the outage" };
+            let remedy = match state.attached_storage() {
+                Some(_) => "Drain the server instead",
+                None => "Raise the collection's replication_factor",
+            };
+            let detail = format!("{}. {remedy}, or {lower}", describe(state, &shortfall));
+            return StopSafety::new("no_spare_copy", detail);
+        }
+        let code = match () {
+            () if is_waiting && shortfall.has(&Absence::Granted) => "queued",
+            () if shortfall.has(&Absence::Unheard) => "unknown",
+            () => "too_few_copies",
+        };
+        let mut detail = describe(state, &shortfall);
+        // No grant is revoked, since its node may be stopping already.
+        let behind = shortfall.absent.iter().find(|(node, _)| !is_waiting && state.awaits_grant(node));
+        if let Some((node, _)) = behind {
+            detail += &format!(". To let {node} go first, end the maintenance of {id}, and request it again");
+        }
+        return StopSafety::new(code, detail);
+    }
+    if is_waiting {
+        return StopSafety::new("queued", format!("{id} waits for its turn"));
+    }
+    let is_arriving = |row: &&MigrationRow| {
+        row.to.as_ref() == Some(id)
+            && state.shard(row.shard).is_some_and(|shard| {
+                !row.has_arrived(shard) && (row.from == shard.primary || row.phase == Phase::HandingOver)
+            })
+    };
+    // The source of a handover is needed until its end, in case the leader takes the role back.
+    let is_departing = |row: &&MigrationRow| {
+        row.from.as_ref() == Some(id) && state.shard(row.shard).is_some_and(|shard| row.has_arrived(shard))
+    };
+    let in_flight = state.active_migrations().filter(|row| is_arriving(row) || is_departing(row)).count();
+    // If no copy works, the role has nowhere to go, and a restart may be the repair.
+    let conditions = copies.view.conditions(state);
+    let failed = conditions.refused_primaries().map(|(row, _)| row).filter(|row| {
+        row.primary.as_ref() == Some(id)
+            && conditions.has_failed(id, row.id)
+            && row.in_sync.iter().all(|node| conditions.refuses(node, row.id, Purpose::Promote))
+    });
+    let failed = failed.count() as u64;
+    match state.primaries_of(id).saturating_sub(failed) + in_flight as u64 {
+        0 if failed > 0 => {
+            StopSafety::new("safe", format!("{id} is the primary only of shards whose copies all fail"))
+        }
+        0 => {
+            StopSafety::new("safe", format!("{id} has no primaries, and its shards have enough other copies"))
+        }
+        left => {
+            let pause = if state.paused() { ", and rebalancing is paused" } else { "" };
+            StopSafety::new(
+                "holds_primaries",
+                format!("{id} has yet to hand over {}{pause}", counted(left, "shard")),
+            )
+        }
+    }
+}
+
+fn describe(state: &Metadata, Shortfall { shard, remaining, absent }: &Shortfall<'_>) -> String {
+    let collection = state.named_collection_of(*shard).map(|row| match row.state() {
+        CollectionState::Dropped => format!(" of @{}", row.id),
+        _ => format!(" of {}", row.name),
+    });
+    let (collection, factor) = (collection.unwrap_or_default(), state.replication_factor_of(*shard));
+    let mut text = format!("Shard {shard}{collection} would be left with {remaining} of {factor} copies");
+    for (node, absence) in absent {
+        let why = match absence {
+            Absence::Granted => "has its turn in maintenance",
+            Absence::Down => "is down",
+            Absence::OutOfSync => "is out of sync",
+            Absence::Leaving => "is giving its copy away",
+            Absence::Unheard => "has sent this leader no recent heartbeat",
+            Absence::Impaired(sentence) => sentence,
+        };
+        text += &format!("; {node} {why}");
+    }
+    let min_in_sync = state.min_in_sync_of(*shard);
+    if min_in_sync > 1 && *remaining < min_in_sync as usize {
+        text += &format!(". It would refuse writes, because min_in_sync is {min_in_sync}");
+    }
+    text
+}
+
+/// Counts the copies that would serve a node's shards without it.
+struct WorkingCopies<'a> {
+    state: &'a Metadata,
+    view: &'a LeaderView,
+    granted: BTreeSet<&'a NodeId>,
+    /// The nodes that are not known to run.
+    unheard: BTreeSet<&'a NodeId>,
+}
+
+impl<'a> WorkingCopies<'a> {
+    fn of(state: &'a Metadata, view: &'a LeaderView, now: Now) -> Self {
+        let stopped: BTreeSet<_> = view.liveness.stopped().collect();
+        let is_heard = |row: &NodeRow| {
+            // A script may end the maintenance of a node that it has just killed, and that still counts as alive and in sync.
+            let ended_ms = state.maintenance_ended_ms(&row.id);
+            let last = view.nodes.get(&row.id).filter(|last| last.incarnation == row.incarnation);
+            last.is_some_and(|last| Some(last.last_heartbeat_wall_ms) > ended_ms)
+                && !view.liveness.is_suspect(&row.id, now.boot_ms)
+                && !stopped.contains(&(&row.id, row.incarnation))
+        };
+        let unheard = state.nodes().filter(|row| !is_heard(row)).map(|row| &row.id).collect();
+        let granted = state.nodes().map(|row| &row.id).filter(|node| state.is_granted(node)).collect();
+        Self { state, view, granted, unheard }
+    }
+
+    fn shortfall_without(&self, stopping: &NodeId) -> Option<Shortfall<'a>> {
+        let conditions = self.view.conditions(self.state);
+        let objection = |node: &NodeId, shard: ShardId| {
+            let obstacle = conditions.falls_short(node, stopping, shard);
+            let impaired = obstacle.map(|condition| Absence::Impaired(condition.sentence()));
+            impaired.or_else(|| self.unheard.contains(node).then_some(Absence::Unheard))
+        };
+        let has_failed = |shard: ShardId| conditions.refuses(stopping, shard, Purpose::HoldRows);
+        self.state.shortfall_without(stopping, |node| self.granted.contains(node), has_failed, objection)
+    }
+}

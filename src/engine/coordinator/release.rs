@@ -1,0 +1,132 @@
+//! Decides when an empty `default` is *released*: its shards become unassigned, so that its last data nodes can leave a cluster
+//! of named collections.
+//!
+//! Heartbeats lag behind writes. So a release deletes no copy, and a drain ends only once its node has stopped serving the
+//! released shards, and still reports them as empty. A released shard that has rows is assigned only to their node.
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{HeldShard, Intent};
+
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::collections::{CollectionCommand, RELEASES_DEFAULT};
+use crate::engine::metadata::{MAX_BATCH, Metadata, NodeRow, ShardRow};
+
+/// Whether `default` would be released if all its nodes left.
+pub(crate) fn is_possible(state: &Metadata, view: &LeaderView) -> bool {
+    is_supported(state) && state.shards_in(CollectionId::DEFAULT).all(|row| is_empty(state, view, row))
+}
+
+fn is_supported(state: &Metadata) -> bool {
+    state.command_version() >= RELEASES_DEFAULT
+        && state.has_named_only_nodes()
+        && !state.is_suspended()
+        && !state.is_default_unused()
+}
+
+fn is_empty(state: &Metadata, view: &LeaderView, row: &ShardRow) -> bool {
+    let checkpoint = state.checkpoint(row.id);
+    let is_empty_on = |node: &NodeId| match view.held(node, row.id) {
+        Some(held) => !has_rows(held) && !held.filling && held.position >= checkpoint.n,
+        None => row.founding || (!state.is_alive(node) && checkpoint == Position::default()),
+    };
+    // Other nodes need not count their rows, nor report checkpoints.
+    let counts_rows = |node: &NodeId| row.founding || state.is_fenced_by_copies(node);
+    !row.lost
+        && state.cuts_of(row.id).is_empty()
+        && state.split_of(row.id).is_none()
+        && row.in_sync.iter().all(|node| counts_rows(node) && is_empty_on(node))
+}
+
+fn has_rows(held: &HeldShard) -> bool {
+    held.vectors > 0 || held.size_bytes > 0
+}
+
+/// Returns the release that is due, because all nodes of `default` are draining.
+pub(crate) fn due(state: &Metadata, view: &LeaderView) -> Vec<CollectionCommand> {
+    plan(state, view, |node| node.is_leaving() && (node.is_down() || has_fresh_report(state, view, node)))
+}
+
+/// Returns the release that must precede the removal of a down node.
+pub(crate) fn before_removal(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<CollectionCommand> {
+    if state.is_alive(node) || !state.shards_of(node).any(|shard| state.collection_of(shard).is_default()) {
+        return Vec::new();
+    }
+    plan(state, view, NodeRow::is_down)
+}
+
+fn plan(state: &Metadata, view: &LeaderView, is_gone: impl Fn(&NodeRow) -> bool) -> Vec<CollectionCommand> {
+    let is_drained = |node: &NodeRow| node.is_leaving() && state.copies_of(&node.id) == 0;
+    let are_all_gone = || state.nodes_of_default().all(|node| is_drained(node) || is_gone(node));
+    if !(is_supported(state) && are_all_gone() && is_possible(state, view)) {
+        return Vec::new();
+    }
+    let assigned = state.shards_in(CollectionId::DEFAULT).filter(|row| row.primary.is_some());
+    let shards: Vec<_> = assigned.map(|row| (row.id, row.epoch)).collect();
+    // `is_default_unused` relies on shard 0 being last.
+    shards.rchunks(MAX_BATCH).map(|batch| CollectionCommand::ReleaseDefault(batch.to_vec())).collect()
+}
+
+/// Whether the node's last heartbeat came a whole interval after its drain began, and so counts the earlier writes.
+fn has_fresh_report(state: &Metadata, view: &LeaderView, node: &NodeRow) -> bool {
+    let last_change = state.events(Revision(node.revision.0.saturating_sub(1)), 1).next();
+    let interval_ms = state.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
+    let fresh_from_ms = last_change.map_or(0, |event| event.at_ms).saturating_add(interval_ms);
+    view.nodes.get(&node.id).is_some_and(|last| last.last_heartbeat_wall_ms >= fresh_from_ms)
+}
+
+/// Returns a released shard that has rows on `node`. They were written just before the release.
+pub(crate) fn written_shard(state: &Metadata, view: &LeaderView, node: &NodeId) -> Option<ShardId> {
+    let with_rows = view.nodes.get(node)?.held.values().filter(|held| has_rows(held));
+    with_rows.map(|held| held.id).find(|shard| state.shard(*shard).is_some_and(ShardRow::is_released))
+}
+
+/// Whether the node's drain must not end yet, because its released copies may have rows.
+pub(super) fn delays_drain(state: &Metadata, view: &LeaderView, node: &NodeRow) -> bool {
+    state.shard_counts_in(CollectionId::DEFAULT).unassigned > 0
+        && state.shards().any(ShardRow::is_released)
+        && (!(has_final_report(view, node) || node.is_down())
+            || written_shard(state, view, &node.id).is_some())
+}
+
+/// Whether the node has listed its copies since it last lost a primary role.
+fn has_final_report(view: &LeaderView, node: &NodeRow) -> bool {
+    view.nodes
+        .get(&node.id)
+        .is_some_and(|last| last.complete && last.installed_revision >= node.assigned_revision)
+}
+
+/// Returns the nodes on which to initialize `shard` in place of the `planned` ones, or `None` if that must wait. Empty copies
+/// elsewhere would supersede the rows that were written just before a release.
+pub(super) fn first_copies<'a>(
+    state: &'a Metadata,
+    view: &LeaderView,
+    shard: &ShardRow,
+    planned: &'a [NodeId],
+) -> Option<&'a [NodeId]> {
+    let written = |node: &NodeId| {
+        let own = view.held(node, shard.id).filter(|_| state.brought_copy(shard.id, node).is_none());
+        own.filter(|held| has_rows(held)).map(|held| (held.epoch, held.position))
+    };
+    if !shard.is_released() {
+        // The node that got its rows back may have failed before it initialized the shard.
+        let may_have_returned = state.has_named_only_nodes() && state.collection_of(shard.id).is_default();
+        let must_wait = may_have_returned && shard.copies().any(|node| written(node).is_some());
+        return (!must_wait).then_some(planned);
+    }
+    let is_given_up = |node: &NodeRow| node.is_down() && node.intent == Intent::Drained;
+    if !state.nodes_of_default().all(|node| is_given_up(node) || has_final_report(view, node)) {
+        return None;
+    }
+    let Some(newest) = state.nodes_of_default().filter_map(|node| written(&node.id)).max() else {
+        return Some(planned);
+    };
+    let takes_copies = |node: &NodeRow| {
+        !node.is_down()
+            && node.intent == Intent::Schedulable
+            && node.capacity.0 > 0
+            && state.exclusion(CollectionId::DEFAULT, node).is_none()
+    };
+    let holder =
+        state.nodes_of_default().find(|node| written(&node.id) == Some(newest) && takes_copies(node))?;
+    Some(std::slice::from_ref(&holder.id))
+}

@@ -1,0 +1,86 @@
+//! The routine decisions: steps of splits, purges, and commits of what the leader has observed.
+//!
+//! Each decision compares an observation with the replicated state, and is due while they differ. So a failed
+//! proposal needs no retry logic, and a new leader needs no hand-over.
+
+use super::checkpoints::PendingCheckpoints;
+use super::collections::{self, PendingSupport};
+use super::damage::PendingDamage;
+use super::peer_disks::PeerDisks;
+use super::security::SecurityDirectory;
+use super::splits::plan_split_steps;
+use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::metadata::integrity::IntegrityChange;
+use crate::engine::metadata::members::{RecordMembers, SeenMembers};
+use crate::engine::metadata::{Command, DayOffset, Metadata, Op};
+
+/// The most operations of one subject in a decision. They are proposed in turn, so more would delay the next
+/// decision, whose record of fenced nodes a prompt failover needs.
+const MAX_PER_SUBJECT: usize = 16;
+
+/// What the leader has observed and has yet to commit. The data nodes' reports themselves are in the [`LeaderView`].
+#[derive(Debug, Default)]
+pub struct Observed {
+    pub(crate) checkpoints: PendingCheckpoints,
+    pub(super) damage: PendingDamage,
+    pub(super) collections: PendingSupport,
+    pub(crate) local: LocalFacts,
+    pub(super) peer_disks: PeerDisks,
+    /// Counts the routine decisions, so that expensive checks can take turns.
+    pub(crate) round: usize,
+}
+
+/// What the leader reads from its own process before each routine decision.
+#[derive(Debug, Default)]
+pub(crate) struct LocalFacts {
+    /// Raft's membership. `None` while it is being changed.
+    pub(crate) members: Option<SeenMembers>,
+    /// The offset between log time and the wall clock, if the committed one is wrong.
+    pub(crate) clock_offset: Option<DayOffset>,
+    /// `None` without `--security-dir`.
+    pub(crate) security: Option<SecurityDirectory>,
+}
+
+impl Observed {
+    /// Forgets what heartbeats have reported, because another leader may have received later ones.
+    pub(crate) fn forget_reports(&mut self) {
+        (self.damage, self.collections) = (PendingDamage::default(), PendingSupport::default());
+    }
+
+    /// Records that `op` was applied. A rejection counts too, since proposing it again would not help.
+    pub(crate) fn observe_applied(&mut self, op: &Op, now: Now) {
+        match op {
+            Op::RaiseCheckpoints(batch) => self.checkpoints.observe_applied(batch, now.boot_ms),
+            Op::Integrity(IntegrityChange::Record { node, incarnation, copies }) => {
+                self.damage.observe_recorded(node, *incarnation, copies);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the operations that are due.
+pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now: Now) -> Vec<Op> {
+    let Observed {
+        checkpoints,
+        damage,
+        collections: support,
+        round,
+        peer_disks: _,
+        local: LocalFacts { members, clock_offset, security },
+    } = observed;
+    let mut ops = Vec::new();
+    // First, since it goes stale if an operator changes the membership meanwhile.
+    let members = members.clone().and_then(|seen| RecordMembers::due(state, seen, Vec::new()));
+    ops.extend(members.map(Op::RecordMembers));
+    ops.extend(clock_offset.map(|offset| Op::from(Command::SetDay(offset))));
+    ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
+    ops.extend(view.liveness.plan_settlement(state, now.boot_ms).map(Op::SettleTimeout));
+    ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
+    ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
+    ops.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Op::Integrity));
+    ops.extend(
+        collections::due(state, view, support, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection),
+    );
+    ops
+}

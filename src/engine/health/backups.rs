@@ -1,0 +1,72 @@
+//! Summarizes the backups of the collections' data, and says how to get lost rows back from them.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{CollectionState, DataBackups, Time};
+
+use super::collections::in_use;
+use crate::engine::metadata::collections::{CollectionRow, RECORDS_BACKUPS};
+use crate::engine::metadata::{Metadata, view};
+
+/// The advice if the kind of the data nodes is unknown.
+pub(crate) const RESTORE_ADVICE: &str = "With a backup, run `vector-node restore TARGET --missing` or \
+                                         `ruvector-sidecar restore TARGET --missing` first. That also brings back deleted rows";
+
+/// Iterates over the active collections with the time of their last backup. Empty while the cluster can't record backups.
+pub(crate) fn last_backups(state: &Metadata) -> impl Iterator<Item = (Arc<CollectionRow>, Option<Time>)> {
+    let is_recorded = records_backups(state);
+    in_use(state).filter(move |row| is_recorded && row.state() == CollectionState::Active).map(move |row| {
+        let at = view::collections::last_backup_at(state, row.id);
+        (row, at)
+    })
+}
+
+/// Returns `None` while the cluster can't record backups.
+pub(crate) fn summary(state: &Metadata) -> Option<DataBackups> {
+    let mut summary = DataBackups::default();
+    summary.oldest_at = last_backups(state).filter_map(|(_, at)| at).min();
+    summary.missing = last_backups(state).filter(|(_, at)| at.is_none()).count() as u64;
+    records_backups(state).then_some(summary)
+}
+
+/// Attached servers back up their own storage.
+fn records_backups(state: &Metadata) -> bool {
+    state.command_version() >= RECORDS_BACKUPS && state.attached_storage().is_none()
+}
+
+/// Says how to restore the rows that `node` has lost of `shard`. Returns `None` if its kind has no such command.
+pub(super) fn restore_advice(state: &Metadata, node: &NodeId, shard: ShardId) -> Option<String> {
+    // A restore finds its target by name, and another collection may have the name of a dropped one.
+    let row = state.collection(state.collection_of(shard)).filter(|row| !row.is_dropped)?;
+    advice_for(state.kind_of(node), &row.name)
+}
+
+fn advice_for(kind: Option<&str>, name: &str) -> Option<String> {
+    let command = match kind {
+        None => return Some(RESTORE_ADVICE.to_owned()),
+        Some("vector-node") => format!("`vector-node restore TARGET --missing --collection={name}`"),
+        Some(kind) if kind.starts_with("the sidecar layout ") => {
+            format!("`ruvector-sidecar restore TARGET --missing --collection={name}`")
+        }
+        Some(_) => return None,
+    };
+    Some(format!("With a backup, run {command} first. That also brings back deleted rows"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_the_program_of_the_data_nodes() {
+        for (kind, program) in
+            [("vector-node", "vector-node"), ("the sidecar layout text-1", "ruvector-sidecar")]
+        {
+            let command = format!("`{program} restore TARGET --missing --collection=-docs`");
+            assert!(advice_for(Some(kind), "-docs").unwrap().contains(&command));
+        }
+        assert_eq!(advice_for(None, "docs").unwrap(), RESTORE_ADVICE);
+        assert_eq!(advice_for(Some("another store"), "docs"), None);
+    }
+}

@@ -1,0 +1,96 @@
+//! Reports the shards that wait for a copy that a data node brought along, and the copies of that kind that are not in use.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use super::Remedy;
+use crate::engine::metadata::Metadata;
+use crate::engine::metadata::brought::{Start, Wait};
+use crate::engine::text::some;
+
+fn choose(shard: ShardId) -> String {
+    format!("`shards force-primary {shard} --node NODE --accept-data-loss`")
+}
+
+fn discard(state: &Metadata, shard: ShardId, node: &NodeId) -> String {
+    match state.adopts_shards() {
+        true => "delete it from its server's disk".to_owned(),
+        false => format!("run `nodes discard {node} --shard {shard} --accept-data-loss`"),
+    }
+}
+
+/// Extends `unassigned` with the cause, if some shards wait for a server or an operator. Otherwise returns `None`.
+pub(super) fn waiting(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
+    if state.is_suspended() || (state.all_brought().next().is_none() && !state.adopts_shards()) {
+        return None;
+    }
+    let waits = state.shards().filter_map(|row| match state.start_of_shard(row) {
+        Start::Waits(Wait::Initializing(_, node)) if state.is_alive(node) => None,
+        Start::Waits(wait) => Some((row.id, wait)),
+        Start::Anywhere | Start::On(_) => None,
+    });
+    let (unlisted, held): (Vec<_>, Vec<_>) = waits.partition(|(_, wait)| matches!(wait, Wait::Unlisted(_)));
+    let (shard, wait) = *held.first().or(unlisted.first())?;
+    let mut finding = unassigned.clone().about(state.brought_copies(shard).iter().map(|copy| &copy.node));
+    finding.detail += &format!("; {wait}");
+    for (what, all) in
+        [("wait for a node that brought them, or for a choice", held), ("no server lists", unlisted)]
+    {
+        if all.iter().any(|(other, _)| *other != shard) {
+            finding.detail += &format!("; shards that {what}: {}", some(all.iter().map(|(id, _)| id)));
+        }
+    }
+    let advice = match wait {
+        Wait::Unlisted(_) => {
+            "Start the servers that have these shards. To start a shard empty, create it on any server"
+                .to_owned()
+        }
+        Wait::Elsewhere(_, node) => {
+            format!("Unless {node} opens it soon, choose a copy with {}", choose(shard))
+        }
+        Wait::Contested(..) => format!("Choose a copy with {}; the others are kept", choose(shard)),
+        Wait::Unfit(_, node) | Wait::Initializing(_, node) => format!(
+            "Bring {node} back into service. To do without its copy, use {} with another node",
+            choose(shard)
+        ),
+    };
+    Some(finding.remedy(&format!("{advice}. To see the shard"), &format!("shards explain {shard}")))
+}
+
+/// Returns the notice for the copies from which no shard is going to start.
+pub(super) fn unused(state: &Metadata) -> Option<Finding> {
+    let is_unused = |shard, node| {
+        state.shard(shard).is_none_or(|row| row.role_of(node).is_none() && !state.has_claim(row, node))
+    };
+    let all = state.all_brought().map(|(shard, copy)| (shard, &copy.node));
+    let unused: Vec<(ShardId, &NodeId)> = all.filter(|(shard, node)| is_unused(*shard, *node)).collect();
+    let (shard, node) = *unused.first()?;
+    let describe = |(shard, node): &(ShardId, &NodeId)| {
+        format!(
+            "shard {shard} on {node}{}",
+            if state.shard(*shard).is_some() { "" } else { " (no such shard)" }
+        )
+    };
+    let detail = format!(
+        "data nodes brought copies along that are kept, but not used: {}",
+        some(unused.iter().map(describe))
+    );
+    let nodes: BTreeSet<&NodeId> = unused.iter().map(|(_, node)| *node).collect();
+    let finding = Finding::new(Healthy, "copies_brought_along", detail).about(nodes);
+    let discard = format!("To discard a copy, {}", discard(state, shard, node));
+    if state.shard(shard).is_none() {
+        let advice = format!(
+            "Check that these nodes belong to this cluster, and its `--num-shards`. {discard}. To see the shards"
+        );
+        return Some(finding.remedy(&advice, "shards list"));
+    }
+    let first = if state.adopts_shards() { "stop the shard's servers, and run" } else { "run" };
+    let advice = format!(
+        "{discard}. To serve it in place of the shard's current rows, {first} {}. To compare the copies",
+        choose(shard)
+    );
+    Some(finding.remedy(&advice, &format!("shards show {shard}")))
+}

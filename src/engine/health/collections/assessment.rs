@@ -1,0 +1,253 @@
+//! Assesses the health of one collection.
+//!
+//! The cluster's findings name only their first few shards, and mix collections. So a collection's findings are derived from
+//! its own shards. They use the same codes.
+//!
+//! Invariants:
+//! - A finding quotes nothing that a data node has reported about another collection.
+//! - A collection that takes no requests is `unavailable`, even if that is only a notice for the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
+use ruvector_cluster_protocol::wire::{CollectionHealth, CollectionState, ShardCounts, ShardStatus};
+
+use super::{argument, label};
+use crate::engine::coordinator::collections::CollectionReports;
+use crate::engine::coordinator::storage_reports::StorageReports;
+use crate::engine::health::{Remedy, damage, data_nodes, remedy, unheard};
+use crate::engine::leader_view::{Cause, Condition, LeaderView, Purpose};
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Metadata, ShardRow};
+use crate::engine::text::{counted, some};
+
+/// The findings of a cluster with a leader that concern every collection.
+const CLUSTER_WIDE: [&str; 2] = ["control_quorum_stalled", "nodes_ahead"];
+
+/// The worst problem of a shard. Worse values sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    Unavailable,
+    Unassigned,
+    EpochBehind,
+    NotServed,
+    BelowMinInSync,
+    CopyFailing,
+    Degraded,
+    Unheard,
+    SlowDisk,
+}
+
+impl Problem {
+    /// Returns the status, the code, and a phrase that follows "2 shards of docs".
+    fn describe(self) -> (HealthStatus, &'static str, &'static str) {
+        match self {
+            Self::Unavailable => (Unavailable, "shards_unavailable", "with no in-sync copy on a live node"),
+            Self::Unassigned => (Unavailable, "shards_unassigned", "with no initialized primary yet"),
+            Self::EpochBehind => {
+                (Unavailable, "epochs_behind", "whose primary has an epoch from another restore")
+            }
+            Self::NotServed => {
+                (Unavailable, "shards_not_served", "whose primary can't serve, and is not replaced")
+            }
+            Self::BelowMinInSync => {
+                (Unavailable, "below_min_in_sync", "with too few in-sync copies to accept writes")
+            }
+            Self::CopyFailing => (Degraded, "copies_failing", "with a failing copy"),
+            Self::Degraded => {
+                (Degraded, "shards_degraded", "with fewer working copies than the replication factor")
+            }
+            Self::Unheard => {
+                (Degraded, unheard::DATA_NODES, "with a copy on a node that has sent no recent heartbeat")
+            }
+            Self::SlowDisk => (Degraded, "disks_slow", "with a copy on a very slow disk"),
+        }
+    }
+}
+
+/// The nodes that can't create or serve one collection's copies, each with the cause.
+type Errors<'a> = BTreeMap<&'a NodeId, &'a str>;
+
+/// Holds the inputs that all collections share.
+pub(crate) struct Assessor<'a> {
+    state: &'a Metadata,
+    view: &'a LeaderView,
+    storage: StorageReports,
+    reports: CollectionReports,
+    stopped: BTreeSet<NodeId>,
+}
+
+impl<'a> Assessor<'a> {
+    /// With an empty `view`, only the replicated state counts.
+    pub(crate) fn new(state: &'a Metadata, view: &'a LeaderView) -> Self {
+        Self {
+            state,
+            view,
+            storage: StorageReports::new(state, view),
+            reports: CollectionReports::new(state, view),
+            stopped: data_nodes::stopped(state, view).into_iter().collect(),
+        }
+    }
+
+    /// Visits each shard of the collection.
+    pub(crate) fn assess(&self, row: &CollectionRow) -> CollectionHealth {
+        let errors: Errors<'_> = self.reports.errors(self.state, row.id).collect();
+        let mut reasons = Vec::from_iter(self.not_serving(row, &errors));
+        if reasons.is_empty() {
+            reasons.extend(self.of_shards(row));
+            reasons.extend(damage::in_collection(self.state, &self.storage, row.id));
+        }
+        let shards = if is_unused(self.state, row) {
+            ShardCounts::default()
+        } else {
+            self.state.shard_counts_in(row.id)
+        };
+        let mut health = CollectionHealth::new(reasons, shards);
+        remedy::bound(&mut health.reasons);
+        health
+    }
+
+    /// Reports why the collection takes no requests at all.
+    fn not_serving(&self, row: &CollectionRow, errors: &Errors<'_>) -> Option<Finding> {
+        let finding =
+            |code: &str, what: &str| Finding::new(Unavailable, code, format!("{} {what}", label(row)));
+        if row.is_dropped {
+            let show = format!("collections show {}", argument(row));
+            Some(
+                finding("collection_dropped", "serves no requests").remedy("To see when it is purged", &show),
+            )
+        } else if self.state.is_suspended() {
+            let finding = finding("suspended", "serves no requests until the restored cluster is resumed");
+            Some(finding.remedy("To see what the resume waits for", "cluster resume --dry-run"))
+        } else if is_unused(self.state, row) {
+            let finding = finding(
+                "shards_unassigned",
+                "has no shards, because the data nodes hold only named collections",
+            );
+            Some(finding.remedy("To see those", "collections list"))
+        } else if row.state() == CollectionState::Creating {
+            let cause = errors.first_key_value().map(|(node, cause)| format!(" ({node}: {cause})"));
+            let what =
+                format!("is being created, and is not ready for requests{}", cause.unwrap_or_default());
+            let finding = finding("collections_creating", &what).about(errors.keys().copied());
+            Some(finding.remedy("That usually takes seconds. If not, see the cluster's notices", "health"))
+        } else {
+            None
+        }
+    }
+
+    fn of_shards(&self, row: &CollectionRow) -> Vec<Finding> {
+        let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
+        for shard in self.state.shards_in(row.id) {
+            if let Some(problem) = self.problem(row, shard) {
+                by_problem.entry(problem).or_default().push(shard);
+            }
+        }
+        by_problem.iter().filter_map(|(problem, shards)| self.finding(row, *problem, shards)).collect()
+    }
+
+    fn problem(&self, row: &CollectionRow, shard: &ShardRow) -> Option<Problem> {
+        let status = self.state.shard_status(shard);
+        let Some(primary) = shard.primary.as_ref().filter(|_| status != ShardStatus::Unassigned) else {
+            return Some(Problem::Unassigned);
+        };
+        let conditions = self.view.conditions(self.state);
+        let works = |node: &NodeId| !self.stopped.contains(node) && self.refusal(node, shard.id).is_none();
+        let is_served = works(primary) || conditions.candidates(shard).any(works);
+        let is_epoch_behind = self.state.restored().is_some()
+            && self.view.held(primary, shard.id).is_some_and(|held| held.epoch > shard.epoch);
+        let live = shard.in_sync.iter().filter(|node| self.state.is_alive(node)).count();
+        let is_failing = |node: &NodeId| {
+            !self.stopped.contains(node)
+                && self.refusal(node, shard.id).is_some_and(|fault| {
+                    matches!(fault.cause, Cause::Stalled | Cause::Unusable | Cause::Storage | Cause::Index)
+                })
+        };
+        if status == ShardStatus::Unavailable {
+            Some(Problem::Unavailable)
+        } else if is_epoch_behind {
+            Some(Problem::EpochBehind)
+        } else if !is_served {
+            Some(Problem::NotServed)
+        } else if live < row.settings.min_in_sync as usize {
+            Some(Problem::BelowMinInSync)
+        } else if shard.in_sync.iter().chain(&shard.replicas).any(is_failing) {
+            Some(Problem::CopyFailing)
+        } else if status == ShardStatus::Degraded || !shard.in_sync.iter().all(works) {
+            Some(Problem::Degraded)
+        } else if shard.in_sync.iter().any(|node| self.view.liveness.is_unheard(node)) {
+            Some(Problem::Unheard)
+        } else {
+            shard.in_sync.iter().any(|node| conditions.is(node, Cause::SlowDisk)).then_some(Problem::SlowDisk)
+        }
+    }
+
+    fn refusal(&self, node: &NodeId, shard: ShardId) -> Option<Condition<'a>> {
+        self.view.conditions(self.state).refusal(node, shard, Purpose::Serve)
+    }
+
+    /// Names the shards, and the first obstacle on each of their nodes.
+    fn finding(&self, row: &CollectionRow, problem: Problem, shards: &[&ShardRow]) -> Option<Finding> {
+        let mut obstacles = BTreeMap::new();
+        for shard in shards {
+            for node in shard.copies() {
+                let refusal = self.refusal(node, shard.id);
+                if refusal.is_some() || self.stopped.contains(node) {
+                    obstacles.entry(node).or_insert(refusal);
+                }
+            }
+        }
+        let (status, code, what) = problem.describe();
+        let ids = some(shards.iter().map(|shard| shard.id));
+        let mut detail = format!("{} of {} {what} ({ids})", counted(shards.len(), "shard"), row.name);
+        if !obstacles.is_empty() {
+            let causes = obstacles.iter().map(|(node, obstacle)| self.describe(node, *obstacle));
+            detail += &format!(": {}", some(causes));
+        }
+        let advice =
+            "The cluster's health has the remedies for data nodes. To see the copies of the first shard";
+        let finding = Finding::new(status, code, detail).about(obstacles.into_keys());
+        Some(finding.remedy(advice, &format!("shards explain {}", shards.first()?.id)))
+    }
+
+    fn describe(&self, node: &NodeId, refusal: Option<Condition<'_>>) -> String {
+        let start = self.state.node(node).and_then(|row| self.state.starting(row, self.state.log_time_ms()));
+        match refusal.filter(|_| !self.stopped.contains(node)) {
+            Some(refusal) if refusal.cause != Cause::Down || start.is_none() => {
+                format!("{node} {}", refusal.sentence())
+            }
+            _ if start.is_some() => format!("{node} is starting"),
+            _ => format!("{node} was stopped"),
+        }
+    }
+}
+
+fn is_unused(state: &Metadata, row: &CollectionRow) -> bool {
+    row.id.is_default() && state.is_default_unused()
+}
+
+/// Whether the collection is meant to take requests. Lists show no health for the others.
+pub(crate) fn has_health(state: &Metadata, row: &CollectionRow) -> bool {
+    !row.is_dropped && !is_unused(state, row)
+}
+
+/// Narrows the cluster's report to one collection. `from_leader` is the leader's assessment of it.
+///
+/// Without that assessment, as under an older leader, any problem of the cluster may be the collection's. So all of them count.
+pub(crate) fn narrow(
+    state: &Metadata,
+    row: &CollectionRow,
+    mut report: HealthReport,
+    from_leader: Option<CollectionHealth>,
+) -> HealthReport {
+    let is_known = from_leader.is_some() || !has_health(state, row);
+    let own = from_leader.unwrap_or_else(|| Assessor::new(state, &LeaderView::default()).assess(row));
+    let mut of_cluster = std::mem::take(&mut report.reasons);
+    of_cluster.retain(|one| CLUSTER_WIDE.contains(&one.code.as_str()) || (!is_known && one.status > Healthy));
+    (report.status, report.shards, report.collection) = (Healthy, own.shards, is_known.then_some(row.id));
+    report.extend(of_cluster);
+    report.extend(own.reasons);
+    report
+}

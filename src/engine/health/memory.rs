@@ -1,0 +1,47 @@
+//! Reports the data nodes that lack the memory for new copies or for splits. Both findings are notices.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
+use ruvector_cluster_protocol::wire::Intent;
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use super::Remedy;
+use super::collections::naming;
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::{Metadata, ShardRow};
+use crate::engine::placement::Room;
+use crate::engine::text::{share, some};
+
+pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+    let in_use = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
+    let is_over = |node: &&NodeId| view.memory_use(state, node).is_some_and(|memory| memory.is_over());
+    let nodes: Vec<&NodeId> = in_use.map(|row| &row.id).filter(is_over).collect();
+    nodes.first()?;
+    let room = Room::of(state, view, state.policy());
+    let detail = format!(
+        "data nodes that receive no new copies, because they are over the memory watermark of {}: {}",
+        share(state.memory_watermark().0),
+        some(nodes.iter().map(|node| format!("{node} ({})", room.describe_memory(node))))
+    );
+    // A drain is no remedy: it would move the shortage to the other nodes.
+    let advice = "Give them more memory, or add data nodes. If the available memory suffices, raise the \
+                  setting memory_watermark. To see what the nodes hold";
+    Some(Finding::new(Healthy, "memory_watermark", detail).about(nodes).remedy(advice, "nodes list"))
+}
+
+/// `waiting` are the shards that should split.
+pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow]) -> Option<Finding> {
+    let (shards, nodes): (Vec<ShardId>, BTreeSet<&NodeId>) =
+        waiting.iter().filter_map(|row| Some((row.id, view.node_without_memory(state, row)?))).unzip();
+    let explain = format!("shards explain {}", shards.first()?);
+    let detail = format!(
+        "large or hot shards whose halves don't fit below memory_watermark on {}: {}{}",
+        some(&nodes),
+        some(&shards),
+        naming(state, shards.iter().copied())
+    );
+    let advice = "Give these nodes more memory, or add data nodes. For details";
+    Some(Finding::new(Healthy, "splits_lack_memory", detail).about(nodes).remedy(advice, &explain))
+}

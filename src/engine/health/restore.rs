@@ -1,0 +1,142 @@
+//! Describes the problems that `GET /v1/health` lists after a restore from a backup. The descriptions say which data nodes have
+//! not returned, which data nodes the cluster rejects, and what the operator should do next.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use super::Remedy;
+use super::collections::is_active;
+use super::returns::Returns;
+use super::state::{BACK, MISSING};
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::Metadata;
+use crate::engine::text::{quoted, some};
+
+/// The codes of [`refused`] and [`other_restore`]. The resume waits for the nodes of both findings.
+const REFUSALS: [&str; 2] = ["data_nodes_refused", "other_restore"];
+
+/// Returns the leader's findings about a restore. `refusals` are the findings about the data nodes that the leader rejects.
+pub(crate) fn findings(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    returns: &Returns,
+    refusals: &[Finding],
+) -> Vec<Finding> {
+    if !state.is_suspended() {
+        return Vec::from_iter(stale_epochs(state, leader_view));
+    }
+    let mut missing = returns.unregistered(state, refused_nodes(refusals));
+    let away = state.nodes().filter(|row| {
+        !returns.has_returned(state, leader_view, row) || returns.awaits_roster(state, &row.id)
+    });
+    missing.extend(away.map(|row| row.id.clone()));
+    let wrong_disks = wrong_disks(state, leader_view);
+    missing.extend(wrong_disks.iter().flat_map(|finding| finding.nodes.iter().cloned()));
+    wrong_disks.into_iter().chain([progress(state, &Vec::from_iter(missing))]).collect()
+}
+
+/// Selects the findings that say why a control node rejects data nodes, without duplicates.
+pub(crate) fn refusals(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
+    let mut refusals = Vec::new();
+    for finding in findings {
+        let is_refusal = REFUSALS.contains(&&*finding.code) || finding.code == "foreign_data_nodes";
+        if is_refusal && !refusals.contains(&finding) {
+            refusals.push(finding);
+        }
+    }
+    refusals
+}
+
+/// Returns the rejected nodes that the resume waits for.
+pub(crate) fn refused_nodes(findings: &[Finding]) -> BTreeSet<NodeId> {
+    let refusals = findings.iter().filter(|finding| REFUSALS.contains(&&*finding.code));
+    refusals.flat_map(|finding| finding.nodes.iter().cloned()).collect()
+}
+
+/// Reports the nodes that are back with an empty disk, or with one that is older than the backup.
+pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    let complete = leader_view.nodes.iter().filter(|(_, last)| state.is_suspended() && last.complete);
+    let wrong = complete.filter(|(node, last)| state.has_wrong_disk(node, &last.held));
+    let nodes: Vec<&NodeId> = wrong.map(|(node, _)| node).collect();
+    nodes.first()?;
+    let detail = format!(
+        "data nodes have returned with an empty disk, or with a disk that is older than the backup: {}",
+        some(&nodes)
+    );
+    let advice = "Restart them with their up-to-date disks, which may have the latest writes. Then";
+    Some(
+        Finding::new(Unavailable, "wrong_disks", detail)
+            .about(nodes)
+            .remedy(advice, "cluster resume --dry-run"),
+    )
+}
+
+/// Returns the leader's finding for a suspended cluster.
+fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
+    if missing.is_empty() {
+        let detail = "all known data nodes have reported their copies".to_owned();
+        return Finding::new(Unavailable, BACK, detail).remedy("Resume service", "cluster resume");
+    }
+    let mut detail =
+        format!("data nodes that have not reported their copies since the restore: {}", some(missing));
+    let joined: Vec<&NodeId> = missing.iter().filter(|node| state.node(node).is_none()).collect();
+    if !joined.is_empty() {
+        detail += &format!("; joined after the backup: {}", some(joined));
+    }
+    let advice = "Start them, with the address of a control node in --coordinators. They may have the latest writes. Then";
+    Finding::new(Unavailable, MISSING, detail).about(missing).remedy(advice, "cluster resume --dry-run")
+}
+
+/// Reports data nodes that have a certificate of the cluster's CA, but whose keys are not in the backup.
+pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
+    nodes.first()?;
+    let detail = format!(
+        "the keys of these data nodes were signed after the backup, so the nodes are rejected: {}",
+        some(nodes)
+    );
+    let finding = Finding::new(Unavailable, REFUSALS[0], detail).about(nodes);
+    Some(match nodes.iter().find(|node| state.security().key_of(node).is_some()) {
+        Some(node) => finding.remedy(
+            &format!("The backup has an older key of {node}. Clear that key"),
+            &format!("nodes rekey{} {node}", if node.as_str().starts_with('-') { " --" } else { "" }),
+        ),
+        None => finding.remedy(
+            "Replace the file that these nodes were given as --access with the output of this command. They reload the file \
+             without a restart",
+            &format!("tokens create rejoin-{} --role join --expires 24h", state.revision()),
+        ),
+    })
+}
+
+/// Reports data nodes that belong to another, apparently later, restore of this cluster.
+pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
+    let detail = format!(
+        "data nodes belong to another restore of this cluster: {}. That restore has the cluster id {cluster_id}, and a later \
+         timestamp than this restore",
+        some(nodes)
+    );
+    let advice = "If that restore is in use, stop this one. If its control nodes are permanently lost, adopt its data nodes";
+    Finding::new(Unavailable, REFUSALS[1], detail)
+        .about(nodes)
+        .remedy(advice, &format!("cluster adopt {}", quoted(cluster_id)))
+}
+
+/// Reports primaries that have written under a higher epoch than their shard's. They ignore their assignment.
+fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    state.restored().filter(|restored| !restored.suspended)?;
+    let stuck = state.shards().filter(|row| is_active(state, row.id)).filter(|row| {
+        let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
+        held.is_some_and(|held| held.epoch > row.epoch)
+    });
+    let shards: Vec<_> = stuck.map(|row| row.id).collect();
+    shards.first()?;
+    let detail = format!(
+        "shards are not serving, because their primaries have epochs from another restore: {}",
+        some(&shards)
+    );
+    let advice = "Save a backup and restore it. The restored cluster then starts with higher epochs";
+    Some(Finding::new(Unavailable, "epochs_behind", detail).remedy(advice, "snapshot restore --help"))
+}

@@ -1,0 +1,61 @@
+//! Finds placement rules that do less than they seem to. They are valid, since a rule may precede the nodes that it is meant for.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::wire::Intent;
+
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Metadata, NodeRow};
+use crate::engine::text::{counted, some};
+
+/// Returns a sentence for each problem of the collection's rules.
+pub(crate) fn rule_warnings(state: &Metadata, row: &CollectionRow) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if row.placement.is_empty() || row.is_dropped {
+        return warnings;
+    }
+    for (kind, rules) in [("require", &row.placement.require), ("exclude", &row.placement.exclude)] {
+        for (label, values) in rules {
+            warnings.extend(unmatched(state, kind, label, values));
+            warnings.extend(hidden_locations(state, kind, label, values));
+        }
+    }
+    warnings.extend(too_few_nodes(state, row));
+    warnings
+}
+
+fn unmatched(state: &Metadata, kind: &str, label: &str, values: &BTreeSet<String>) -> Option<String> {
+    let present: BTreeSet<&String> =
+        state.nodes().filter_map(|node| state.value_for_rules(node, label)).collect();
+    let absent: Vec<&str> =
+        values.iter().filter(|value| !present.contains(value)).map(String::as_str).collect();
+    (!absent.is_empty()).then(|| format!("`{kind} {label}={}` matches no data node", absent.join(",")))
+}
+
+/// Names the nodes whose zone or rack would match, if they had no label of that name.
+fn hidden_locations(state: &Metadata, kind: &str, label: &str, values: &BTreeSet<String>) -> Option<String> {
+    let is_hidden = |node: &&NodeRow| {
+        node.location(label).is_some_and(|location| values.contains(location))
+            && node.labels.get(label).is_some_and(|value| !values.contains(value))
+    };
+    let nodes: Vec<_> = state.nodes().filter(is_hidden).map(|node| &node.id).collect();
+    (!nodes.is_empty()).then(|| {
+        format!("`{kind} {label}` does not match {}, since a label named {label} takes precedence over the {label}", some(&nodes))
+    })
+}
+
+fn too_few_nodes(state: &Metadata, row: &CollectionRow) -> Option<String> {
+    let stays = |node: &&NodeRow| {
+        node.capacity.0 > 0 && matches!(node.intent, Intent::Schedulable | Intent::Maintenance)
+    };
+    let exclusions = || state.nodes().filter(stays).map(|node| state.exclusion(row.id, node));
+    let factor = row.settings.replication_factor as usize;
+    let eligible = exclusions().filter(Option::is_none).take(factor).count();
+    (eligible < factor && exclusions().flatten().any(|exclusion| exclusion.is_by_rule())).then(|| {
+        format!(
+            "the rules leave {} for a replication factor of {factor}, so any copy on another node stays there until it can be \
+             replaced",
+            counted(eligible, "data node")
+        )
+    })
+}

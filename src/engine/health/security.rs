@@ -1,0 +1,134 @@
+//! Finds the security problems of single nodes, such as a certificate that expires soon. [`certificates`] compares nodes.
+
+use std::cmp::Reverse;
+use std::ops::RangeInclusive;
+
+use chrono::SecondsFormat;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::security::{NodeSecurityStatus, SecurityReport, Stage};
+
+use super::{Remedy, certificates};
+use crate::engine::metadata::view;
+
+/// Health reports certificates that expire within this time.
+const EXPIRES_SOON_MS: u64 = 14 * 86_400_000;
+/// The maximum number of findings about data nodes.
+const MAX_LISTED: usize = 8;
+
+/// A control node's CA, and whether the node enforces security.
+pub(crate) struct ControlSecurity {
+    pub(crate) stage: Stage,
+    pub(crate) ca_valid_from_ms: u64,
+    pub(crate) is_enforced: bool,
+}
+
+/// Returns the findings of the control node `name` about itself.
+pub(crate) fn of_control_node(
+    name: &str,
+    report: &SecurityReport,
+    setup: &ControlSecurity,
+    now_ms: u64,
+) -> Vec<Finding> {
+    let mut reasons = reasons(&format!("control node {name}"), report, now_ms);
+    if !setup.stage.finished {
+        let detail = format!("control node {name} still trusts the old CA");
+        reasons.push(notice("rotation_unfinished", detail).remedy(
+            "Once all access files are refreshed, run this in the directory where you ran `security init`, and \
+             copy `control` to each control node",
+            "security rotate --finish --security-dir control",
+        ));
+    }
+    if now_ms < setup.ca_valid_from_ms {
+        let detail = format!(
+            "the CA of control node {name} is not valid before {}, which is in the future by that node's clock; Python and curl \
+             will reject the CA",
+            view::time(setup.ca_valid_from_ms).to_rfc3339_opts(SecondsFormat::Secs, true)
+        );
+        reasons.push(notice("ca_not_yet_valid", detail).remedy(
+            "If that clock is right, the CA was created with a wrong clock. Create a new CA in the directory where you ran `security init`",
+            "security rotate --security-dir control",
+        ));
+    }
+    if !setup.is_enforced {
+        let detail = "security is not enforced: unauthorized requests are still served".to_owned();
+        reasons.push(
+            notice("security_not_enforced", detail)
+                .remedy("Once all callers have their access files", "security enforce"),
+        );
+    }
+    reasons
+}
+
+/// Returns the worst findings about data nodes. `validity_ms` is that of the certificate of the `leader`.
+pub(crate) fn of_data_nodes<'a>(
+    reports: impl Iterator<Item = (&'a NodeId, SecurityReport)>,
+    leader: &str,
+    validity_ms: Option<RangeInclusive<u64>>,
+    now_ms: u64,
+) -> Vec<Finding> {
+    let mut all = Vec::new();
+    for (id, report) in reports {
+        if let Some((clock_ms, validity_ms)) = report.clock_ms.zip(validity_ms.clone()) {
+            all.extend(certificates::data_node_clock((id, clock_ms), (leader, now_ms), validity_ms));
+        }
+        all.extend(reasons(&format!("data node {id}"), &report, now_ms));
+    }
+    all.sort_by_key(|finding| Reverse(finding.status));
+    all.truncate(MAX_LISTED);
+    all
+}
+
+/// Returns the lines of `security status` about one node.
+pub(crate) fn status_findings(node: &NodeSecurityStatus) -> Vec<String> {
+    let name = format!("{} node {}", node.kind, node.id);
+    let refused = node.report.iter().flat_map(|report| &report.refused).map(|refused| {
+        format!(
+            "{}, at {name}, {} s ago, {}: {}",
+            refused.who,
+            refused.ago_ms / 1_000,
+            refused.request,
+            refused.why
+        )
+    });
+    node.missing.iter().map(|why| format!("{name} {why}")).chain(refused).collect()
+}
+
+fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<Finding> {
+    let soon_ms = i64::try_from(now_ms + EXPIRES_SOON_MS).unwrap_or(i64::MAX);
+    let expiring =
+        report.certificates.iter().filter(|end| end.expires_at.timestamp_millis() < soon_ms).map(|end| {
+            let (what, advice, arguments) = match end.kind.as_str() {
+                "ca" => (
+                    "the CA",
+                    "Create a new CA in the directory where you ran `security init`",
+                    "security rotate --security-dir control",
+                ),
+                "own" => (
+                    "your own certificate",
+                    "Replace the files of --tls-cert and --tls-key. Then check",
+                    "security status",
+                ),
+                _ => (
+                    "the certificate",
+                    "Check the node's clock; its log says why the renewal fails. Then check",
+                    "security status",
+                ),
+            };
+            notice(
+                "certificate_ends",
+                format!("{what} of {node} is valid only until {}", end.expires_at.to_rfc3339()),
+            )
+            .remedy(advice, arguments)
+        });
+    let fault = report.fault.iter().map(|fault| {
+        notice("security_files", format!("{node}: {fault}"))
+            .remedy("Fix the files. Then check", "security status")
+    });
+    expiring.chain(fault).collect()
+}
+
+fn notice(code: &str, detail: String) -> Finding {
+    Finding::new(HealthStatus::Healthy, code, detail)
+}

@@ -1,0 +1,192 @@
+//! Finds the health problems that any control node can derive from the replicated state, such as down nodes and unavailable
+//! shards.
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
+use ruvector_cluster_protocol::wire::{Intent, Member};
+
+use super::control_links::ControlLinks;
+use super::remedy::Blockers;
+use super::starts::Starts;
+use super::targets::Targets;
+use super::{Remedy, collections, control_nodes, min_in_sync, shards};
+use crate::engine::leader_view::HeardOf;
+use crate::engine::metadata::{ChangedPlace, Metadata, NodeRow, view};
+use crate::engine::text::{MAX_NAMED, quoted, some};
+
+/// The leader of a suspended cluster has a finding with one of these codes.
+pub(crate) const MISSING: &str = "data_nodes_missing";
+pub(crate) const BACK: &str = "data_nodes_back";
+
+/// Assesses health from the state, the control nodes' last contacts and local gossip. `findings` and `targets` come from
+/// the leader. Causes are listed before the shards that they affect. `now_ms` is log time.
+pub(crate) fn assess(
+    state: &Metadata,
+    leader: Option<NodeId>,
+    members: &[Member],
+    links: &ControlLinks,
+    heard_of: &HeardOf,
+    (findings, targets): (Vec<Finding>, Targets),
+    now_ms: u64,
+) -> HealthReport {
+    // A suspended cluster's verdicts date from its backup.
+    let mut down: Vec<&NodeRow> =
+        state.nodes().filter(|row| row.is_down() && !state.is_suspended()).collect();
+    let gone = control_nodes::out_of_contact(leader.as_ref(), members);
+    let mut health = HealthReport::default();
+    health.total_nodes = state.num_nodes() as u64;
+    health.healthy_nodes = health.total_nodes.saturating_sub(down.len() as u64);
+    if state.is_suspended() {
+        health.healthy_nodes = count_returned(state, &findings);
+    }
+    health.shards = state.shard_counts();
+    health.failures_tolerated = control_nodes::failures_tolerated(members, &gone);
+    health.leader = leader;
+    health.extend(not_serving(state));
+    let blockers = &Blockers::new(state, &targets, &findings);
+    let starts = Starts::take_from(&mut down, state, now_ms);
+    health.extend(nodes_down(state, &down, blockers));
+    health.extend(starts.findings(state, blockers));
+    health.extend(alive_by_gossip(&down, heard_of, blockers));
+    health.extend(findings);
+    let of_shards = min_in_sync::below(state).into_iter().chain(shards::findings(state, &targets, blockers));
+    health.extend(of_shards.map(|finding| starts.qualify(finding)));
+    health.extend(collections::findings::from_state(state));
+    health.extend(control_nodes::gone(&gone, links));
+    health.extend(links.slow());
+    health.extend(paused(state));
+    health.extend(maintenance_queued(state));
+    health.extend(super::drains::unexpected(state));
+    health.extend(super::brought::unused(state));
+    health.extend(without_quorum_unset(state));
+    health
+        .extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
+    health
+}
+
+/// Returns how many data nodes of a suspended cluster have returned, according to the leader's findings. Returns 0 without those
+/// findings.
+fn count_returned(state: &Metadata, findings: &[Finding]) -> u64 {
+    let progress = findings.iter().find(|finding| finding.code == MISSING || finding.code == BACK);
+    let Some(progress) = progress else { return 0 };
+    let missing = progress.nodes.iter().filter(|node| state.node(node).is_some()).count();
+    state.num_nodes().saturating_sub(missing) as u64
+}
+
+fn not_serving(state: &Metadata) -> Option<Finding> {
+    if state.founded().is_none() {
+        return Some(control_nodes::bootstrapping(
+            "not_founded",
+            "the cluster is not bootstrapped yet".to_owned(),
+        ));
+    }
+    let detail = format!(
+        "the cluster was restored from a backup of revision {}: nothing is served until all known data nodes ({}) have returned \
+         and you resume the cluster",
+        state.restored().filter(|restored| restored.suspended)?.backup_revision,
+        state.num_nodes()
+    );
+    let advice = "Check which nodes are missing. When all have returned, run this without --dry-run";
+    Some(Finding::new(Unavailable, "suspended", detail).remedy(advice, "cluster resume --dry-run"))
+}
+
+fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> Option<Finding> {
+    down.first()?;
+    // The lists are bounded, so the nodes that matter come first.
+    let mut down = down.to_vec();
+    down.sort_by_key(|row| (state.copies_of(&row.id) == 0, row.intent == Intent::Drained));
+    let names = some(down.iter().map(|row| &row.id));
+    let are_drained = down.iter().all(|row| row.intent == Intent::Drained);
+    let status = if are_drained { Healthy } else { Degraded };
+    let finding = Finding::new(status, "nodes_down", format!("data nodes down: {names}"));
+    let finding = finding.about(down.iter().map(|row| &row.id));
+    let addresses = some(down.iter().map(|row| format!("{} at {}", row.id, row.addr)));
+    let start = match state.attached_storage() {
+        Some(_) => format!(
+            "Check that the servers {addresses} run and poll their sidecars, and that those reach the control nodes"
+        ),
+        None => format!("Check the network of {addresses}, or start or resume them if they have stopped"),
+    };
+    let remove = |finding: Finding, advice: &str| match down.len() {
+        ..=MAX_NAMED => finding.remedy_for_nodes(advice, "nodes remove"),
+        _ => finding.remedy(advice, "nodes remove --dead"),
+    };
+    let is_expected_back = down.iter().any(|row| row.intent == Intent::Maintenance);
+    Some(if are_drained {
+        remove(finding, "They are drained. Unless they will come back")
+    } else if !is_expected_back && down.iter().all(|row| state.copies_of(&row.id) == 0) {
+        remove(finding, &format!("{start}. They hold no copies; if they are permanently lost"))
+    } else if is_expected_back || state.shard_counts().unavailable > 0 {
+        finding.remedy(&format!("{start}. Then"), "health --wait healthy")
+    } else {
+        finding.drain(&start, blockers)
+    })
+}
+
+fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_>) -> Option<Finding> {
+    let alive: Vec<&NodeId> = down
+        .iter()
+        .filter(|row| row.intent != Intent::Drained && heard_of.has(row))
+        .map(|row| &row.id)
+        .collect();
+    alive.first()?;
+    let detail = format!(
+        "the leader gets no heartbeats from data nodes that are alive according to gossip: {}; their copies are not rebuilt \
+         meanwhile",
+        some(&alive)
+    );
+    let advice =
+        "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
+    Some(Finding::new(Degraded, "heard_by_others", detail).about(alive).drain(advice, blockers))
+}
+
+fn maintenance_queued(state: &Metadata) -> Option<Finding> {
+    let mut queue = state.maintenance_queue();
+    queue.retain(|node| state.is_standby(node));
+    let command = format!("nodes show {}", queue.first()?);
+    let detail = format!("data nodes that wait for their turn in maintenance: {}", some(&queue));
+    let advice = "Don't stop them yet. To see what the first one waits for";
+    Some(Finding::new(Healthy, "maintenance_queued", detail).about(queue).remedy(advice, &command))
+}
+
+fn paused(state: &Metadata) -> Option<Finding> {
+    state.paused().then(|| {
+        let event = state.events(Revision(0), usize::MAX).filter(|row| row.kind == "paused").last();
+        let by = event
+            .map(|row| format!(" at {} by {}", view::event_in(state, row).at.format("%FT%TZ"), row.actor));
+        let detail = format!(
+            "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
+            by.unwrap_or_default()
+        );
+        Finding::new(Healthy, "rebalancing_paused", detail)
+            .remedy("Unless the pause is still needed", "rebalance resume")
+    })
+}
+
+/// Tells the operator of an upgraded cluster about `without_quorum`, once the setting would affect a data node.
+fn without_quorum_unset(state: &Metadata) -> Option<Finding> {
+    if state.is_without_quorum_set() || !state.nodes().any(|row| state.is_fenced_by_copies(&row.id)) {
+        return None;
+    }
+    let detail = "data nodes stop serving when the control cluster loses its quorum, because nobody has set `without_quorum`";
+    let advice = "With `serve` they keep serving, but you must stop cut-off nodes yourself before you accept a loss of data, and \
+                  such nodes don't learn of revoked tokens. Setting `stop` also ends this notice. To keep serving";
+    let finding = Finding::new(Healthy, "without_quorum_unset", detail.to_owned());
+    Some(finding.remedy(advice, "settings set without_quorum=serve"))
+}
+
+fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {
+    let finding = Finding::new(Healthy, "place_changed", change.detail()).about([change.node]);
+    let back = |field| Some(format!(" --{field}={}", quoted(change.event.change(field)?.0)));
+    let back: String = ["zone", "rack"].into_iter().filter_map(back).collect();
+    if !change.is_unconfirmed {
+        return match state.paused() {
+            true => finding.remedy("No copy moves while rebalancing is paused", "rebalance resume"),
+            false => finding.remedy("The copies move automatically", "migrations list --active"),
+        };
+    }
+    let advice = "If that is intended, confirm the new location with `nodes set`. Otherwise correct the node's \
+                  options and restore its location";
+    finding.remedy_for_nodes(advice, &format!("nodes set{back}"))
+}

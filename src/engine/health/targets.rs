@@ -1,0 +1,54 @@
+//! Counts, for each collection, the data nodes that can receive a new copy of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::wire::Intent;
+
+use crate::engine::leader_view::{LeaderView, Purpose, Scope};
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Metadata, NodeRow};
+use crate::engine::placement::Room;
+
+/// The number of data nodes that can receive copies.
+#[derive(Debug, Default)]
+pub(crate) struct Targets {
+    pub(super) of_default: usize,
+    pub(super) of_named: BTreeMap<CollectionId, usize>,
+}
+
+impl Targets {
+    pub(super) fn count(state: &Metadata, leader_view: &LeaderView) -> Self {
+        let (room, conditions) =
+            (Room::of(state, leader_view, state.policy()), leader_view.conditions(state));
+        let open = state.nodes().filter(|row| row.intent == Intent::Schedulable && row.capacity.0 > 0);
+        let fit = open.filter(|row| conditions.allows(&row.id, Scope::Node, Purpose::Receive));
+        let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
+        // A failing copy keeps its node only from the copies of the same collection.
+        let failing: BTreeSet<_> =
+            conditions.failing_copies().map(|(node, shard, _)| (node, state.collection_of(shard))).collect();
+        let count = |id| {
+            nodes
+                .iter()
+                .filter(|node| state.exclusion(id, node).is_none() && !failing.contains(&(&node.id, id)))
+                .count()
+        };
+        Self {
+            of_default: count(CollectionId::DEFAULT),
+            of_named: state.named_collections().map(|row| (row.id, count(row.id))).collect(),
+        }
+    }
+
+    /// A collection that is newer than the count is assumed to have enough nodes.
+    pub(super) fn of(&self, row: &CollectionRow) -> usize {
+        if row.id.is_default() {
+            return self.of_default;
+        }
+        self.of_named.get(&row.id).copied().unwrap_or(row.settings.replication_factor as usize)
+    }
+
+    /// Returns how many more nodes the collection's replication factor needs.
+    pub(super) fn missing(&self, row: &CollectionRow) -> usize {
+        (row.settings.replication_factor as usize).saturating_sub(self.of(row))
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps each shard's load averages with its current primary, so that they survive a handover or a failover.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::SearchTime;
+
+use super::LeaderView;
+use crate::engine::load::{ShardLoad, ShardRates};
+use crate::engine::metadata::{Metadata, NodeRow};
+
+impl LeaderView {
+    /// Adds the rates in the node's last heartbeat to the averages of its primary shards. The averages of its former shards move
+    /// to their new primaries, once those have sent a heartbeat.
+    pub fn observe_load(&mut self, metadata: &Metadata, node: &NodeId, boot_ms: u64) {
+        self.observe_timed_load(metadata, node, &[], boot_ms);
+    }
+
+    /// As [`LeaderView::observe_load`], with the heartbeat's `search_times`.
+    pub(crate) fn observe_timed_load(
+        &mut self,
+        metadata: &Metadata,
+        node: &NodeId,
+        times: &[SearchTime],
+        boot_ms: u64,
+    ) {
+        let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
+        let span = reported.load.begin(boot_ms);
+        let primary = |shard: ShardId| metadata.shard(shard).and_then(|row| row.primary.as_ref());
+        let times: BTreeMap<ShardId, &SearchTime> = times.iter().map(|time| (time.shard, time)).collect();
+        let mut led = Vec::new();
+        for held in reported.held.values() {
+            let rates = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
+            let is_known = reported.load.shards.contains_key(&held.id);
+            // A search that timed out took time, but was not served.
+            let is_busy = !rates.is_zero() || times.contains_key(&held.id);
+            if (is_known || is_busy) && primary(held.id) == Some(node) {
+                led.push((rates, is_known));
+            }
+        }
+        let reported = &*reported;
+        let is_led = |shard: &ShardId| primary(*shard) == Some(node) && reported.held.contains_key(shard);
+        let left: Vec<ShardId> =
+            reported.load.shards.keys().filter(|shard| !is_led(shard)).copied().collect();
+        for shard in left {
+            self.transfer_load(node, primary(shard), shard);
+        }
+        for (rates, is_known) in led {
+            // After a failover, the old primary may never send another heartbeat.
+            let inherited =
+                || metadata.shard(rates.shard)?.copies().find_map(|copy| self.load_of(copy, rates.shard));
+            let inherited = if is_known { None } else { inherited().copied() };
+            let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
+            if let Some(load) = inherited {
+                reported.load.inherit(rates.shard, load);
+            }
+            reported.load.take_in_timed(&rates, times.get(&rates.shard).copied(), span);
+        }
+    }
+
+    /// Returns whether load can be compared as time: the live nodes with copies all time their searches. A node that has sent no
+    /// heartbeat since its start is ignored, so that its restart doesn't change the unit.
+    pub(crate) fn load_is_time(&self, metadata: &Metadata) -> bool {
+        let holders = metadata.nodes().filter(|row| !row.is_down() && metadata.copies_of(&row.id) > 0);
+        let reports = holders.map(|row| self.report(&row.id));
+        let mut received = reports.filter(|report| report.lists_copies.is_some()).peekable();
+        received.peek().is_some() && received.all(|report| report.times_searches)
+    }
+
+    fn load_of(&self, node: &NodeId, shard: ShardId) -> Option<&ShardLoad> {
+        self.nodes.get(node)?.load.shards.get(&shard)
+    }
+
+    /// Moves a shard's averages from `node` to its primary. Leaves them in place until that primary has sent a heartbeat.
+    fn transfer_load(&mut self, node: &NodeId, primary: Option<&NodeId>, shard: ShardId) {
+        let successor = primary.filter(|primary| *primary != node);
+        if successor.is_some_and(|successor| !self.nodes.contains_key(successor)) {
+            return;
+        }
+        let reported = self.nodes.get_mut(node).map(Arc::make_mut);
+        let load = reported.and_then(|reported| reported.load.shards.remove(&shard));
+        let successor = successor.and_then(|successor| self.nodes.get_mut(successor)).map(Arc::make_mut);
+        if let (Some(load), Some(successor)) = (load, successor) {
+            successor.load.inherit(shard, load);
+        }
+    }
+
+    /// Moves the averages of down nodes to the shards' new primaries, whose heartbeats keep updating them.
+    pub(super) fn transfer_loads_of_down_nodes(&mut self, metadata: &Metadata) {
+        let is_left = |row: &&NodeRow| {
+            row.is_down() && self.nodes.get(&row.id).is_some_and(|reported| !reported.load.shards.is_empty())
+        };
+        let dead: Vec<NodeId> = metadata.nodes().filter(is_left).map(|row| row.id.clone()).collect();
+        for node in dead {
+            let shards = self
+                .nodes
+                .get(&node)
+                .map(|reported| reported.load.shards.keys().copied().collect::<Vec<_>>());
+            for shard in shards.unwrap_or_default() {
+                let primary = metadata.shard(shard).and_then(|row| row.primary.as_ref());
+                if primary != Some(&node) {
+                    self.transfer_load(&node, primary, shard);
+                }
+            }
+        }
+    }
+}

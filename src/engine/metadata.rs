@@ -1,0 +1,111 @@
+//! The replicated state: data nodes, collections, shards, migrations and the rebalance policy. Only `apply` changes it.
+//!
+//! The state consists of records called *rows*, such as one for each node, shard and migration. The state is also stored on disk
+//! row by row.
+//!
+//! The module is pure: it uses no clock, randomness, floats or I/O, and never iterates over a hash map. It depends only on std,
+//! serde and the API's wire types. So two control nodes that applied the same entries hold equal states, and their stored rows
+//! are byte-identical.
+
+mod apply;
+pub(crate) mod attached;
+mod bounds;
+pub(crate) mod brought;
+pub mod check;
+mod checkpoints;
+pub(crate) mod collections;
+mod command;
+mod compat;
+mod cow;
+mod effects;
+mod entry;
+mod events;
+mod holdings;
+pub(crate) mod integrity;
+pub(crate) mod labels;
+mod location;
+mod logged;
+pub(crate) mod maintenance;
+pub(crate) mod members;
+mod messages;
+mod migration;
+mod node;
+mod outcome;
+pub(crate) mod profile;
+mod promotion;
+mod read;
+mod recovery;
+pub(crate) mod removals;
+pub(crate) mod restarts;
+mod restore;
+mod rows;
+mod runtime_settings;
+mod security;
+mod settings;
+mod shard;
+mod since;
+pub(crate) mod slow_nodes;
+mod splits;
+mod state;
+mod state_id;
+mod stops;
+mod tables;
+pub(crate) mod timeout;
+pub mod view;
+mod wall_clock;
+
+pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
+pub(crate) use apply::{CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection};
+pub use checkpoints::RaiseCheckpoints;
+pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
+pub use command::{
+    Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume, Step, Wish,
+};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{
+    Applied, Changed, Entry, Envelope, Extension, Opaque, Operation, RowKey, apply, apply_entry, superseded,
+};
+pub(crate) use effects::{Effects, Modified};
+pub(crate) use entry::{LogEntry, Op};
+pub use events::EventRow;
+pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
+pub(crate) use location::ChangedPlace;
+pub use members::RecordMembers;
+pub use migration::MigrationRow;
+pub use node::{NodeRow, Verdict};
+pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
+pub(crate) use recovery::KNOWS_RECOVERY;
+pub use recovery::RecoveryCommand;
+pub use restarts::RestartSettings;
+pub use restore::RESTORE_STEP;
+pub use rows::RowsError;
+pub(crate) use rows::{RowId, local_home};
+pub use runtime_settings::SettingsCommand;
+pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};
+pub use settings::Settings;
+pub use shard::{RetiringRow, ShardRow};
+pub(crate) use splits::IDS_PER_GENERATION;
+pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
+pub use state::{Founded, Metadata, Restored};
+pub(crate) use stops::CoordinateStops;
+pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
+
+/// What `crate::unstable` exports.
+pub(crate) mod for_tools {
+    pub use crate::engine::metadata::apply::apply_log_entry;
+    pub use crate::engine::metadata::effects::{Effects, Modified};
+    pub use crate::engine::metadata::entry::{LogEntry, Op};
+    pub use crate::engine::metadata::rows::RowId;
+    pub use crate::engine::metadata::view::assignments::full_assignments;
+
+    /// Returns the replication factor of the shard's collection, unless that is `default`.
+    pub fn named_replication_factor(
+        state: &super::Metadata,
+        shard: ruvector_cluster_protocol::ids::ShardId,
+    ) -> Option<usize> {
+        state.named_collection_of(shard).map(|_| state.replication_factor_of(shard))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

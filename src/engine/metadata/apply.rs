@@ -1,0 +1,348 @@
+//! Applies Raft log entries to the replicated state. Applying an entry is the only way to change the state. Each entry holds one
+//! command and has one outcome.
+//!
+//! Applying is deterministic: it depends only on the state and on the entry's index, timestamp and command. A command is
+//! validated before it changes anything. Some commands hold a batch of changes. Each change in a batch is accepted or rejected on
+//! its own, against the state that the preceding changes left.
+//!
+//! At the end of a command, `commit` sets the revision of each changed record (*row*) to the entry's log index, and updates the
+//! state's lookup indexes. Rewriting a row with the same value is not a change, so applying a command twice is harmless.
+//! A command does both by itself for the rows of tables (`tables.rs`).
+//!
+//! New events and rejections are a code with arguments (`messages.rs`). Versions 1 to 7 store sentences,
+//! through `Tx::event` and `reject`. Never change those, since they are part of the state and of its hash. To
+//! improve one's wording, add a template to `src/engine/text/stored/templates.rs`, which rewords it only for display.
+
+mod attached;
+mod brought;
+mod checkpoints;
+mod collections;
+mod commit;
+mod idempotency;
+mod integrity;
+mod labels;
+mod maintenance;
+mod members;
+mod migrations;
+mod node_effects;
+mod nodes;
+mod profile;
+mod recovery;
+mod registration;
+mod reports;
+mod restarts;
+mod resume;
+mod roles;
+mod runtime_settings;
+mod security;
+mod shards;
+mod slow_nodes;
+mod splits;
+mod stops;
+mod timeout;
+mod tx;
+mod wall_clock;
+
+use ruvector_cluster_protocol::ids::Revision;
+
+use super::check::check_applied;
+use super::collections::CollectionCommand;
+use super::command::{Change, Command};
+use super::effects::Effects;
+use super::entry::{LogEntry, Op};
+use super::node::NodeRow;
+use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
+use super::profile::NodeProfile;
+use super::rows::{Layout, RowId, combined};
+use super::state::Metadata;
+use tx::{About, Tx};
+
+pub(crate) use collections::check_row as check_collection;
+pub use nodes::{DRAIN_OUTLASTS_MAINTENANCE, end_the_drain};
+pub(crate) use reports::CREATE_FAILED;
+
+/// Maximum number of changes, migrations or reports in one command (docs/internals/design.md, "Commands and batches").
+pub const MAX_BATCH: usize = 1_000;
+
+/// The highest version of a [`LogEntry`] that this build applies.
+///
+/// - Version 2: a liveness verdict alone no longer ends a primary's move during its hand-over. A draining or drained node can't
+///   enter maintenance.
+/// - Version 3: the state holds security and the offset between log time and wall-clock time. Events record the old and new zone
+///   or rack of a node. A dead node counts as drained once it holds only retiring copies.
+/// - Version 4: events have old and new values, and older events are retained per kind.
+/// - Version 5: a restored cluster merges the histories of its data nodes. The state has checkpoints. A restarted primary may
+///   yield. A lost shard retires no copy. Elections and membership changes of control nodes are events.
+/// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
+///   `without_quorum`.
+/// - Version 7: the replication factor can change, and shards can split.
+/// - Version 8: the state has the settings `min_in_sync` and `memory_watermark`. Graceful stops,
+///   verifications and damage are events. Tables have their own rows.
+/// - Version 9: the state has named collections. An initializing shard starts another epoch if its primary can't
+///   create its copy.
+/// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection. It has the time
+///   of each collection's last backup.
+/// - Version 11: the failure timeout can change. A removed node's store is remembered, and expired tokens make room for new ones.
+///   A request for maintenance waits for a grant. A slow data node can be set aside. Data nodes register with a profile, and
+///   may be attached servers. The copies that a new store brings along are kept.
+pub const COMMAND_VERSION: u32 = 11;
+
+/// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
+pub fn apply_log_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
+    apply_for(Reader::Proposer, state, index, time_ms, entry)
+}
+
+/// Who reads the outcome of an entry on this control node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reader {
+    Proposer,
+    /// As on a follower. The outcome may then lack its rows, but the state is the same.
+    Nobody,
+}
+
+/// Like [`apply_log_entry`], for a caller that may not need the outcome.
+pub(crate) fn apply_for(
+    reader: Reader,
+    state: &mut Metadata,
+    index: u64,
+    time_ms: u64,
+    entry: &LogEntry,
+) -> Effects {
+    if !cfg!(debug_assertions) {
+        return apply_unchecked(reader, state, index, time_ms, entry);
+    }
+    let before = state.clone();
+    let applied = apply_unchecked(reader, state, index, time_ms, entry);
+    let violations = check_applied(&before, state, &entry.op, &applied);
+    assert!(violations.is_empty(), "{violations:?} after {entry:?}");
+    applied
+}
+
+fn apply_unchecked(
+    reader: Reader,
+    state: &mut Metadata,
+    index: u64,
+    time_ms: u64,
+    entry: &LogEntry,
+) -> Effects {
+    // A new leader's clock may be behind its predecessor's, but log time never goes back.
+    state.head.log_time_ms = state.head.log_time_ms.max(time_ms);
+    if let Some(outcome) = entry.key.as_ref().and_then(|key| state.earlier_outcome(key)) {
+        return Effects { outcome, rows: vec![RowId::Head], changes: Vec::new() };
+    }
+    let old_layout = Layout::of_version(state.command_version());
+    let mut tx = Tx::new(state, Revision(index), &entry.actor);
+    // With a key, the outcome becomes part of the state.
+    tx.is_answer_read = reader == Reader::Proposer || entry.key.is_some();
+    tx.adopt(entry.version);
+    let result = tx.run(&entry.op);
+    let (mut rows, changes) = tx.commit();
+    match (old_layout, Layout::of_version(state.command_version())) {
+        (_, Layout::Combined) => rows = rows.into_iter().map(combined::holder).collect(),
+        // The command's own rows are mapped too: a table's row that it deleted is still inside the holder.
+        (Layout::Combined, Layout::Separate) => {
+            let holders: Vec<RowId> = rows.iter().cloned().map(combined::holder).collect();
+            rows.extend(holders.into_iter().chain(combined::separated_rows(&state.tables)));
+        }
+        (Layout::Separate, Layout::Separate) => {}
+    }
+    // Rows get their revisions only at the commit. Other operations return no stored rows.
+    let result = match entry.op {
+        Op::Command(_)
+        | Op::RegisterNode(_)
+        | Op::Collection(
+            CollectionCommand::Register { .. }
+            | CollectionCommand::RegisterKind { .. }
+            | CollectionCommand::RegisterPartitions { .. },
+        ) => result.map(|answer| as_stored(state, answer)),
+        _ => result,
+    };
+    let outcome = Outcome { revision: state.head.revision, result };
+    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.op, &outcome)) {
+        idempotency::remember(state, Revision(index), key, &outcome, &mut rows);
+    }
+    rows.push(RowId::Head);
+    Effects { outcome: outcome.rendered(), rows, changes }
+}
+
+/// Returns whether the outcome is cached for retries with the same idempotency key. Temporary rejections are not: a resume may
+/// succeed once more nodes have reported, and any command may succeed once the cluster is bootstrapped.
+fn is_final(operation: &Op, outcome: &Outcome) -> bool {
+    match &outcome.result {
+        Ok(_) => true,
+        Err(rejection) => {
+            !matches!(operation, Op::Command(Command::Resume(_))) && rejection.code != RejectionCode::Founding
+        }
+    }
+}
+
+/// Replaces the rows in `answer` with the stored ones, which have their new revisions.
+fn as_stored(state: &Metadata, answer: Answer) -> Answer {
+    match answer {
+        Answer::Registered { node } => Answer::Registered { node: stored_node(state, node) },
+        Answer::Node { node } => Answer::Node { node: stored_node(state, node) },
+        Answer::Shard { shard } => {
+            let shard = state.shard(shard.id).cloned().unwrap_or(shard);
+            Answer::Shard { shard }
+        }
+        Answer::Policy { .. } => Answer::Policy { revision: state.policy_revision() },
+        Answer::Done | Answer::Migrations { .. } | Answer::Coordinated { .. } | Answer::Reported { .. } => {
+            answer
+        }
+    }
+}
+
+/// Returns the stored version of `row`. Usually only its revision differs, which saves a copy.
+fn stored_node(state: &Metadata, mut row: NodeRow) -> NodeRow {
+    let Some(stored) = state.node(&row.id) else { return row };
+    row.revision = stored.revision;
+    if row == *stored { row } else { stored.clone() }
+}
+
+impl Tx<'_> {
+    /// Raises the command version. The rules of a version take effect with its first command.
+    fn adopt(&mut self, version: u32) {
+        if version > self.state.command_version() {
+            let old_version = self.state.command_version();
+            self.state.command_version = version;
+            self.upgraded = true;
+            let detail = format!("commands are applied by the rules of version {version}");
+            self.event("upgraded", About::default(), detail);
+            self.default_settings();
+            self.mark_new_stores(old_version);
+        }
+    }
+
+    /// Operations other than a `Command` run even while the cluster is suspended, unless they call
+    /// `require_serving`.
+    fn run(&mut self, op: &Op) -> Result<Answer, Rejection> {
+        let is_bootstrap = matches!(op, Op::Command(Command::Found { .. } | Command::FoundSecure { .. }));
+        if self.state.founded.is_none() && !is_bootstrap {
+            return Err(reject(RejectionCode::Founding, "the cluster has not been founded yet"));
+        }
+        let done = |()| Answer::Done;
+        match op {
+            Op::Command(command) => self.run_command(command),
+            Op::RecordMembers(command) => {
+                self.record_members(command);
+                Ok(Answer::Done)
+            }
+            Op::Recovery(command) => self.recover(command).map(done),
+            Op::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(done),
+            Op::CoordinateStops(command) => self.coordinate_stops(command),
+            Op::Settings(command) => self.change_settings(command),
+            Op::SettleTimeout(command) => self.settle_timeout(command).map(done),
+            Op::GrantMaintenance(command) => self.grant_maintenance(command).map(done),
+            Op::SlowNode(command) => self.change_slow_node(command).map(done),
+            Op::RegisterNode(command) => self.register_store(command),
+            Op::TakeOver(all) => self.take_over_all(all),
+            Op::Brought(command) => self.change_brought(command).map(done),
+            Op::Split(command) => self.run_split(command),
+            Op::RecordStart(command) => {
+                self.record_start(command);
+                Ok(Answer::Done)
+            }
+            Op::Integrity(change) => self.change_integrity(change).map(done),
+            Op::Collection(command) => self.change_collections(command),
+        }
+    }
+
+    fn run_command(&mut self, command: &Command) -> Result<Answer, Rejection> {
+        self.check_not_suspended(command)?;
+        let done = |()| Answer::Done;
+        match command {
+            Command::Found { cluster_id, settings } => self.found(cluster_id, settings).map(done),
+            Command::Register(register) => self.register_node(register, &NodeProfile::default()),
+            Command::PatchNode { node, if_match, patch } => self.patch_node(node, *if_match, patch),
+            Command::DeleteNode { node, if_match } => self.delete_node(node, *if_match).map(done),
+            Command::SetIntent { node, if_match, wish } => self.set_intent(node, *if_match, *wish),
+            Command::Coordinate { changes } => {
+                bounded(changes.len(), MAX_BATCH, "changes")?;
+                Ok(Answer::Coordinated {
+                    changes: changes.iter().map(|change| self.change(change)).collect(),
+                })
+            }
+            Command::Reports { node, incarnation, reports } => {
+                bounded(reports.len(), MAX_BATCH, "reports")?;
+                self.reports(node, *incarnation, reports)
+            }
+            Command::Migrate { migrations, plan } => {
+                bounded(migrations.len(), MAX_BATCH, "migrations")?;
+                Ok(Answer::Migrations {
+                    started: migrations.iter().map(|request| self.queue(request, true)).collect(),
+                    plan: plan.clone(),
+                })
+            }
+            Command::CancelMigration { migration, if_match } => self.cancel(*migration, *if_match).map(done),
+            Command::ForcePrimary { shard, node } => {
+                self.force_primary(*shard, node)?;
+                Ok(Answer::Shard { shard: self.shard(*shard)? })
+            }
+            Command::SetPolicy { policy, if_match } => self.set_policy(policy, *if_match),
+            Command::SetPaused { paused } => {
+                self.set_paused(*paused);
+                Ok(Answer::Done)
+            }
+            Command::Resume(request) => self.resume(request).map(done),
+            Command::SetDay(offset) => self.set_day(*offset).map(done),
+            Command::FoundSecure { cluster_id, settings, first } => {
+                self.found(cluster_id, settings)?;
+                // A repeated bootstrap succeeds too, and must not bring back the first tokens.
+                if self.founded {
+                    self.begin_security(first)?;
+                    self.enforce(true);
+                }
+                Ok(Answer::Done)
+            }
+            Command::Secure { change } => self.secure(change).map(|()| self.note_issued(change)).map(done),
+            Command::Refuse { rejection } => Err(rejection.clone()),
+        }
+    }
+
+    /// Applies one of the leader's decisions.
+    fn change(&mut self, change: &Change) -> Result<(), Rejection> {
+        match change {
+            Change::Down { node, incarnation } => self.down(node, *incarnation, None),
+            Change::Alive { node, incarnation } => self.alive(node, *incarnation),
+            Change::Failover { shard, if_epoch, to } => self.failover(*shard, *if_epoch, to),
+            Change::Assign { shard, if_epoch, primary, replicas } => {
+                self.assign(*shard, *if_epoch, primary, replicas)
+            }
+            Change::Migrate(request) => self.queue(request, false).map(|_| ()),
+            Change::Step { migration, if_epoch, if_phase, step } => {
+                self.step(*migration, *if_epoch, *if_phase, step)
+            }
+            Change::Retire { shard, node, if_epoch } => self.retire(*shard, node, *if_epoch),
+            Change::Drained { node } => self.drained(node),
+            Change::MaintenanceOver { node } => self.maintenance_over(node),
+        }
+    }
+}
+
+fn bounded(count: usize, most: usize, what: &str) -> Result<(), Rejection> {
+    if count <= most {
+        return Ok(());
+    }
+    Err(reject(
+        RejectionCode::Invalid,
+        format!("{count} {what} are too many for one command: at most {most}"),
+    ))
+}
+
+/// Creates a rejection of versions 1 to 7, whose text is frozen. A new rejection is a `Reason`.
+fn reject(code: RejectionCode, detail: impl Into<String>) -> Rejection {
+    Rejection { code, detail: detail.into() }
+}
+
+/// Checks `If-Match`: the row must still be at the revision that the client saw.
+fn check_match(if_match: Option<Revision>, revision: Revision) -> Result<(), Rejection> {
+    match if_match {
+        Some(seen) if seen != revision => {
+            let detail = format!(
+                "header `If-Match` names revision {seen}, and the row is at {revision}: read it again, and repeat with its ETag"
+            );
+            Err(reject(RejectionCode::PreconditionFailed, detail))
+        }
+        Some(_) | None => Ok(()),
+    }
+}

@@ -1,0 +1,79 @@
+//! Applies takeovers, and refuses what a cluster of attached servers can't do (`metadata/attached.rs`).
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::unstable::AttachedStorage;
+
+use super::tx::{About, Tx};
+use super::{MAX_BATCH, bounded};
+use crate::engine::metadata::attached::{TakeOver, Unsupported};
+use crate::engine::metadata::events::Edit;
+use crate::engine::metadata::messages::{Message, Reason};
+use crate::engine::metadata::outcome::{Answer, Rejection};
+use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::splits::SplitPolicyChange;
+
+impl Tx<'_> {
+    /// Accepts or rejects each takeover on its own.
+    pub(super) fn take_over_all(&mut self, all: &[TakeOver]) -> Result<Answer, Rejection> {
+        self.require_serving()?;
+        bounded(all.len(), MAX_BATCH, "takeovers")?;
+        Ok(Answer::Coordinated { changes: all.iter().map(|one| self.take_over(one)).collect() })
+    }
+
+    fn take_over(&mut self, TakeOver { shard: id, if_epoch, to }: &TakeOver) -> Result<(), Rejection> {
+        let mut shard = self.shard_at(*id, *if_epoch)?;
+        let is_shared = self.state.attached_storage() == Some(AttachedStorage::Shared);
+        let is_allowed = is_shared && shard.may_take_over(to, |node| self.state.is_alive(node));
+        let Some(from) = shard.primary.clone().filter(|_| is_allowed) else {
+            return Err(Reason::NoTakeOver { shard: *id, to: to.clone() }.into());
+        };
+        if shard.role_of(to).is_none() {
+            self.state.check_takes_copy(&shard, to)?;
+        }
+        self.make_only_primary(&mut shard, to, "the shard was taken over");
+        self.retire_dead_surplus(&mut shard);
+        self.reset_checkpoint(&shard);
+        self.put_shard(shard);
+        let about = About { node: Some(to), shard: Some(*id), migration: None };
+        self.emit(about, Message::TakenOver { from: from.clone(), to: to.clone() });
+        self.with_changes(Edit::of("primary", Some(&from), Some(to)));
+        Ok(())
+    }
+
+    /// A down node has nothing that the shared storage lacks. If it stayed, each takeover would add a copy to the shard.
+    fn retire_dead_surplus(&mut self, shard: &mut ShardRow) {
+        let surplus = shard.copies().count().saturating_sub(self.state.replication_factor_of(shard.id));
+        let down = shard.copies().filter(|node| !self.state.is_alive(node));
+        for node in down.take(surplus).cloned().collect::<Vec<NodeId>>() {
+            shard.remove_copy(&node);
+            self.retire_copy(shard.id, &node, shard.epoch);
+        }
+    }
+
+    /// Checks a change of the cluster's settings.
+    pub(super) fn check_attached_settings(
+        &self,
+        factor: Option<u32>,
+        min_in_sync: Option<u32>,
+        splits: SplitPolicyChange,
+    ) -> Result<(), Rejection> {
+        if splits.hot == Some(true) || splits.bytes.is_some_and(|bytes| bytes > 0) {
+            self.refuse_if_attached(Unsupported::Splits)?;
+        }
+        check_settings(self.state.attached_storage(), factor.unwrap_or(1), min_in_sync.unwrap_or(1))
+    }
+
+    pub(super) fn refuse_if_attached(&self, what: Unsupported) -> Result<(), Rejection> {
+        self.state.attached_storage().map_or(Ok(()), |_| Err(Reason::NotForAttached(what).into()))
+    }
+}
+
+/// Checks the cluster's settings against the storage of its nodes, when either changes.
+pub(super) fn check_settings(
+    storage: Option<AttachedStorage>,
+    factor: u32,
+    min_in_sync: u32,
+) -> Result<(), Rejection> {
+    let unsupported = storage.and_then(|storage| Unsupported::among(storage, factor, min_in_sync));
+    unsupported.map_or(Ok(()), |what| Err(Reason::NotForAttached(what).into()))
+}

@@ -1,0 +1,71 @@
+//! Maintains the queue of requests for maintenance, and applies the leader's grants.
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Intent;
+
+use super::tx::{About, Tx};
+use crate::engine::metadata::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE, Waiting};
+use crate::engine::metadata::messages::{Message, Reason};
+use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::outcome::Rejection;
+
+impl Tx<'_> {
+    /// Queues a request for maintenance. A repeated request keeps the node's position or its grant.
+    pub(super) fn queue_maintenance(&mut self, id: &NodeId, duration_ms: u64) {
+        if self.state.command_version() < QUEUES_MAINTENANCE || self.state.is_granted(id) {
+            return;
+        }
+        let competes = self.state.nodes().any(|row| row.intent == Intent::Maintenance && row.id != *id);
+        let queue = &mut self.state.tables.maintenance_queue;
+        let own =
+            queue.get(id).copied().unwrap_or(Waiting { requested: self.revision, duration_ms, competes });
+        let lone = queue.iter().filter(|(node, waiting)| !waiting.competes && *node != id);
+        let mut rows: Vec<_> =
+            lone.map(|(node, waiting)| (node.clone(), Waiting { competes: true, ..*waiting })).collect();
+        rows.push((id.clone(), Waiting { duration_ms, ..own }));
+        for (node, waiting) in rows {
+            if queue.get(&node) != Some(&waiting) {
+                self.rows.insert(queue.put(node, waiting));
+            }
+        }
+    }
+
+    /// Grants a waiting node's request, if its shards can still do without it.
+    pub(super) fn grant_maintenance(&mut self, command: &GrantMaintenance) -> Result<(), Rejection> {
+        self.require_serving()?;
+        let (state, node) = (&*self.state, &command.node);
+        let Some(waiting) = state.tables.maintenance_queue.get(node).copied() else { return Ok(()) };
+        if let Some(shortfall) =
+            state.shortfall_without(node, |other| state.is_granted(other), |_| true, |_, _| None)
+        {
+            return Err(Reason::CopyNeeded { node: node.clone(), shard: shortfall.shard }.into());
+        }
+        if waiting.competes {
+            let maintenance_until_ms = Some(self.now_ms().saturating_add(waiting.duration_ms));
+            self.put_node(NodeRow { maintenance_until_ms, ..self.node(node)? });
+        }
+        self.rows.extend(self.state.tables.maintenance_queue.delete(node));
+        self.is_decisive = true;
+        self.emit(
+            About { node: Some(node), ..About::default() },
+            Message::MaintenanceGranted { node: node.clone() },
+        );
+        Ok(())
+    }
+
+    /// Takes the nodes whose maintenance this command has ended out of the queue, and records the time.
+    pub(super) fn record_maintenance_ends(&mut self) {
+        if self.state.command_version() < QUEUES_MAINTENANCE {
+            return;
+        }
+        let now_ms = self.now_ms();
+        for (id, before) in &self.before.nodes {
+            let was_in_maintenance = before.as_ref().is_some_and(|row| row.intent == Intent::Maintenance);
+            if was_in_maintenance && self.state.node(id).is_some_and(|row| row.intent != Intent::Maintenance)
+            {
+                self.rows.insert(self.state.tables.maintenance_ends.put(id.clone(), now_ms));
+                self.rows.extend(self.state.tables.maintenance_queue.delete(id));
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Checks and records the profile with which a data node registers (`metadata/profile.rs`).
+//!
+//! A node is refused if it could no longer serve the copies that it has. That also stops a node that is downgraded after it was
+//! assigned a copy, and before it has installed that assignment.
+//!
+//! A node is also refused if it is of another *kind* than the others. Values are opaque to replication, so a sidecar could
+//! otherwise write JSON into a collection of vectors. A cluster has no kind of its own: a node needs that of any registered node.
+//! A node that declares none is refused only beside attached servers.
+
+use ruvector_cluster_protocol::ids::NodeId;
+
+use super::attached::check_settings;
+use super::collections::check_range;
+use super::tx::Tx;
+use crate::engine::metadata::messages::{CollectionReason, Reason};
+use crate::engine::metadata::profile::{Feature, NodeProfile};
+use crate::engine::metadata::{Answer, Register, Rejection};
+
+/// Twice the longest layout of a sidecar.
+const MAX_KIND_BYTES: u64 = 256;
+
+impl Tx<'_> {
+    /// The order of the checks is frozen, since a rejection may be cached in the state.
+    pub(super) fn register_node(
+        &mut self,
+        request: &Register,
+        profile: &NodeProfile,
+    ) -> Result<Answer, Rejection> {
+        let node = &request.node;
+        if !profile.has(Feature::Partitions) {
+            self.check_holds_no_partitions(node)?;
+        }
+        self.check_same_storage(node, profile.kind.as_deref())?;
+        if let Some(kind) = &profile.kind {
+            check_range("kind.length", kind.len() as u64, 1, MAX_KIND_BYTES)?;
+            if let Some((other, its_kind)) = self.conflicting_kind(request, kind) {
+                return Err(Reason::OtherKind { kind: kind.clone(), other, its_kind }.into());
+            }
+        }
+        if !profile.has(Feature::Collections) {
+            self.check_needs_no_support(node)?;
+        }
+        if profile.named_only {
+            self.check_holds_no_default(node)?;
+        }
+        let answer = self.register(request)?;
+        self.record_profile(node, profile);
+        Ok(answer)
+    }
+
+    fn record_profile(&mut self, node: &NodeId, profile: &NodeProfile) {
+        let incarnation = self.state.node(node).map(|row| row.incarnation);
+        let (tables, rows) = (&mut self.state.tables, &mut self.rows);
+        rows.extend(tables.capable.set(node, incarnation.filter(|_| profile.has(Feature::Collections))));
+        rows.extend(tables.partition_support.set(node, profile.has(Feature::Partitions).then_some(())));
+        rows.extend(tables.kinds.set(node, profile.kind.clone()));
+        rows.extend(tables.named_only.set(node, profile.named_only.then_some(())));
+    }
+
+    /// Keeps attached servers apart from all other nodes, and from those with another storage.
+    fn check_same_storage(&self, node: &NodeId, kind: Option<&str>) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let (storage, current) = (state.storage_named(kind), state.attached_storage());
+        if storage != current {
+            // The only node may correct its flags, as long as it has no copies.
+            let mut bound =
+                state.nodes().filter(|row| row.id != *node || state.roles_of(node).next().is_some());
+            if let Some(other) = bound.next() {
+                let (kind, its_kind) = (kind.map(str::to_owned), state.kind_of(&other.id).map(str::to_owned));
+                return Err(Reason::OtherStorage { kind, other: other.id.clone(), its_kind }.into());
+            }
+        }
+        check_settings(storage, state.replication_setting(), state.min_in_sync())
+    }
+
+    /// Returns a node whose kind keeps this one out, and that kind.
+    fn conflicting_kind(&self, request: &Register, kind: &str) -> Option<(NodeId, String)> {
+        let (kinds, node) = (&self.state.tables.kinds, &request.node);
+        if self.state.node(node).is_some_and(|row| row.store_id == request.store_id) {
+            // Older releases let any node join. If a stray one is upgraded first, it must not lock the others out.
+            let former = kinds.get(node).filter(|former| former.as_str() != kind)?;
+            if self.state.roles_of(node).next().is_some() {
+                return Some((node.clone(), former.clone()));
+            }
+        }
+        if kinds.iter().any(|(_, known)| known == kind) {
+            return None;
+        }
+        kinds.iter().find(|(other, _)| *other != node).map(|(other, known)| (other.clone(), known.clone()))
+    }
+
+    /// A node without partitions would route keys wrongly, and return all tenants' points.
+    fn check_holds_no_partitions(&self, node: &NodeId) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let is_possible = state.named_collections().any(|row| row.is_partitioned());
+        let roles = state.roles_of(node).take_while(|_| is_possible);
+        let held =
+            roles.filter_map(|(shard, _)| state.named_collection_of(shard)).find(|row| row.is_partitioned());
+        held.map_or(Ok(()), |row| {
+            Err(Reason::NodeNeedsPartitions { node: node.clone(), name: row.name.clone() }.into())
+        })
+    }
+
+    fn check_needs_no_support(&self, node: &NodeId) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let roles = state.roles_of(node).take_while(|_| state.has_collections());
+        let needy = roles.map(|(shard, _)| state.collection_of(shard)).find(|id| state.needs_support(*id));
+        needy.and_then(|id| state.collection(id)).map_or(Ok(()), |row| {
+            Err(CollectionReason::NodeNeedsSupport { node: node.clone(), name: row.name.clone() }.into())
+        })
+    }
+
+    fn check_holds_no_default(&self, node: &NodeId) -> Result<(), Rejection> {
+        let mut shards = self.state.roles_of(node).map(|(shard, _)| shard);
+        let held = shards.find(|shard| self.state.collection_of(*shard).is_default());
+        held.map_or(Ok(()), |shard| {
+            Err(CollectionReason::NodeHoldsDefault { node: node.clone(), shard }.into())
+        })
+    }
+}

@@ -1,0 +1,179 @@
+//! Decides which data nodes may hold the copies of a collection. `apply` and the planner both ask here, so they agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use ruvector_cluster_protocol::hashing::Separator;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
+use ruvector_cluster_protocol::unstable::{BrokenRule, Labelled, broken_rule};
+use serde::{Deserialize, Serialize};
+
+use super::CollectionRow;
+use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::state::Metadata;
+
+/// The first command version in which rules match a node's zone and rack.
+const MATCHES_LOCATIONS: u32 = 10;
+
+/// A collection's placement rules. Each maps a label to some values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Rules {
+    pub(crate) require: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) exclude: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Why a node must not receive a copy of a collection. It displays as a clause that follows the node's name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Exclusion {
+    /// The node's build doesn't support collections.
+    Unsupported,
+    /// The collection is partitioned, and the node has not declared that it supports that.
+    NoPartitions,
+    /// The node holds only named collections.
+    NamedOnly,
+    /// The node lacks the label, or has another value.
+    Requires {
+        label: String,
+        values: BTreeSet<String>,
+    },
+    Excludes {
+        label: String,
+        value: String,
+    },
+}
+
+impl Exclusion {
+    /// Whether a placement rule causes it. Otherwise the node can't serve the collection at all.
+    pub(crate) fn is_by_rule(&self) -> bool {
+        match self {
+            Self::Requires { .. } | Self::Excludes { .. } => true,
+            Self::Unsupported | Self::NoPartitions | Self::NamedOnly => false,
+        }
+    }
+}
+
+impl fmt::Display for Exclusion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unsupported => f.write_str("does not support collections"),
+            Self::NoPartitions => f.write_str("does not support partitions"),
+            Self::NamedOnly => f.write_str("holds only named collections"),
+            Self::Requires { label, values } => {
+                write!(f, "does not match the rule `require {}`", rule(label, values))
+            }
+            Self::Excludes { label, value } => write!(f, "matches the rule `exclude {label}={value}`"),
+        }
+    }
+}
+
+fn rule(label: &str, values: &BTreeSet<String>) -> String {
+    format!("{label}={}", values.iter().map(String::as_str).collect::<Vec<_>>().join(","))
+}
+
+/// Displays as `require disk=nvme,ssd; exclude tier=cold`, or as nothing if there are no rules.
+impl fmt::Display for Rules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let require = self.require.iter().map(|(label, values)| format!("require {}", rule(label, values)));
+        let exclude = self.exclude.iter().map(|(label, values)| format!("exclude {}", rule(label, values)));
+        f.write_str(&require.chain(exclude).collect::<Vec<_>>().join("; "))
+    }
+}
+
+impl Rules {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.require.is_empty() && self.exclude.is_empty()
+    }
+
+    /// Returns the first rule that excludes the node.
+    fn exclusion(&self, state: &Metadata, node: &NodeRow) -> Option<Exclusion> {
+        Some(match broken_rule(&self.require, &self.exclude, state.labelled(node))? {
+            BrokenRule::Requires(label, values) => {
+                Exclusion::Requires { label: label.clone(), values: values.clone() }
+            }
+            BrokenRule::Excludes(label, value) => {
+                Exclusion::Excludes { label: label.clone(), value: value.clone() }
+            }
+        })
+    }
+}
+
+impl Metadata {
+    /// Returns the value that a rule on `label` sees. A label named `zone` or `rack` takes precedence over the node's location.
+    pub(crate) fn value_for_rules<'a>(&self, node: &'a NodeRow, label: &str) -> Option<&'a String> {
+        self.labelled(node).value(label)
+    }
+
+    fn labelled<'a>(&self, node: &'a NodeRow) -> Labelled<'a> {
+        let location =
+            |level: &str| node.location(level).filter(|_| self.command_version() >= MATCHES_LOCATIONS);
+        Labelled { labels: &node.labels, zone: location("zone"), rack: location("rack") }
+    }
+
+    /// Returns why `node` must not receive a copy of `collection`, whatever its liveness, intent and capacity.
+    pub(crate) fn exclusion(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {
+        match self.tables.collections.get(&collection) {
+            Some(row) => self.exclusion_from(row, node),
+            None => self.inability(collection, None, node),
+        }
+    }
+
+    /// Like [`Metadata::exclusion`], for a row that may not be stored yet.
+    pub(in crate::engine::metadata) fn exclusion_from(
+        &self,
+        row: &CollectionRow,
+        node: &NodeRow,
+    ) -> Option<Exclusion> {
+        self.inability(row.id, row.partition_separator, node).or_else(|| row.placement.exclusion(self, node))
+    }
+
+    /// Like [`Metadata::exclusion`], with rules that the collection is about to get.
+    pub(in crate::engine::metadata) fn exclusion_under(
+        &self,
+        id: CollectionId,
+        rules: &Rules,
+        node: &NodeRow,
+    ) -> Option<Exclusion> {
+        let separator = self.tables.collections.get(&id).and_then(|row| row.partition_separator);
+        self.inability(id, separator, node).or_else(|| rules.exclusion(self, node))
+    }
+
+    fn inability(
+        &self,
+        collection: CollectionId,
+        separator: Option<Separator>,
+        node: &NodeRow,
+    ) -> Option<Exclusion> {
+        if collection.is_default() && self.tables.named_only.contains(&node.id) {
+            return Some(Exclusion::NamedOnly);
+        }
+        if separator.is_some() && !self.supports_partitions(&node.id) {
+            return Some(Exclusion::NoPartitions);
+        }
+        (self.needs_support(collection) && !self.supports_collections(&node.id))
+            .then_some(Exclusion::Unsupported)
+    }
+
+    /// Whether only nodes that support collections may hold this one. Others can't fence the aliases of `default`.
+    pub(in crate::engine::metadata) fn needs_support(&self, collection: CollectionId) -> bool {
+        !collection.is_default()
+            || self.tables.collections.get(&collection).is_some_and(|row| row.has_had_alias)
+    }
+
+    /// Whether the node's current incarnation supports collections.
+    pub(crate) fn supports_collections(&self, node: &NodeId) -> bool {
+        let declared = self.tables.capable.get(node);
+        declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
+    }
+
+    /// Whether the node's current incarnation supports partitioned collections.
+    pub(crate) fn supports_partitions(&self, node: &NodeId) -> bool {
+        self.tables.partition_support.contains(node) && self.supports_collections(node)
+    }
+
+    /// Whether labels can affect the placement of any collection.
+    pub(crate) fn has_placement_rules(&self) -> bool {
+        self.has_collections() && self.stored_collections().any(|row| !row.placement.is_empty())
+    }
+}

@@ -1,0 +1,163 @@
+//! The *combined layout* of command versions 1 to 7, in which tables have no rows of their own.
+//!
+//! | row | value |
+//! |---|---|
+//! | `policy` | also has the run-time settings, the members and the last shard id |
+//! | `n/` id | a node, or `[node, [store id, incarnation]]` once a persisted incarnation is recorded |
+//! | | a third element is the incarnation that is fenced by copies; the second may then be `null` |
+//! | `s/` number | a shard, or `[shard, checkpoint]` |
+//! | | a third element has the shard's cuts and its split; the second may then be `null` |
+//!
+//! A cluster keeps this layout for as long as it may have a control node of a release that knows no other.
+//! The entry that raises the command version to [`SEPARATES_TABLES`] stores the affected rows again.
+//!
+//! This format is frozen. A new table needs no change here.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::RebalancePolicy;
+use serde::{Deserialize, Serialize};
+
+use super::{Row, RowId, value};
+use crate::engine::metadata::integrity::IntegrityRow;
+use crate::engine::metadata::logged;
+use crate::engine::metadata::members::MembersRow;
+use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::runtime_settings::{LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow};
+use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::splits::{SplitPolicy, SplitRow};
+use crate::engine::metadata::state::{Metadata, PolicyRow};
+use crate::engine::metadata::tables::{TableKey, Tables};
+
+/// The first command version in which tables have their own rows.
+pub(in crate::engine::metadata) const SEPARATES_TABLES: u32 = 8;
+
+/// The tables that have a field in this layout.
+const COMBINED: [&str; 7] = ["settings", "members", "last_shard", "split", "checkpoint", "store", "fenced"];
+
+/// Returns the row that holds the content of `id` in this layout.
+pub(in crate::engine::metadata) fn holder(id: RowId) -> RowId {
+    let holder = match &id {
+        RowId::Table("split" | "checkpoint", key) => ShardId::decode(key).map(RowId::Shard),
+        RowId::Table("store" | "fenced", key) => NodeId::decode(key).map(RowId::Node),
+        RowId::Table(..) => None,
+        _ => return id,
+    };
+    holder.unwrap_or(RowId::Policy)
+}
+
+/// Returns the rows that change when `tables` leave this layout: their own, and those that held them.
+pub(in crate::engine::metadata) fn separated_rows(tables: &Tables) -> impl Iterator<Item = RowId> {
+    tables.all().flat_map(|table| table.ids()).flat_map(|id| [holder(id.clone()), id])
+}
+
+/// The row `policy`. Without its optional fields, it is also that row of later versions.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CombinedPolicy {
+    #[serde(with = "logged::Policy")]
+    policy: RebalancePolicy,
+    paused: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    members: Option<Arc<MembersRow>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    settings: Option<QuorumRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replication: Option<ReplicationRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    splits: Option<SplitPolicy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_shard: Option<ShardId>,
+    /// The next two fields hold state of later versions. They appear only for a program that stores rows by
+    /// their released keys (`metadata/compat.rs`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    limits: Option<LimitsRow>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    other_rows: Vec<Row>,
+    /// Only read. Early builds of version 8 stored it here.
+    #[serde(default, skip_serializing)]
+    integrity: Option<Arc<IntegrityRow>>,
+    revision: Revision,
+}
+
+impl CombinedPolicy {
+    pub(super) fn of(state: &Metadata) -> Self {
+        let (PolicyRow { policy, paused, revision }, tables) = (state.policy.as_ref().clone(), &state.tables);
+        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes: _ } =
+            state.runtime_settings();
+        let others = tables.all().filter(|table| !COMBINED.contains(&table.name()));
+        Self {
+            policy,
+            paused,
+            members: tables.members.row().cloned(),
+            settings: quorum,
+            replication,
+            splits,
+            last_shard: tables.last_shard.row().copied(),
+            limits,
+            other_rows: others.flat_map(|table| table.encode_all()).collect(),
+            integrity: None,
+            revision,
+        }
+    }
+
+    /// Returns the rows that are left to load.
+    pub(super) fn load_into(self, state: &mut Metadata) -> Vec<Row> {
+        let Self { policy, paused, revision, replication, splits, limits, .. } = self;
+        state.policy = Arc::new(PolicyRow { policy, paused, revision });
+        let settings =
+            RuntimeSettingsRow { quorum: self.settings, replication, splits, limits, slow_nodes: None };
+        // An empty value must not replace the table's own row, which may be loaded already.
+        state.tables.settings.fill((settings != RuntimeSettingsRow::default()).then_some(((), settings)));
+        state.tables.members.fill(self.members.map(|row| ((), row)));
+        state.tables.last_shard.fill(self.last_shard.map(|id| ((), id)));
+        state.tables.integrity.fill(self.integrity.map(|row| ((), row)));
+        self.other_rows
+    }
+}
+
+pub(super) fn node_value(row: &NodeRow, tables: &Tables) -> Vec<u8> {
+    shortest(row, tables.stores.get(&row.id), tables.fenced.get(&row.id))
+}
+
+pub(super) fn shard_value(row: &ShardRow, tables: &Tables) -> Vec<u8> {
+    shortest(row, tables.checkpoints.get(&row.id), tables.splits.get(&row.id))
+}
+
+/// Omits missing elements at the end, since older builds reject them.
+fn shortest(row: &impl Serialize, second: Option<impl Serialize>, third: Option<impl Serialize>) -> Vec<u8> {
+    match (second, third) {
+        (None, None) => value(row),
+        (Some(second), None) => value(&(row, second)),
+        (second, Some(third)) => value(&(row, second, third)),
+    }
+}
+
+/// A node's row as an array.
+#[derive(Deserialize)]
+pub(super) struct CombinedNode(NodeRow, Option<(String, Incarnation)>, #[serde(default)] Option<Incarnation>);
+
+impl CombinedNode {
+    /// Moves the other elements into their tables.
+    pub(super) fn separate(self, tables: &mut Tables) -> NodeRow {
+        let Self(row, stored, fenced) = self;
+        tables.stores.fill(stored.map(|stored| (row.id.clone(), stored)));
+        tables.fenced.fill(fenced.map(|fenced| (row.id.clone(), fenced)));
+        row
+    }
+}
+
+/// A shard's row as an array.
+#[derive(Deserialize)]
+pub(super) struct CombinedShard(ShardRow, Option<Position>, #[serde(default)] Option<Arc<SplitRow>>);
+
+impl CombinedShard {
+    /// Moves the other elements into their tables.
+    pub(super) fn separate(self, tables: &mut Tables) -> ShardRow {
+        let Self(row, checkpoint, splits) = self;
+        tables.checkpoints.fill(checkpoint.map(|position| (row.id, position)));
+        tables.splits.fill(splits.map(|splits| (row.id, splits)));
+        row
+    }
+}

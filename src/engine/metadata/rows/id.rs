@@ -1,0 +1,130 @@
+//! Defines the keys of *rows*, the key-value pairs in which the replicated state is stored. The table in `metadata/rows.rs` lists
+//! each key and its value.
+
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
+
+use crate::engine::metadata::tables::{TableKey, Tables};
+
+/// Number of revisions whose events share a row, so that many writes change few rows.
+pub(super) const REVISIONS: u64 = 64;
+
+/// Returns the number of the row that holds the events of `revision`.
+pub(super) fn number_of(revision: Revision) -> u64 {
+    revision.0 / REVISIONS
+}
+
+/// Returns the lowest revision whose events are in row `number`.
+pub(super) fn first_of(number: u64) -> Revision {
+    Revision(number.saturating_mul(REVISIONS))
+}
+
+/// The key of a stored row.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RowId {
+    /// Counters, the revision and log time.
+    Head,
+    /// The bootstrap record.
+    Founded,
+    /// The restore record.
+    Restored,
+    /// The command version in effect. A build that predates this row rejects the state.
+    CommandVersion,
+    /// The offsets between log time and wall-clock time.
+    Day,
+    /// The rebalance policy.
+    Policy,
+    /// A node.
+    Node(NodeId),
+    /// A shard.
+    Shard(ShardId),
+    /// A copy to be deleted.
+    Retiring(ShardId, NodeId),
+    /// A migration.
+    Migration(MigrationId),
+    /// The events of a range of revisions.
+    Events(u64),
+    /// A cached request outcome, by its log index.
+    Request(Revision),
+    /// The trust id, and whether security is enforced.
+    Security,
+    /// A token, by its name.
+    Token(String),
+    /// The recorded key of a data node.
+    NodeKey(NodeId),
+    /// A row of a table: the table's name, and the encoded key.
+    Table(&'static str, Vec<u8>),
+}
+
+impl RowId {
+    /// Returns the key of the row that holds the events of `revision`.
+    pub fn events_of(revision: Revision) -> Self {
+        Self::Events(number_of(revision))
+    }
+
+    /// Encodes the key for storage.
+    pub fn bytes(&self) -> Vec<u8> {
+        match self {
+            Self::Head => b"head".to_vec(),
+            Self::Founded => b"founded".to_vec(),
+            Self::Restored => b"restored".to_vec(),
+            Self::CommandVersion => b"command_version".to_vec(),
+            Self::Day => b"day".to_vec(),
+            Self::Policy => b"policy".to_vec(),
+            Self::Security => b"security".to_vec(),
+            Self::Token(name) => [b"t/", name.as_bytes()].concat(),
+            Self::NodeKey(id) => [b"p/", id.as_str().as_bytes()].concat(),
+            Self::Node(id) => [b"n/", id.as_str().as_bytes()].concat(),
+            Self::Shard(id) => [b"s/".as_slice(), &id.0.to_be_bytes()].concat(),
+            Self::Retiring(shard, node) => {
+                [b"r/".as_slice(), &shard.0.to_be_bytes(), node.as_str().as_bytes()].concat()
+            }
+            Self::Migration(id) => [b"m/".as_slice(), &id.0.to_be_bytes()].concat(),
+            Self::Events(number) => [b"E/".as_slice(), &number.to_be_bytes()].concat(),
+            Self::Request(index) => [b"K/".as_slice(), &index.0.to_be_bytes()].concat(),
+            Self::Table(name, key) => [name.as_bytes(), b"/", key].concat(),
+        }
+    }
+
+    /// The reverse of [`RowId::bytes`].
+    pub fn parse(key: &[u8]) -> Option<Self> {
+        match key {
+            b"head" => Some(Self::Head),
+            b"founded" => Some(Self::Founded),
+            b"restored" => Some(Self::Restored),
+            b"command_version" => Some(Self::CommandVersion),
+            b"day" => Some(Self::Day),
+            b"policy" => Some(Self::Policy),
+            b"security" => Some(Self::Security),
+            [b't', b'/', name @ ..] => Some(Self::Token(String::from_utf8(name.to_vec()).ok()?)),
+            [b'p', b'/', id @ ..] => Some(Self::NodeKey(NodeId::decode(id)?)),
+            [b'n', b'/', id @ ..] => Some(Self::Node(NodeId::decode(id)?)),
+            [b's', b'/', id @ ..] => Some(Self::Shard(ShardId::decode(id)?)),
+            [b'r', b'/', rest @ ..] => {
+                let (shard, id) = rest.split_first_chunk::<4>()?;
+                Some(Self::Retiring(ShardId(u32::from_be_bytes(*shard)), NodeId::decode(id)?))
+            }
+            [b'm', b'/', id @ ..] => Some(Self::Migration(MigrationId(number(id)?))),
+            [b'E', b'/', id @ ..] => Some(Self::Events(number(id)?)),
+            [b'K', b'/', index @ ..] => Some(Self::Request(Revision(number(index)?))),
+            _ => Tables::NAMES.iter().find_map(|name| {
+                let key = key.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?;
+                Some(Self::Table(name, key.to_vec()))
+            }),
+        }
+    }
+}
+
+/// Maps a key of an older build or a snapshot to the row that now stores its content. Returns `None` if the key is the same in
+/// both formats.
+pub(crate) fn local_home(key: &[u8]) -> Option<RowId> {
+    let leading = |rest: &[u8]| rest.first_chunk::<8>().map(|bytes| Revision(u64::from_be_bytes(*bytes)));
+    match key {
+        [b'e', b'/', revision @ ..] => leading(revision).map(RowId::events_of),
+        [b'k', b'/', index @ ..] => leading(index).map(RowId::Request),
+        _ => None,
+    }
+}
+
+fn number(bytes: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(bytes.try_into().ok()?))
+}

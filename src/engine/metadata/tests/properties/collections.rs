@@ -1,0 +1,171 @@
+//! Generates the commands for collections.
+
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
+
+use super::commands::{incarnation_of, register};
+use super::kinds::CollectionKind;
+use super::operations::Generator;
+use crate::engine::metadata::collections::{
+    AliasEdit, CollectionCommand, CollectionRow, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection, Rules,
+    SettingsChange,
+};
+use crate::engine::metadata::{Metadata, Register, SplitPolicyChange};
+
+impl Generator<'_> {
+    pub(super) fn collection(&mut self, kind: CollectionKind) -> CollectionCommand {
+        let state = self.state;
+        match kind {
+            CollectionKind::Create => CollectionCommand::Create(self.new_collection()),
+            CollectionKind::Update => {
+                let row = self.collection_where(|_| true);
+                CollectionCommand::Update {
+                    collection: self.reference(&row),
+                    settings: self.settings_change(),
+                    placement: self.rules(),
+                    if_match: self.dice.if_match(row.revision),
+                }
+            }
+            CollectionKind::ReleaseDefault => self.release(),
+            CollectionKind::RecordBackup => CollectionCommand::RecordBackup {
+                id: self.collection_where(|_| true).id,
+                // Some of these times are in the future.
+                started_ms: state.log_time_ms() / 2 * self.dice.number(4),
+            },
+            CollectionKind::SetAliases => {
+                CollectionCommand::SetAliases((0..=self.dice.below(2)).map(|_| self.alias_edit()).collect())
+            }
+            CollectionKind::Drop => {
+                let row = self.collection_where(|row| !row.id.is_default());
+                let (collection, if_match) = (self.reference(&row), self.dice.if_match(row.revision));
+                CollectionCommand::Drop { collection, grace_ms: 50 * self.dice.number(3), if_match }
+            }
+            CollectionKind::Undrop => CollectionCommand::Undrop {
+                collection: format!("@{}", self.collection_where(|row| row.is_dropped).id),
+                name: self.dice.one_in(2).then(|| self.name()),
+            },
+            CollectionKind::Purge => {
+                let row = self.collection_where(|row| row.is_dropped);
+                let if_revision = self.dice.if_match(row.revision).unwrap_or(row.revision);
+                CollectionCommand::Purge { id: row.id, if_revision }
+            }
+            CollectionKind::PurgeOrphan => {
+                CollectionCommand::PurgeOrphan { id: CollectionId(self.dice.below(8) as u32) }
+            }
+            CollectionKind::Restore => CollectionCommand::Restore(vec![self.record()]),
+            CollectionKind::RestorePurges => {
+                CollectionCommand::RestorePurges(vec![self.collection_where(|row| !row.id.is_default()).id])
+            }
+            CollectionKind::RegisterKind => CollectionCommand::RegisterKind {
+                register: register(state, self.dice),
+                named_only: false,
+                kind: format!("kind{}", self.dice.below(2)),
+            },
+            CollectionKind::Register => {
+                CollectionCommand::Register { register: self.labelled(), named_only: self.dice.one_in(6) }
+            }
+            CollectionKind::RegisterPartitions => self.register_partitions(),
+            CollectionKind::Enable => {
+                let (node, incarnation) = self.node_without(Metadata::supports_collections);
+                CollectionCommand::Enable { node, incarnation }
+            }
+            CollectionKind::EnablePartitions => {
+                let (node, incarnation) = self.node_without(Metadata::supports_partitions);
+                CollectionCommand::EnablePartitions { node, incarnation }
+            }
+            CollectionKind::CreateToken => {
+                CollectionCommand::CreateToken { token: self.token(), collections: vec![self.name()] }
+            }
+        }
+    }
+
+    fn new_collection(&mut self) -> NewCollection {
+        let is_partitioned = self.version >= KNOWS_PARTITIONS && self.dice.one_in(2);
+        NewCollection {
+            name: self.name(),
+            num_shards: self.dice.of([Some(1), Some(1), Some(2), None]).flatten(),
+            partition_separator: is_partitioned.then(|| "/".parse().unwrap()),
+            settings: self.settings_change(),
+            config: r#"{"dimensions":2}"#.to_owned(),
+            placement: self.rules().unwrap_or_default(),
+        }
+    }
+
+    fn labelled(&mut self) -> Register {
+        let mut register = register(self.state, self.dice);
+        register.labels.extend(self.dice.maybe([("disk".to_owned(), "ssd".to_owned())]));
+        register
+    }
+
+    fn register_partitions(&mut self) -> CollectionCommand {
+        let (register, kind) = (self.labelled(), self.dice.maybe(["kind0".to_owned()]));
+        CollectionCommand::RegisterPartitions { register, named_only: self.dice.one_in(6), kind }
+    }
+
+    fn node_without(&mut self, support: fn(&Metadata, &NodeId) -> bool) -> (NodeId, Incarnation) {
+        let state = self.state;
+        let node = self.node_where(|row| !support(state, &row.id));
+        (node.clone(), incarnation_of(state, &node))
+    }
+
+    fn release(&mut self) -> CollectionCommand {
+        let state = self.state;
+        let stays = |node| state.node(node).is_some_and(|row| !row.is_leaving() && !row.is_down());
+        let left = state.shards().filter(|row| row.primary.is_some() && !row.copies().any(stays));
+        let row = self.dice.of(left).or_else(|| self.dice.of(state.shards()));
+        CollectionCommand::ReleaseDefault(Vec::from_iter(row.map(|row| (row.id, row.epoch))))
+    }
+
+    pub(super) fn settings_change(&mut self) -> SettingsChange {
+        SettingsChange {
+            replication_factor: self.dice.maybe(1..=4),
+            min_in_sync: self.dice.maybe([0, 1, 2, 2]),
+            split_auto: self.dice.maybe([false, true]).filter(|_| self.version >= KNOWS_SPLIT_AUTO),
+            splits: SplitPolicyChange {
+                bytes: self.dice.maybe([0, 100, 200]),
+                hot: self.dice.maybe([false, true]),
+                interval_ms: self.dice.maybe([0, 100]),
+            },
+        }
+    }
+
+    /// Collections and aliases share a few names, so that they collide.
+    fn name(&mut self) -> String {
+        format!("name{}", self.dice.below(5))
+    }
+
+    fn reference(&mut self, row: &CollectionRow) -> String {
+        if self.dice.one_in(2) { format!("@{}", row.id) } else { row.name.clone() }
+    }
+
+    /// Returns a collection that passes the test, or any collection if none does.
+    fn collection_where(&mut self, test: fn(&CollectionRow) -> bool) -> CollectionRow {
+        let row = self.dice.of(self.state.collections().filter(|row| test(row)));
+        CollectionRow::clone(&row.or_else(|| self.dice.of(self.state.collections())).unwrap())
+    }
+
+    fn rules(&mut self) -> Option<Rules> {
+        let ssd = || [("disk".to_owned(), ["ssd".to_owned()].into())].into();
+        let none = Rules::default;
+        self.dice.maybe([none(), Rules { require: ssd(), ..none() }, Rules { exclude: ssd(), ..none() }])
+    }
+
+    fn alias_edit(&mut self) -> AliasEdit {
+        let (alias, target) = (self.name(), self.collection_where(|_| true));
+        let from = self.state.resolve_collection(&alias).map(|row| self.reference(&row));
+        AliasEdit { alias, from, to: (!self.dice.one_in(4)).then(|| self.reference(&target)) }
+    }
+
+    /// Returns a data node's record of a collection that was changed or created after the backup.
+    fn record(&mut self) -> CollectionRow {
+        let mut row = self.collection_where(|_| true);
+        row.revision = self.revision_since_backup();
+        if self.dice.one_in(2) {
+            (row.id, row.created, row.num_shards) = (CollectionId(self.id_since_backup()), row.revision, 1);
+        }
+        if !row.id.is_default() {
+            (row.name, row.is_dropped) = (self.name(), self.dice.one_in(4));
+        }
+        row.aliases = Vec::from_iter(self.dice.one_in(2).then(|| self.name()));
+        row
+    }
+}

@@ -1,0 +1,101 @@
+//! Parses the commands for splits and collections.
+//!
+//! `split SHARD queue [epoch=1] [automatic]` and `split SHARD start|requeue|cut|cancel [into=2]`. With `cuts=0 [spread=NAME]`,
+//! `queue` is for a partitioned collection.
+//!
+//! After `collection`: `register a [named_only] [partitions]`, `enable a`, `create NAME [shards=2] [rf=1] [separator=/]`,
+//! `update NAME [rf=2] [split_bytes=0] [match=R]`, `alias ALIAS [from=NAME] [to=NAME]`, `drop NAME GRACE_MS`,
+//! `undrop @ID [name=NAME]`, `backup ID STARTED_MS` and `purge ID [match=R]`.
+
+use ruvector_cluster_protocol::hashing::PartitionHash;
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Revision, ShardId};
+
+use super::{Runner, Words, node};
+use crate::engine::metadata::collections::{
+    AliasEdit, CollectionCommand, NewCollection, Rules, SettingsChange,
+};
+use crate::engine::metadata::{SplitCommand, SplitPolicyChange, SplitStep};
+
+impl Runner {
+    pub(super) fn split(&self, words: &Words<'_>) -> SplitCommand {
+        let (shard, reason) = (words.shard(), "as the script says".to_owned());
+        let into = words.named("into").map(|id| ShardId(id as u32));
+        let current = self.state.split_of(shard).map(|split| split.into);
+        let step = |step| SplitCommand::Step { shard, into: into.or(current).unwrap(), step };
+        match words.plain[2] {
+            "queue" => {
+                let if_epoch = words.named("epoch").map(Epoch);
+                let is_automatic = words.has("automatic");
+                let spread = words.named.get("spread").map(|name| PartitionHash::of(name));
+                match words.named("cuts").map(|count| count as usize) {
+                    Some(cut_count) => SplitCommand::QueuePartitioned {
+                        shard,
+                        if_epoch,
+                        reason,
+                        is_automatic,
+                        cut_count,
+                        spread,
+                    },
+                    None => SplitCommand::Queue { shard, if_epoch, reason, is_automatic },
+                }
+            }
+            "start" => step(SplitStep::Start),
+            "requeue" => step(SplitStep::Requeue),
+            "cut" => step(SplitStep::Cut),
+            "cancel" => SplitCommand::Cancel { shard, into, reason },
+            other => panic!("unknown command: split {other}"),
+        }
+    }
+
+    pub(super) fn collection(&self, line: &str) -> CollectionCommand {
+        let words = Words::of(line.strip_prefix("collection").unwrap());
+        let (name, if_match) = (words.plain[1].to_owned(), words.named("match").map(Revision));
+        let text = |name: &str| words.named.get(name).map(|value| (*value).to_owned());
+        let settings = SettingsChange {
+            replication_factor: words.named("rf").map(|factor| factor as u32),
+            min_in_sync: None,
+            split_auto: None,
+            splits: SplitPolicyChange { bytes: words.named("split_bytes"), hot: None, interval_ms: None },
+        };
+        match words.plain[0] {
+            "register" if words.has("partitions") => CollectionCommand::RegisterPartitions {
+                register: self.register(&words),
+                named_only: words.has("named_only"),
+                kind: None,
+            },
+            "register" => CollectionCommand::Register {
+                register: self.register(&words),
+                named_only: words.has("named_only"),
+            },
+            "enable" => {
+                CollectionCommand::Enable { node: node(&name), incarnation: self.run_of(&node(&name)) }
+            }
+            "create" => CollectionCommand::Create(NewCollection {
+                name,
+                num_shards: words.named("shards").map(|count| count as u32),
+                partition_separator: text("separator").map(|text| text.parse().unwrap()),
+                settings,
+                config: "{}".to_owned(),
+                placement: Rules::default(),
+            }),
+            "update" => CollectionCommand::Update { collection: name, settings, placement: None, if_match },
+            "alias" => CollectionCommand::SetAliases(vec![AliasEdit {
+                alias: name,
+                from: text("from"),
+                to: text("to"),
+            }]),
+            "drop" => CollectionCommand::Drop { collection: name, grace_ms: words.number(2), if_match },
+            "undrop" => CollectionCommand::Undrop { collection: name, name: text("name") },
+            "backup" => CollectionCommand::RecordBackup {
+                id: CollectionId(words.number(1) as u32),
+                started_ms: words.number(2),
+            },
+            "purge" => {
+                let id = CollectionId(words.number(1) as u32);
+                let current = self.state.collection(id).map(|row| row.revision);
+                CollectionCommand::Purge { id, if_revision: if_match.or(current).unwrap() }
+            }
+            other => panic!("unknown command: collection {other}"),
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Converts the records of the replicated state to the API types that clients see. The module is pure: the caller passes in the
+//! values of the soft fields. Soft fields without a value stay null.
+//!
+//! The conversion rewords stored texts, such as event details, for display (`text/stored.rs`). A converted record must never be
+//! stored or proposed, because all builds must store the same bytes, and the rewording may differ between builds.
+
+pub(super) mod assignments;
+pub(crate) mod awaited;
+pub(crate) mod collections;
+mod compat;
+mod map;
+mod noted;
+mod routes;
+
+use chrono::DateTime;
+use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
+use ruvector_cluster_protocol::wire::{Event, Migration, Node, NodeStatus, Shard, ShardStatus, Time};
+use serde::{Deserialize, Serialize};
+
+pub use assignments::{Compacted, assignment};
+pub(crate) use assignments::{changed_assignments, full_assignments};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{assignments, assignments_since, with_splits};
+pub use map::map;
+pub use noted::Noted;
+pub use routes::route;
+pub(crate) use routes::{partition_route, route_in};
+
+use super::events::{ACTOR_FROM, Edit, StoredEvent};
+use super::holdings::Holdings;
+use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
+use crate::engine::text::reword_stored;
+
+/// The leader's soft state about a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeSoft {
+    /// Its heartbeats are late.
+    pub suspect: bool,
+    /// Bytes of all copies that it reported.
+    pub size_bytes: Option<u64>,
+    /// The leader's last contact with it, in log time.
+    pub last_heartbeat_ms: Option<u64>,
+    /// Whether gossip reports it as alive.
+    pub heard_by_gossip: Option<bool>,
+}
+
+/// The leader's soft state about a shard, as reported by its primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShardSoft {
+    /// Bytes of the primary's copy.
+    pub size_bytes: Option<u64>,
+    /// The number of vectors in the primary's copy.
+    pub vectors: Option<u64>,
+}
+
+/// The leader's soft state about a migration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MigrationSoft {
+    /// Bytes copied.
+    pub bytes_done: Option<u64>,
+    /// Bytes to copy.
+    pub bytes_total: Option<u64>,
+    /// Expected time to the end of copying.
+    pub eta_ms: Option<u64>,
+}
+
+/// Converts milliseconds since 1970 to the wire's time. An out-of-range value becomes the Unix epoch.
+pub fn time(ms: u64) -> Time {
+    i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::UNIX_EPOCH)
+}
+
+/// Converts a node's row.
+pub fn node(state: &Metadata, row: &NodeRow, leader_view: NodeSoft) -> Node {
+    let last_heartbeat_ms = leader_view.last_heartbeat_ms.map(|ms| state.day_ms(ms));
+    let leader_view = NodeSoft { last_heartbeat_ms, ..leader_view };
+    node_holding(row, state.holdings.get(&row.id).map(|holdings| &**holdings), leader_view)
+}
+
+fn node_holding(row: &NodeRow, holdings: Option<&Holdings>, leader_view: NodeSoft) -> Node {
+    Node {
+        id: row.id.clone(),
+        addr: row.addr.clone(),
+        store_id: row.store_id.clone(),
+        zone: row.zone.clone(),
+        rack: row.rack.clone(),
+        labels: row.labels.clone(),
+        capacity: row.capacity,
+        capacity_bytes: row.capacity_bytes,
+        status: if leader_view.suspect && !row.is_down() {
+            NodeStatus::Suspect
+        } else {
+            committed_status(row)
+        },
+        intent: row.intent,
+        incarnation: row.incarnation,
+        shards: holdings.into_iter().flat_map(Holdings::shards).collect(),
+        primaries: holdings.map_or(0, |holdings| holdings.primaries),
+        size_bytes: leader_view.size_bytes,
+        last_heartbeat: leader_view.last_heartbeat_ms.map(time),
+        heard_by_gossip: leader_view.heard_by_gossip,
+        revision: row.revision,
+    }
+}
+
+/// Converts a shard's row.
+pub fn shard(state: &Metadata, row: &ShardRow, leader_view: ShardSoft) -> Shard {
+    shard_in(row, state.shard_status(row), leader_view)
+}
+
+fn shard_in(row: &ShardRow, status: ShardStatus, leader_view: ShardSoft) -> Shard {
+    Shard {
+        id: row.id,
+        epoch: row.epoch,
+        primary: row.primary.clone(),
+        replicas: row.replicas.clone(),
+        learners: row.learners.clone(),
+        in_sync: row.in_sync.clone(),
+        in_sync_version: row.in_sync_version,
+        status,
+        size_bytes: leader_view.size_bytes,
+        vectors: leader_view.vectors,
+        revision: row.revision,
+    }
+}
+
+/// Converts a migration's row.
+pub fn migration(row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
+    Migration {
+        id: row.id,
+        shard: row.shard,
+        kind: row.kind,
+        from: row.from.clone(),
+        to: row.to.clone(),
+        epoch: row.epoch,
+        phase: row.phase,
+        reason: reword_stored(&row.reason).into_owned(),
+        bytes_done: leader_view.bytes_done,
+        bytes_total: leader_view.bytes_total,
+        eta_ms: leader_view.eta_ms,
+        error: row.error.as_deref().map(|error| reword_stored(error).into_owned()),
+        created_at: time(row.created_ms),
+        updated_at: time(row.updated_ms),
+        revision: row.revision,
+    }
+}
+
+/// Converts a migration's row, with its timestamps corrected to wall-clock time.
+pub fn migration_in(state: &Metadata, row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
+    let [created_at, updated_at] = [row.created_ms, row.updated_ms].map(|ms| time(state.day_ms(ms)));
+    Migration { created_at, updated_at, ..migration(row, leader_view) }
+}
+
+/// Converts an event's row, with its timestamp corrected to wall-clock time.
+pub fn event_in(state: &Metadata, row: &EventRow) -> Event {
+    Event { at: time(state.day_ms(row.at_ms)), ..event(row) }
+}
+
+/// Like `event_in`, with the actor's address and the field changes. Appends the changes to `detail` unless it already has them.
+pub(crate) fn event_details(
+    state: &Metadata,
+    StoredEvent { row, changes, .. }: &StoredEvent,
+) -> EventDetails {
+    let mut details = EventDetails::from(event_in(state, row));
+    details.address = row.actor.split_once(ACTOR_FROM).map(|(_, address)| address.to_owned());
+    details.changes =
+        changes.iter().cloned().map(|Edit(field, old, new)| FieldChange { field, old, new }).collect();
+    if !changes.is_empty() && !matches!(row.kind.as_str(), "failover" | "place_changed") {
+        let shown = |value: &String| if value.is_empty() { "none".to_owned() } else { value.clone() };
+        let words =
+            changes.iter().map(|Edit(field, old, new)| format!("{field} {} -> {}", shown(old), shown(new)));
+        details.event.detail = format!("{}: {}", details.event.detail, words.collect::<Vec<_>>().join(", "));
+    }
+    details
+}
+
+/// Converts an event's row.
+pub fn event(row: &EventRow) -> Event {
+    Event {
+        revision: row.revision,
+        seq: row.seq,
+        at: time(row.at_ms),
+        kind: row.kind.clone(),
+        node: row.node.clone(),
+        shard: row.shard,
+        migration: row.migration,
+        detail: reword_stored(&row.detail).into_owned(),
+        actor: row.actor.split(ACTOR_FROM).next().unwrap_or_default().to_owned(),
+    }
+}
+
+fn committed_status(row: &NodeRow) -> NodeStatus {
+    if row.is_down() { NodeStatus::Down } else { NodeStatus::Alive }
+}

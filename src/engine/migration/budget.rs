@@ -1,0 +1,129 @@
+//! Delays the start of transfers to enforce the cluster's bandwidth *budget*. The budget is the rebalance policy's
+//! `max_bytes_per_s`, and covers all transfers together. A transfer's size includes that of the copy's index.
+//!
+//! A started transfer occupies the budget for `size / max_bytes_per_s` seconds. The next transfer starts when that time is nearly
+//! over. This spacing limits only the average rate. Each transfer still runs as fast as disks and network allow. A transfer's
+//! start time depends only on the sizes of earlier transfers, not on its own size. The budget also delays the moves that the
+//! placement rules require, such as rebuilding a lost copy.
+//!
+//! The budget is computed from the migrations in the replicated state, the shard sizes that data nodes report, and the time. This
+//! module has no state of its own, so a new leader computes the same budget once the sizes have been reported again.
+//!
+//! Caveats:
+//! - The computation uses each shard's current size, not its size when the transfer started.
+//! - An aborted transfer occupies the budget only until its abort.
+//! - Transfers that ended before the last policy change don't count, so that a lower rate does not apply retroactively.
+
+use ruvector_cluster_protocol::wire::Phase;
+
+use super::{Lacking, Turn};
+use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
+
+/// Transfers may start this much early. The leader checks once a second, which would otherwise limit small transfers to one per
+/// second.
+const AHEAD_MS: u64 = 1_000;
+
+/// How long a leader waits for missing sizes. Each node lists its copies in the second heartbeat that the leader receives.
+const SIZES_WAIT_MS: u64 = 10_000;
+
+/// Determines when the next transfer may start. Exists only if the rate is limited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Budget {
+    bytes_per_s: u64,
+    now_ms: u64,
+    /// Until when the started transfers occupy the budget, in milliseconds since 1970.
+    taken_until_ms: u64,
+    /// The size of a transfer that occupies the budget is still unknown.
+    in_doubt: bool,
+    /// An automatic migration is waiting to start.
+    has_queued: bool,
+}
+
+impl Budget {
+    /// Computes the budget that the started transfers leave. Returns `None` if the rate is unlimited.
+    pub(super) fn left(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Option<Self> {
+        let bytes_per_s = metadata.policy().max_bytes_per_s;
+        if bytes_per_s == 0 {
+            return None;
+        }
+        // Log time may be ahead of this leader's clock.
+        let now_ms = now.wall_ms.max(metadata.log_time_ms());
+        let mut budget = Self { bytes_per_s, now_ms, taken_until_ms: 0, in_doubt: false, has_queued: false };
+        let set_at = metadata.policy_revision();
+        let counts = |row: &&MigrationRow| !row.phase.is_ended() || row.revision >= set_at;
+        let mut started: Vec<(u64, &MigrationRow)> =
+            metadata.migrations().filter(counts).filter_map(|row| Some((row.started_ms?, row))).collect();
+        started.sort_by_key(|(started_ms, row)| (*started_ms, row.id));
+        for (started_ms, row) in started {
+            budget.charge(metadata, leader_view, row, metadata.timeout_start_ms(started_ms));
+        }
+        Some(budget)
+    }
+
+    fn charge(&mut self, metadata: &Metadata, leader_view: &LeaderView, row: &MigrationRow, started_ms: u64) {
+        let known = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_total);
+        // No node will report the size of a purged shard.
+        let bytes = known.or_else(|| {
+            metadata.shard(row.shard).map_or(Some(0), |shard| size_bytes(metadata, leader_view, shard))
+        });
+        let index_bytes = metadata.shard(row.shard).map_or(0, |shard| leader_view.index_bytes(shard));
+        self.in_doubt |= bytes.is_none();
+        let until_ms = self.taken_until_ms.max(started_ms).saturating_add(self.time_ms(bytes, index_bytes));
+        let is_aborted = row.phase == Phase::Aborted;
+        let until_ms = if is_aborted { until_ms.min(row.updated_ms) } else { until_ms };
+        self.taken_until_ms = self.taken_until_ms.max(until_ms);
+    }
+
+    fn time_ms(&self, row_bytes: Option<u64>, index_bytes: u64) -> u64 {
+        let bytes = row_bytes.unwrap_or(0).saturating_add(index_bytes);
+        let ms = u128::from(bytes) * 1_000 / u128::from(self.bytes_per_s.max(1));
+        u64::try_from(ms).unwrap_or(u64::MAX)
+    }
+
+    /// Returns why a transfer of `shard` may not start or be queued yet, or `None` if it may.
+    pub(super) fn refusal(
+        &self,
+        metadata: &Metadata,
+        leader_view: &LeaderView,
+        shard: &ShardRow,
+        turn: Turn,
+    ) -> Option<Lacking> {
+        let is_doubtful = self.in_doubt || size_bytes(metadata, leader_view, shard).is_none();
+        let from_ms = self.taken_until_ms.saturating_sub(AHEAD_MS);
+        let is_free = from_ms <= self.now_ms;
+        let is_admitted = match turn {
+            Turn::Start { known_ms } => is_free && (!is_doubtful || known_ms >= SIZES_WAIT_MS),
+            // Unknown sizes are resolved while the migration is queued.
+            Turn::Queue if is_doubtful => !self.has_queued,
+            Turn::Queue => is_free,
+            Turn::QueueToo => true,
+            Turn::QueueAhead => !self.has_queued || (is_free && !is_doubtful),
+        };
+        let from_ms = (!is_free).then_some(from_ms);
+        (!is_admitted).then_some(Lacking::Rate { bytes_per_s: self.bytes_per_s, from_ms })
+    }
+
+    /// Charges a transfer of `shard` that starts now, or that the coordinator has queued.
+    pub(super) fn take(
+        &mut self,
+        metadata: &Metadata,
+        leader_view: &LeaderView,
+        shard: &ShardRow,
+        turn: Turn,
+    ) {
+        let from_ms = self.taken_until_ms.max(self.now_ms);
+        let time_ms = self.time_ms(size_bytes(metadata, leader_view, shard), leader_view.index_bytes(shard));
+        self.taken_until_ms = from_ms.saturating_add(time_ms);
+        self.has_queued |= turn.is_queued();
+    }
+}
+
+/// Returns the size of a copy of the shard, or `None` while a live primary has yet to report it. Returns 0 if no node will.
+fn size_bytes(metadata: &Metadata, leader_view: &LeaderView, shard: &ShardRow) -> Option<u64> {
+    let known = shard.full_copies().find_map(|copy| leader_view.held(copy, shard.id));
+    let primary = shard.primary.as_ref().filter(|primary| metadata.is_alive(primary));
+    let may_report = primary
+        .is_some_and(|primary| leader_view.nodes.get(primary).is_none_or(|reported| !reported.complete));
+    known.map(|held| held.size_bytes).or((!may_report).then_some(0))
+}
