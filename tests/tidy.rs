@@ -72,10 +72,35 @@ const GUARDED: &[&str] = &[
 
 /// The arrows between the modules of src: each may name those listed, and itself. No circle: see the test below.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("engine", &[]),
+    ("metrics", &[]),
+    ("driver", &["engine"]),
+    ("state_machine", &["engine"]),
+    ("backup", &["engine"]),
+    ("config", &["engine"]),
+    ("proposer", &["engine", "state_machine"]),
+    ("security", &["engine", "config"]),
+    ("restore", &["engine", "backup", "config", "security"]),
+    ("gossip", &["engine", "config", "driver"]),
+    ("admin", &["engine", "config", "backup"]),
+    ("cli", &["config", "admin"]),
+    ("api", &["engine", "driver", "state_machine", "backup", "metrics", "proposer", "security"]),
+    (
+        "server",
+        &["engine", "config", "driver", "gossip", "state_machine", "metrics", "proposer", "security", "api"],
+    ),
+    ("cluster", &["engine", "config", "security", "server"]),
+    ("compat", &["engine", "driver", "state_machine"]),
+    ("unstable", &["engine", "proposer"]),
+];
+
+/// The same for src/engine.
+const ENGINE_ARROWS: &[(&str, &[&str])] = &[
+    ("text", &[]),
+    ("load", &[]),
     ("metadata", &["text"]),
     ("node_report", &["metadata"]),
     ("liveness", &["metadata", "node_report"]),
-    ("load", &[]),
     ("leader_view", &["metadata", "node_report", "liveness", "load", "text"]),
     ("placement", &["metadata", "leader_view", "load", "text"]),
     ("migration", &["metadata", "leader_view"]),
@@ -83,55 +108,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         "coordinator",
         &["metadata", "node_report", "liveness", "load", "leader_view", "placement", "migration", "text"],
     ),
-    ("text", &[]),
     ("health", &["metadata", "leader_view", "placement", "coordinator", "text"]),
     ("admission", &["metadata", "leader_view", "placement", "coordinator", "health", "text"]),
-    ("state_machine", &["metadata"]),
-    ("backup", &["metadata"]),
-    ("restore", &["metadata", "backup", "config", "security", "text"]),
-    ("metrics", &[]),
-    ("proposer", &["metadata", "state_machine"]),
-    ("config", &["metadata"]),
-    ("security", &["metadata", "config"]),
-    ("admin", &["config", "backup", "health", "text"]),
-    ("compat", &["leader_view", "state_machine"]),
-    ("unstable", &["metadata", "leader_view", "placement", "coordinator", "proposer", "text"]),
-    ("cli", &["config", "admin"]),
-    (
-        "api",
-        &[
-            "metadata",
-            "leader_view",
-            "placement",
-            "migration",
-            "coordinator",
-            "state_machine",
-            "backup",
-            "health",
-            "admission",
-            "text",
-            "metrics",
-            "proposer",
-            "security",
-        ],
-    ),
-    ("cluster", &["metadata", "config", "security", "server"]),
-    ("gossip", &["config", "coordinator"]),
-    (
-        "server",
-        &[
-            "metadata",
-            "config",
-            "coordinator",
-            "gossip",
-            "state_machine",
-            "text",
-            "metrics",
-            "proposer",
-            "security",
-            "api",
-        ],
-    ),
 ];
 
 /// The same for crates/data-node/src.
@@ -178,24 +156,10 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The modules of src that hold no I/O of any kind, and the exceptions within.
-const PURE: &[&str] = &[
-    "metadata",
-    "node_report",
-    "liveness",
-    "load",
-    "leader_view",
-    "placement",
-    "migration",
-    "coordinator",
-    "health",
-    "admission",
-    "text",
-];
+/// The folders that hold no I/O of any kind.
+const PURE: &[&str] = &["src/engine", "crates/data-node/src/replica", "crates/protocol/src/hashing"];
 /// The modules of crates/protocol that pure modules may use.
 const PURE_PROTOCOL: &[&str] = &["ids", "wire", "hashing", "unstable"];
-/// Shells inside the pure modules: the coordinator's driver.
-const SHELLS: &[&str] = &["src/coordinator/driver.rs", "src/coordinator/driver/"];
 
 /// What a pure module never names, by what it would bring in. `x::` is a path that begins so, anything else a word.
 const IMPURE: &[(&str, &[&str])] = &[
@@ -313,7 +277,7 @@ fn check_manifest(source: &Source) -> Vec<String> {
 
 /// The pure modules name nothing of [`IMPURE`], and of the workspace only the protocol's ids, wire types and hashing.
 fn check_pure(source: &Source) -> Vec<String> {
-    if source.is_test() || !is_pure(&source.path) {
+    if source.is_test() || !PURE.iter().any(|folder| source.path.starts_with(folder)) {
         return Vec::new();
     }
     let code = without_tests(&code_of(&source.text));
@@ -354,18 +318,6 @@ fn check_pure(source: &Source) -> Vec<String> {
     wrong
 }
 
-fn is_pure(path: &str) -> bool {
-    if SHELLS.iter().any(|shell| path.starts_with(shell)) {
-        return false;
-    }
-    let module = top_module(path);
-    let in_src = path.starts_with("src/") && PURE.contains(&module.as_str());
-    in_src
-        || ["crates/data-node/src/replica", "crates/protocol/src/hashing"]
-            .iter()
-            .any(|pure| path.starts_with(pure))
-}
-
 /// A simulation can replace whatever the shell around the replicas reaches.
 fn check_seams(source: &Source) -> Vec<String> {
     if source.is_test() || !source.path.starts_with("crates/data-node/src/copies") {
@@ -404,6 +356,23 @@ fn check_arrows(source: &Source) -> Vec<String> {
         }
     }
     wrong
+}
+
+/// The modules of src/engine name each other only along [`ENGINE_ARROWS`].
+fn check_engine_arrows(source: &Source) -> Vec<String> {
+    let Some(inside) = source.path.strip_prefix("src/engine/") else { return Vec::new() };
+    let module = top_module(inside);
+    let Some((_, allowed)) = ENGINE_ARROWS.iter().find(|(name, _)| *name == module) else {
+        return vec![format!("{}: module {module} stands in no table of tests/tidy.rs", source.path)];
+    };
+    let code = without_tests(&code_of(&source.text)).replace("crate::engine::", "crate::");
+    let named = paths_from(&code, "crate", module_depth(inside)).into_iter();
+    named
+        .filter(|(other, _)| {
+            other.starts_with(char::is_lowercase) && *other != module && !allowed.contains(&other.as_str())
+        })
+        .map(|(other, line)| format!("{}:{line}: an arrow {module} -> {other} is not drawn", source.path))
+        .collect()
 }
 
 /// See [`BEHIND_DISK`].
@@ -534,6 +503,36 @@ fn check_compat_imports(source: &Source) -> Vec<String> {
         .collect()
 }
 
+/// No import cycle crosses folders. A module's file counts as part of its folder, and may share items with its submodules.
+/// Returns each import that leaves a folder and is part of a cycle.
+fn check_folder_cycles(sources: &[Source]) -> Vec<String> {
+    let sources = sources.iter().filter(|source| !source.is_test() && source.path.contains("src/"));
+    let files: BTreeSet<&str> = sources.clone().map(|source| source.path.as_str()).collect();
+    let folders: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.rsplit_once('/')?.0)).collect();
+    let folder_of = |file: &str| {
+        let parent = file.rsplit_once('/').map_or("", |(parent, _)| parent);
+        folders.get(file.trim_end_matches(".rs")).or(folders.get(parent)).copied()
+    };
+    let imports_of = |source: &Source| {
+        let mut imported = imported_files(source, &files);
+        imported.retain(|file| !source.path.starts_with(&file.replace(".rs", "/")));
+        imported
+    };
+    let imports: BTreeMap<&str, BTreeSet<&str>> =
+        sources.map(|source| (source.path.as_str(), imports_of(source))).collect();
+    let reaches = |from: &str, to: &str| {
+        let (mut open, mut seen) = (vec![from], BTreeSet::new());
+        while let Some(file) = open.pop() {
+            open.extend(imports[file].iter().copied().filter(|next| seen.insert(*next)));
+        }
+        seen.contains(to)
+    };
+    let all = imports.iter().flat_map(|(from, imported)| imported.iter().map(move |to| (*from, *to)));
+    all.filter(|(from, to)| folder_of(from) != folder_of(to) && reaches(to, from))
+        .map(|(from, to)| format!("{from} -> {to} is part of an import cycle"))
+        .collect()
+}
+
 /// No file of src/api imports itself through other files. Returns one cycle, if there is any.
 fn check_api_cycles(sources: &[Source]) -> Vec<String> {
     let in_api = |source: &&Source| source.path.starts_with("src/") && top_module(&source.path) == "api";
@@ -563,6 +562,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_pure,
     check_seams,
     check_arrows,
+    check_engine_arrows,
     check_file_interface,
     check_file_length,
     check_function_length,
@@ -792,10 +792,11 @@ fn read_path<'a>(mut rest: &'a str, mut prefix: Vec<&'a str>, paths: &mut Vec<Ve
     }
 }
 
-/// Returns which of the other `files` of src the code of `source` names, tests apart. A path counts for the innermost file on it.
+/// Returns which of the other `files` of its crate the code of `source` names, tests apart. A path counts for the innermost file on it.
 fn imported_files<'a>(source: &Source, files: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
     let code = without_tests(&code_of(&source.text));
     let own: Vec<&str> = source.path.trim_end_matches(".rs").split('/').collect();
+    let root = own.iter().position(|name| *name == "src").map_or(0, |at| at + 1);
     let file_of = |module: &[&str]| files.get(format!("{}.rs", module.join("/")).as_str()).copied();
     // The modules that earlier paths have brought into scope, by name.
     let mut in_scope: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -804,7 +805,7 @@ fn imported_files<'a>(source: &Source, files: &BTreeSet<&'a str>) -> BTreeSet<&'
         let mut module = own.clone();
         for (position, name) in path.iter().enumerate() {
             match (*name, in_scope.get(name)) {
-                ("crate", _) => module.truncate(1),
+                ("crate", _) => module.truncate(root),
                 ("super", _) => drop(module.pop()),
                 ("self", _) => {}
                 (_, Some(known)) if position == 0 => module.clone_from(known),
@@ -870,6 +871,12 @@ fn every_source_keeps_every_rule() {
 #[test]
 fn api_has_no_import_cycle() {
     assert_eq!(check_api_cycles(&files(".rs")), Vec::<String>::new());
+}
+
+#[test]
+fn no_import_cycle_crosses_folders() {
+    let wrong = check_folder_cycles(&files(".rs"));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
@@ -974,6 +981,7 @@ fn performance_page_shows_the_commands_of_the_report() {
 #[test]
 fn the_table_of_arrows_has_no_circle() {
     assert_no_circle(ARROWS);
+    assert_no_circle(ENGINE_ARROWS);
     assert_no_circle(DATA_NODE_ARROWS);
 }
 
@@ -1050,8 +1058,8 @@ fn impure_words_in_pure_modules_are_refused() {
         "use ruvector_cluster_protocol::clock::Clock;",
         "use ruvector_cluster_protocol::{ids::NodeId, control::Call};",
     ] {
-        assert_refused(check_pure, "src/metadata/apply.rs", bad);
-        assert_refused(check_pure, "src/coordinator/decide.rs", bad);
+        assert_refused(check_pure, "src/engine/metadata/apply.rs", bad);
+        assert_refused(check_pure, "src/engine/coordinator/decide.rs", bad);
     }
     assert_refused(check_pure, "crates/data-node/src/replica/write.rs", "use crate::agent::Agent;");
     assert_refused(check_pure, "crates/data-node/src/replica.rs", "use super::super::clock::Clock;");
@@ -1060,16 +1068,17 @@ fn impure_words_in_pure_modules_are_refused() {
         "crates/data-node/src/replica/write.rs",
         "use crate::{ids::NodeId, wire};\nuse super::super::ids;",
     );
-    assert_accepted(check_pure, "src/coordinator/driver.rs", "async fn run() { tokio::spawn(f()); }");
-    assert_accepted(check_pure, "src/metadata/tests/golden.rs", "use std::fs;");
+    assert_refused(check_pure, "src/engine/new_module.rs", "async fn f() {}");
+    assert_accepted(check_pure, "src/driver.rs", "async fn run() { tokio::spawn(f()); }");
+    assert_accepted(check_pure, "src/engine/metadata/tests/golden.rs", "use std::fs;");
     assert_accepted(
         check_pure,
-        "src/metadata/apply.rs",
+        "src/engine/metadata/apply.rs",
         "// no HashMap\nuse ruvector_cluster_protocol::wire::Node;",
     );
     assert_accepted(
         check_pure,
-        "src/metadata/apply.rs",
+        "src/engine/metadata/apply.rs",
         "fn f() {}\n#[cfg(test)]\nmod tests { use std::fs; }\n",
     );
 }
@@ -1105,21 +1114,35 @@ fn arrows_that_are_not_drawn_are_refused() {
     assert_refused(check_arrows, "crates/data-node/src/storage/journaled.rs", "use crate::node::ShardStore;");
     assert_refused(check_arrows, "crates/data-node/src/integrity.rs", "use super::gateway::Gateway;");
     assert_accepted(check_arrows, "crates/data-node/src/gateway/local.rs", "use crate::storage::dir;");
-    assert_refused(check_arrows, "src/metadata/apply.rs", "use crate::placement::plan;");
-    assert_refused(check_arrows, "src/placement.rs", "use super::coordinator::Soft;");
-    assert_refused(check_arrows, "src/placement/quota.rs", "use super::super::api;");
+    assert_refused(check_arrows, "src/surprise.rs", "fn f() {}");
+    assert_refused(check_arrows, "src/api.rs", "use crate::metadata::Metadata;");
+    assert_refused(check_arrows, "src/engine/coordinator.rs", "use crate::driver::Host;");
+    assert_refused(check_arrows, "src/engine/placement/quota.rs", "use super::super::super::api;");
     assert_refused(
         check_arrows,
-        "src/liveness.rs",
-        "use crate::{\n    metadata::Metadata,\n    api::{error, route},\n};",
+        "src/engine/liveness.rs",
+        "use crate::{\n    engine::metadata::Metadata,\n    api::{error, route},\n};",
     );
-    assert_refused(check_arrows, "src/surprise.rs", "fn f() {}");
     assert_accepted(
         check_arrows,
-        "src/placement/quota.rs",
-        "use super::model;\nuse crate::metadata::{api, Metadata};",
+        "src/engine/placement.rs",
+        "pub(crate) fn f() {}\nuse crate::engine::metadata;",
     );
-    assert_accepted(check_arrows, "src/placement.rs", "pub(crate) fn f() {}\nuse crate::metadata;");
+
+    assert_refused(
+        check_engine_arrows,
+        "src/engine/metadata/apply.rs",
+        "use crate::engine::placement::plan;",
+    );
+    assert_refused(check_engine_arrows, "src/engine/placement.rs", "use super::coordinator::Soft;");
+    assert_refused(check_engine_arrows, "src/engine/placement/quota.rs", "use super::super::health;");
+    assert_refused(check_engine_arrows, "src/engine/load.rs", "use crate::{engine::text::quoted};");
+    assert_refused(check_engine_arrows, "src/engine/surprise.rs", "fn f() {}");
+    assert_accepted(
+        check_engine_arrows,
+        "src/engine/placement/quota.rs",
+        "use super::model;\nuse crate::engine::metadata::{api, Metadata};",
+    );
 }
 
 #[test]
@@ -1228,4 +1251,18 @@ fn import_cycle_in_api_is_refused() {
     let good =
         "// handlers::map\nuse std::sync::Arc;\n#[cfg(test)]\nmod tests { use crate::api::handlers::map; }";
     assert!(check(good).is_empty());
+}
+
+#[test]
+fn import_cycle_across_folders_is_refused() {
+    let check = |index: &str| {
+        check_folder_cycles(&[
+            Source::new("crates/a/src/store.rs", "mod rows;\nuse rows::Row;"),
+            Source::new("crates/a/src/store/rows.rs", "use crate::index::Index;\nuse super::Store;"),
+            Source::new("crates/a/src/index.rs", index),
+            Source::new("crates/a/src/links.rs", "use crate::index::Index;"),
+        ])
+    };
+    assert_eq!(check("use crate::store::Store;").len(), 2);
+    assert!(check("use crate::links::Links;").is_empty(), "a cycle within one folder");
 }
