@@ -57,7 +57,7 @@ done < <(block sh 1)
 
 clients() {
     bash -ec "$(block sh 2)" | expect '"results":\[\{"id":"a"'
-    block python 1 | python3 | expect "'id': 'b'"
+    block python 1 | python3 | expect "id='b'"
 }
 clients
 bash -ec "$(block sh 3)"

@@ -249,8 +249,13 @@ async fn backup_guide_runs() {
 }
 
 #[tokio::test]
+async fn search_guide_runs() {
+    run("docs/vector-node/search.md").await;
+}
+
+#[tokio::test]
 async fn tenant_guide_runs() {
-    run("docs/operating/tenants.md").await;
+    run("docs/vector-node/tenants.md").await;
 }
 
 #[tokio::test]
@@ -266,7 +271,7 @@ async fn sidecar_guide_runs() {
 #[tokio::test]
 async fn reference_examples_run() {
     run("docs/reference/api.md").await;
-    run("docs/reference/data-node-checklist.md").await;
+    run("docs/reference/data-node-contract.md").await;
 }
 
 #[test]

@@ -1,4 +1,4 @@
-# Data nodes. Set the dimensions, memory and storage first: docs/operating/data-nodes.md#memory-and-disk.
+# Data nodes. Set the dimensions, memory and storage first: docs/vector-node/running.md#memory-and-disk.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-"""The routes under raw/, with a client that follows docs/reference/raw-rows.md."""
+"""The routes under raw/, with a client that follows crates/server/RAW-ROWS.md."""
 
 from __future__ import annotations
 

@@ -156,7 +156,7 @@ class Real(Scripted):
         asyncio.run(run())
 
     def test_guide_changes_the_model_under_load(self) -> None:
-        page = (REPOSITORY / "docs" / "operating" / "changing-models.md").read_text("utf-8").replace("127.0.0.1:7001", self.cluster.seeds[0])
+        page = (REPOSITORY / "docs" / "vector-node" / "changing-models.md").read_text("utf-8").replace("127.0.0.1:7001", self.cluster.seeds[0])
         application, create, deploy, fill, switch, retire = (block.split("```")[0] for block in page.split("```python\n")[1:])
         app: dict[str, Any] = {}
         printed, serial = io.StringIO(), itertools.count()

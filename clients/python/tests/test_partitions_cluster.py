@@ -116,7 +116,7 @@ class Tenants(SharedCluster):
     def test_examples_of_the_guide_print_what_their_comments_say(self) -> None:
         name = self.new_collection(3, partition_separator="/")
         self.client.vectors_in(name).put("acme/doc-1", [1, 0, 0])
-        page = (REPOSITORY / "docs" / "operating" / "tenants.md").read_text("utf-8")
+        page = (REPOSITORY / "docs" / "vector-node" / "tenants.md").read_text("utf-8")
         code = "".join(block.split("```")[0] for block in page.split("```python\n")[1:])
         seed, app = f"{self.seed!r}, timeout={DEADLINE_S}, deadline={DEADLINE_S}", dict[str, Any]()
         with contextlib.redirect_stdout(io.StringIO()) as printed:

@@ -299,7 +299,7 @@ class Guide(Secure):
     def test_model_changes_with_the_limited_token_of_the_guide(self) -> None:
         cluster = self.kept(SecureCluster(data=1))
         cluster.start()
-        page = (REPOSITORY / "docs" / "operating" / "changing-models.md").read_text("utf-8")
+        page = (REPOSITORY / "docs" / "vector-node" / "changing-models.md").read_text("utf-8")
         *words, _redirection = shlex.split(page.split("\nruvector-cluster ")[1].splitlines()[0])
         cluster.path("app.json").write_text(cluster.command(*words))
         code = "".join(block.split("```")[0] for block in page.split("```python\n")[1:])

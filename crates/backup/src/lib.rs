@@ -3,7 +3,7 @@
 //!
 //! A *target* is a directory or a prefix in a bucket. It holds one backup, or a *series* with a *folder* for each. A collection is
 //! read in *pieces*, one for each shard that it had at the start, and stored in immutable *segments* of a bounded size.
-//! docs/reference/backup-format.md defines the files.
+//! crates/backup/FORMAT.md defines the files.
 //!
 //! `vector-node import` and `export` share the [`client`] and the [`progress`] reports.
 

@@ -1,5 +1,5 @@
 //! Fetches the index of each newly filled copy from another copy, which costs far less than building it
-//! (docs/reference/protocol.md, "Indexes").
+//! (crates/data-node/PROTOCOL.md, "Indexes").
 //!
 //! This runs outside the replication protocol. That is safe because an index is a cache: the database checks the file, and uses
 //! only the parts that match its own rows. After any failure, the database builds its index itself.

@@ -1,6 +1,6 @@
 //! Defines the calls between data nodes, and sends them over HTTP.
 //!
-//! There are two kinds of call: replication messages between the copies of a shard (docs/reference/protocol.md), and client
+//! There are two kinds of call: replication messages between the copies of a shard (crates/data-node/PROTOCOL.md), and client
 //! requests that a node forwards to another copy. A request goes to that copy directly, or through one [`relay`] if the link is
 //! bad. Every call has a timeout, and its caller decides what a failure means.
 //!

@@ -6,7 +6,7 @@
 //! The copies handle everything else among themselves. A [`Replica`] has one entry point, `handle`, which takes an input
 //! (`input.rs`) and returns outputs (`output.rs`) for its caller to execute. A `Replica` does no I/O and reads no clock, so the
 //! model checker and the simulation can run the same code as a real node. Programs run it through
-//! [`Copies`](crate::copies::Copies). docs/reference/protocol.md describes the protocol for authors of other data nodes.
+//! [`Copies`](crate::copies::Copies). crates/data-node/PROTOCOL.md describes the protocol for authors of other data nodes.
 //!
 //! Invariants, each depending on the earlier ones:
 //! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.

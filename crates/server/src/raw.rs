@@ -1,4 +1,4 @@
-//! The requests and responses of the routes under `raw/` (docs/reference/raw-rows.md), for the nodes and for the commands that back
+//! The requests and responses of the routes under `raw/` (crates/server/RAW-ROWS.md), for the nodes and for the commands that back
 //! up and restore. A *raw row* is a key with the bytes that are stored for it.
 //!
 //! Each request names the id of its collection. So a client can use an alias in the path, and still never continues in another

@@ -1,4 +1,4 @@
-//! The HTTP API of `vector-node` (docs/operating/data-nodes.md): `/v1` for clients, `/peer/v1` for other data nodes.
+//! The HTTP API of `vector-node` (docs/vector-node/running.md): `/v1` for clients, `/peer/v1` for other data nodes.
 //!
 //! Handlers validate the request, pass it to the [`DataNode`], and map the result to a status. `openapi.json` describes them.
 

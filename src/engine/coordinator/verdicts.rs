@@ -129,7 +129,7 @@ fn failover(
 /// fewest primaries.
 ///
 /// Every in-sync copy has all acknowledged writes, so a lower position usually means only an older heartbeat. If the target's disk
-/// was rolled back undetected, the target yields to a copy with a longer log (docs/reference/protocol.md, "Yielding").
+/// was rolled back undetected, the target yields to a copy with a longer log (crates/data-node/PROTOCOL.md, "Yielding").
 pub(super) fn best_primary<'a>(
     answering: &Answering<'_>,
     leader_view: &LeaderView,

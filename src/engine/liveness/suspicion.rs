@@ -1,7 +1,7 @@
 //! Decides which data nodes have probably failed, long before their leases expire. Such a node is *suspected*.
 //!
 //! The leader replaces a suspected node's primaries at once. The node may still be running, so that is safe only if each shard's
-//! other copies stop a replaced primary from serving (docs/reference/protocol.md, "Fencing"). The leader therefore suspects only
+//! other copies stop a replaced primary from serving (crates/data-node/PROTOCOL.md, "Fencing"). The leader therefore suspects only
 //! nodes that have declared that they use this fencing. A wrong suspicion then costs only a needless change of primary.
 //!
 //! A data node reports to the leader when another data node refuses connections or is *silent* (doesn't respond). Such a report

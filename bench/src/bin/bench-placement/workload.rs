@@ -12,7 +12,7 @@ pub(crate) const COPIES: f64 = ZONES.len() as f64;
 const NODES_PER_ZONE: usize = 4;
 const NODES: usize = ZONES.len() * NODES_PER_ZONE;
 
-/// The stored bytes of a vector of 768 dimensions. This and the two ratios are from docs/operating/sizing.md.
+/// The stored bytes of a vector of 768 dimensions. This and the two ratios are from docs/vector-node/sizing.md.
 pub(crate) const VECTOR_BYTES: f64 = 3_092.0;
 const F32_MEMORY_RATIO: f64 = 3_580.0 / VECTOR_BYTES;
 const I8_MEMORY_RATIO: f64 = 1_276.0 / VECTOR_BYTES;

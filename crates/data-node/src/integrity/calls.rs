@@ -1,4 +1,4 @@
-//! Sends and handles the calls for repairs and scrubs (docs/reference/protocol.md, "Damaged rows").
+//! Sends and handles the calls for repairs and scrubs (crates/data-node/PROTOCOL.md, "Damaged rows").
 
 use futures::future::join_all;
 use http::StatusCode;

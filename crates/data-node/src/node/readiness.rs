@@ -67,7 +67,7 @@ impl Readiness {
 
 impl<S: ShardStore> DataNode<S> {
     /// Whether the node may serve, has caught up, has no fault of its own, and is not cut off from the other data nodes
-    /// (docs/operating/data-nodes.md, "Readiness").
+    /// (docs/vector-node/running.md, "Readiness").
     pub fn is_ready(&self) -> bool {
         let is_ready = self.check_readiness();
         self.readiness().was_ready |= is_ready;

@@ -2,7 +2,7 @@
 //! Copies use digests to avoid sending data that the receiver already has, and to reject corrupted data.
 //!
 //! A digest is XXH64 with seed 0 over fields in a fixed order. Numbers are 8 bytes, little endian. Keys and values are prefixed
-//! with their length; an absent key or value has the length 2^64 - 1. docs/reference/protocol.md (section 6) specifies the
+//! with their length; an absent key or value has the length 2^64 - 1. crates/data-node/PROTOCOL.md (section 6) specifies the
 //! digests for implementations in other languages.
 //!
 //! An entry's digest covers its key, stamp and value. The stamp alone identifies the write, since each position is assigned once.

@@ -1,5 +1,5 @@
 //! Lets the copies of a shard fence a replaced primary, so that safety does not depend on the primary's lease
-//! (docs/reference/protocol.md, "Fencing").
+//! (crates/data-node/PROTOCOL.md, "Fencing").
 //!
 //! Only an in-sync copy is ever promoted, and the primary knows every copy that may be in sync: its *required* copies. A promoted
 //! copy adopts the new epoch before it serves. So the primary has no successor yet if every required copy still has the primary's

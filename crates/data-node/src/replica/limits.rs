@@ -22,7 +22,7 @@ pub struct Limits {
     pub held: usize,
     /// The longest time that a client request waits.
     pub hold_ms: u64,
-    /// An in-sync copy that doesn't respond for this long is dropped (docs/reference/protocol.md, "The in-sync set").
+    /// An in-sync copy that doesn't respond for this long is dropped (crates/data-node/PROTOCOL.md, "The in-sync set").
     pub silence_ms: u64,
     /// A required copy that responds, but does not become equal to the primary within this time, is dropped.
     pub settle_ms: u64,

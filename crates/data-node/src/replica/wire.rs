@@ -1,4 +1,4 @@
-//! The JSON messages that the copies of a shard send to each other. docs/reference/protocol.md specifies the protocol.
+//! The JSON messages that the copies of a shard send to each other. crates/data-node/PROTOCOL.md specifies the protocol.
 //!
 //! Every request carries the sender's epoch. A copy that knows a higher epoch ignores the request, and responds with
 //! [`Answer::StaleEpoch`].

@@ -1,4 +1,4 @@
-//! Encodes the bodies that contain raw rows. docs/reference/raw-rows.md has the format.
+//! Encodes the bodies that contain raw rows. crates/server/RAW-ROWS.md has the format.
 //!
 //! Every list and every field has a length, so a decoder notices a body that was cut short. It trusts none of those lengths.
 
