@@ -54,7 +54,7 @@ impl PendingCheckpoints {
     }
 
     /// Records that `node` has persisted `incarnation`.
-    pub(super) fn observe_stored(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
+    pub(crate) fn observe_stored(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
         // Only the current incarnation is known to belong to the current store.
         let Some(row) = state.node(node).filter(|row| row.incarnation == incarnation) else { return };
         let is_new = is_active(state) && incarnation > self.stored_incarnation(state, node);
@@ -74,7 +74,7 @@ impl PendingCheckpoints {
     }
 
     /// Returns the checkpoints that a newly registered node must have on disk.
-    pub(super) fn of_node(&self, state: &Metadata, node: &NodeId) -> Checkpoints {
+    pub(crate) fn of_node(&self, state: &Metadata, node: &NodeId) -> Checkpoints {
         let mut checkpoints = Checkpoints::default();
         if !is_active(state) {
             return checkpoints;
