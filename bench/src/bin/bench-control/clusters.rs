@@ -234,11 +234,15 @@ fn etcd_program() -> Result<PathBuf> {
     found.context("etcd is not on the PATH: install etcd-server")
 }
 
-/// Starts three etcd members on empty directories, with default settings.
+/// Starts three etcd members on empty directories, with default settings apart from `settings`.
 ///
 /// # Errors
 /// If they don't start, or elect no leader.
-pub(crate) async fn start_etcd(client: &Client, processes: &mut Processes) -> Result<Cluster> {
+pub(crate) async fn start_etcd(
+    client: &Client,
+    processes: &mut Processes,
+    settings: &[(&str, &str)],
+) -> Result<Cluster> {
     let program = etcd_program()?;
     let (client_urls, peer_urls) = free_urls()?;
     let names: Vec<String> = (1..=3).map(|n| format!("etcd{n}")).collect();
@@ -259,7 +263,11 @@ pub(crate) async fn start_etcd(client: &Client, processes: &mut Processes) -> Re
             ("--initial-cluster-token", &members),
             ("--log-level", "error"),
         ];
-        let args = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value.to_owned()]).collect();
+        let args = flags
+            .iter()
+            .chain(settings)
+            .flat_map(|&(flag, value)| [flag.to_owned(), value.to_owned()])
+            .collect();
         processes.start_program(name, client_url, &program, args)?;
     }
     find_etcd_leader(client, Cluster { system: System::Etcd, names, urls: client_urls }).await

@@ -17,8 +17,10 @@ use crate::clusters::{self, Cluster};
 
 /// How many times the control nodes' leader is killed.
 const KILLS: usize = 20;
-/// How many times etcd's leader is killed. Fewer samples suffice, because its failover is slow and varies little.
+/// How many times etcd's leader is killed with its default timeouts. Fewer samples suffice, because that failover is slow.
 const ETCD_KILLS: usize = 7;
+/// The control nodes' default timeouts, in milliseconds. etcd's own are 1,000 and 100.
+const SAME_TIMEOUTS: [(&str, &str); 2] = [("--election-timeout", "150"), ("--heartbeat-interval", "30")];
 const TRANSFERS: usize = 20;
 /// The interval between write attempts at each surviving node.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
@@ -33,7 +35,8 @@ pub(crate) async fn run(others: &[PathBuf], processes: &mut Processes) -> Result
     let client = Client::new()?;
     let cluster = clusters::start_control_cluster(&client, processes).await?;
     let (killed, transferred) = measure_control(&client, processes, cluster).await?;
-    let etcd = measure_etcd(&client, processes).await?;
+    let etcd = measure_etcd(&client, processes, &[], ETCD_KILLS).await?;
+    let tuned = measure_etcd(&client, processes, &SAME_TIMEOUTS, KILLS).await?;
     let row = |what: &str, times: &[Duration]| {
         let seconds: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
         let median_time = Duration::from_secs_f64(median(&seconds));
@@ -47,10 +50,11 @@ pub(crate) async fn run(others: &[PathBuf], processes: &mut Processes) -> Result
     };
     let mut rows = vec![
         row("ruvector-cluster, leader killed", &killed),
-        row("etcd, leader killed", &etcd),
+        row("etcd with the same timeouts, leader killed", &tuned),
+        row("etcd with its default timeouts, leader killed", &etcd),
         row("ruvector-cluster, leadership transferred", &transferred),
     ];
-    let mut peers = vec![("etcd".to_owned(), etcd)];
+    let mut peers = vec![("etcd with the same timeouts".to_owned(), tuned), ("etcd".to_owned(), etcd)];
     for (build, program) in others.iter().enumerate() {
         let flags = clusters::control_args_for(clusters::SHARDS);
         let cluster = clusters::start_build(&client, processes, build, program, &flags).await?;
@@ -60,11 +64,7 @@ pub(crate) async fn run(others: &[PathBuf], processes: &mut Processes) -> Result
         rows.push(row(&format!("{title}, leadership transferred"), &transferred));
         peers.push((title, killed));
     }
-    table(
-        "Time to the next acknowledged write, with default settings",
-        &["event", "runs", "median", "p90", "max"],
-        &rows,
-    );
+    table("Time to the next acknowledged write", &["event", "runs", "median", "p90", "max"], &rows);
     let median_time =
         |times: &[Duration]| median(&times.iter().map(Duration::as_secs_f64).collect::<Vec<f64>>());
     println!();
@@ -114,14 +114,19 @@ pub(crate) async fn kill_control_leaders(
     Ok(killed)
 }
 
-async fn measure_etcd(client: &Client, processes: &mut Processes) -> Result<Vec<Duration>> {
-    let mut cluster = clusters::start_etcd(client, processes).await?;
+async fn measure_etcd(
+    client: &Client,
+    processes: &mut Processes,
+    settings: &[(&str, &str)],
+    kills: usize,
+) -> Result<Vec<Duration>> {
+    let mut cluster = clusters::start_etcd(client, processes, settings).await?;
     let write = |url: &str, n: u64| {
         let body = json!({"key": clusters::base64("nodes/d0"), "value": clusters::base64(&n.to_string())});
         (Method::POST, format!("{url}/v3/kv/put"), body)
     };
     let mut killed = Vec::new();
-    for _ in 0..ETCD_KILLS {
+    for _ in 0..kills {
         tokio::time::sleep(SETTLE).await;
         killed.push(kill(client, processes, &cluster, write).await?);
         processes.restart(&cluster.names[0])?;

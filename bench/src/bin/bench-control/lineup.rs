@@ -88,7 +88,7 @@ impl Lineup {
                     clusters::wait_for_shards(client, &cluster).await?;
                     cluster
                 }
-                None => clusters::start_etcd(client, processes).await?,
+                None => clusters::start_etcd(client, processes, &[]).await?,
             };
             load::run(&cluster.urls[0], writes::updates(cluster.system), WARM_UP_CLIENTS, WARM_UP).await?;
             started.push((index, cluster));

@@ -157,7 +157,7 @@ fn print(titles: &[String], cases: &[Clients], costs: &[Vec<Vec<Cost>>]) {
 async fn print_idle(client: &Client, processes: &mut Processes) -> Result<()> {
     let running = [
         clusters::start_control_cluster(client, processes).await?,
-        clusters::start_etcd(client, processes).await?,
+        clusters::start_etcd(client, processes, &[]).await?,
     ];
     tokio::time::sleep(clusters::PAUSE).await;
     let before = [running[0].cpu_times(processes)?, running[1].cpu_times(processes)?];
