@@ -29,12 +29,13 @@ use ruvector_cluster_data_node::node::{DataNode, HeldCopy, ShardStore};
 use ruvector_cluster_process::log::last_lines;
 use serde_json::json;
 
-pub use batch::{Batch, KeyName, MAX_KEY_BYTES, MAX_ROWS, delete_keys};
+pub use crate::fields::{MAX_ROWS, partition_field};
+pub use batch::{Batch, KeyName, MAX_KEY_BYTES, delete_keys};
 pub use body::{Checks, Operation, check_content_type, name_of, off_runtime, parse_with, reject_unknown};
 pub use collections::{named_collection, operation_of};
 pub use cursor::cursor_of;
 pub use list::List;
-pub use partition::{in_partition, partition_field};
+pub use partition::in_partition;
 pub use problem::ApiError;
 pub use request::{SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_options, with_epoch};
 pub use response::{Reservation, ResponseBudget};

@@ -69,7 +69,7 @@ pub struct ReadPiece {
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "crate::http::partition_field"
+        deserialize_with = "crate::fields::partition_field"
     )]
     pub partition: Option<String>,
     /// `None` for the first page.

@@ -9,9 +9,8 @@ use ruvector_cluster_protocol::ids::Epoch;
 use serde::Serialize;
 
 use super::{ApiError, List};
+use crate::fields::MAX_ROWS;
 
-/// Maximum number of rows or keys per request. The JSON of that many vectors with 384 dimensions fits the node's body limit.
-pub const MAX_ROWS: usize = 10_000;
 /// Maximum length of a key.
 pub const MAX_KEY_BYTES: usize = 512;
 /// Characters of a key that the text of an error shows.

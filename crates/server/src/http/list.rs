@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
 
-use super::batch::MAX_ROWS;
+use crate::fields::MAX_ROWS;
 
 /// The first `MAX` elements of a list. The caller must reject a longer list.
 pub struct List<T, const MAX: usize = MAX_ROWS> {

@@ -3,7 +3,6 @@
 use axum::extract::Query;
 use axum::http::Uri;
 use ruvector_cluster_data_node::node::{DataNode, ShardStore};
-use serde::de::{Deserialize as _, Deserializer, Error as _};
 
 use super::ApiError;
 
@@ -15,17 +14,6 @@ pub fn in_partition<S: ShardStore>(node: &DataNode<S>, name: Option<&str>) -> Re
     match name {
         Some(name) => Ok(node.in_partition(name)?),
         None => Ok(node.clone()),
-    }
-}
-
-/// Deserializes the field `partition`. Use it with `#[serde(default)]`.
-///
-/// # Errors
-/// Unless the value is a string. Null is more likely a client's unset variable than a request for all partitions.
-pub fn partition_field<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    match Option::<String>::deserialize(deserializer)? {
-        None => Err(D::Error::custom("expected a string, not null (omit the field to cover all partitions)")),
-        name => Ok(name),
     }
 }
 

@@ -6,7 +6,7 @@ use axum::body::Bytes;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Position};
 
 use super::{Key, MissingRow, MissingRows, RowPage};
-use crate::http::MAX_ROWS;
+use crate::fields::MAX_ROWS;
 
 const PAGE_MAGIC: &str = "RVP1";
 const WRITE_MAGIC: &str = "RVW1";
