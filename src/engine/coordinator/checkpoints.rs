@@ -26,7 +26,7 @@ const PAUSE_PER_SHARD_MS: u64 = 1;
 
 /// Checkpoints that are above the committed ones: at most one for each shard and each node.
 #[derive(Debug, Default)]
-pub(super) struct PendingCheckpoints {
+pub(crate) struct PendingCheckpoints {
     shards: BTreeMap<ShardId, Position>,
     stores: BTreeMap<NodeId, (String, Incarnation)>,
     fenced: BTreeMap<NodeId, Incarnation>,
