@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::Node;
 pub use crate::fitness::MemberFault;
-use crate::membership::steps::SwapPolicy;
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
 pub use crate::runtime::blocking;
+use crate::voters::SwapPolicy;
 
 /// Returns where the node got its state when it started.
 #[must_use]

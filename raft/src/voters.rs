@@ -20,6 +20,15 @@ pub(crate) const CAUGHT_UP_ENTRIES: u64 = 500;
 /// A member that responded within this time counts as reachable. It spans many heartbeats, to tolerate a brief pause.
 pub(crate) const REACHABLE_MS: u64 = 1_000;
 
+/// When a spare takes the slot of a dead voter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SwapPolicy {
+    /// How long the voter must have been silent.
+    pub(crate) after_ms: u64,
+    /// The command version that must be in force. An older leader that completes a swap removes the voter.
+    pub(crate) since_version: u32,
+}
+
 /// The voter slot that a learner should get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seat {

@@ -16,15 +16,6 @@ use crate::voters::{self, REACHABLE_MS, Step};
 /// The interval between checks for a due change of the voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When a spare takes the slot of a dead voter.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SwapPolicy {
-    /// How long the voter must have been silent.
-    pub(crate) after_ms: u64,
-    /// The command version that must be in force. An older leader that completes a swap removes the voter.
-    pub(crate) since_version: u32,
-}
-
 /// Measures how long a leader has had a quorum without interruption.
 #[derive(Default)]
 struct QuorumTimer(Option<(Leadership, Instant)>);

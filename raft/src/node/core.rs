@@ -31,13 +31,13 @@ use crate::fitness::{Fitness, MemberFault, Report};
 use crate::log_store::SavedVote;
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
-use crate::membership::steps::SwapPolicy;
 use crate::network::Links;
 use crate::recover::Loaded;
 use crate::rows_writer::RowsWriter;
 use crate::runtime::Scope;
 use crate::transport::{Listening, RpcKind, TransportError};
 use crate::types::{Peer, TypeConfig};
+use crate::voters::SwapPolicy;
 
 /// A running openraft instance. Clones are handles to the same instance.
 pub(crate) type Raft = openraft::Raft<TypeConfig, MachineStore>;
