@@ -54,12 +54,13 @@ pub(crate) mod timeout;
 pub mod view;
 mod wall_clock;
 
-pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
 pub(crate) use apply::{CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection};
+pub use apply::{DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
 pub use checkpoints::RaiseCheckpoints;
 pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{
-    Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume, Step, Wish,
+    COMMAND_VERSION, Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey,
+    Resume, Step, Wish,
 };
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{

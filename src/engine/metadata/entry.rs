@@ -7,12 +7,11 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::apply::COMMAND_VERSION;
 use super::attached::TakeOver;
 use super::brought::BroughtCommand;
 use super::checkpoints::RaiseCheckpoints;
 use super::collections::CollectionCommand;
-use super::command::{Change, Command, RequestKey};
+use super::command::{COMMAND_VERSION, Change, Command, RequestKey};
 use super::integrity::IntegrityChange;
 use super::maintenance::GrantMaintenance;
 use super::members::RecordMembers;

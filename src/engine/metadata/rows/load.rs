@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 use serde::de::DeserializeOwned;
 
-use super::super::apply::COMMAND_VERSION;
+use super::super::command::COMMAND_VERSION;
 use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
