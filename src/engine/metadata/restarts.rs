@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::node::{NodeRow, Verdict};
 use super::shard::ShardRow;
 use super::state::Metadata;
-use super::view::time;
+use super::wall_clock::time;
 
 /// The first command version that records restarts.
 pub(crate) const KNOWS_RESTARTS: u32 = 10;

@@ -12,9 +12,8 @@ mod map;
 mod noted;
 mod routes;
 
-use chrono::DateTime;
 use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
-use ruvector_cluster_protocol::wire::{Event, Migration, Node, NodeStatus, Shard, ShardStatus, Time};
+use ruvector_cluster_protocol::wire::{Event, Migration, Node, NodeStatus, Shard, ShardStatus};
 use serde::{Deserialize, Serialize};
 
 pub use assignments::{Compacted, assignment};
@@ -28,6 +27,7 @@ pub(crate) use routes::{partition_route, route_in};
 
 use super::events::{ACTOR_FROM, Edit, StoredEvent};
 use super::holdings::Holdings;
+pub use super::wall_clock::time;
 use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::engine::text::reword_stored;
 
@@ -64,11 +64,6 @@ pub struct MigrationSoft {
     pub bytes_total: Option<u64>,
     /// Expected time to the end of copying.
     pub eta_ms: Option<u64>,
-}
-
-/// Converts milliseconds since 1970 to the wire's time. An out-of-range value becomes the Unix epoch.
-pub fn time(ms: u64) -> Time {
-    i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::UNIX_EPOCH)
 }
 
 /// Converts a node's row.

@@ -5,6 +5,8 @@
 //! the offset between the two clocks, and the log time from which that offset applies. The offset corrects every timestamp that
 //! is displayed, including timestamps that were written before the offset was known.
 
+use chrono::DateTime;
+use ruvector_cluster_protocol::wire::Time;
 use serde::{Deserialize, Serialize};
 
 /// The first command version in which the state has wall-clock offsets.
@@ -26,4 +28,9 @@ pub struct DayOffset {
     /// timeouts expire on time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uncounted: bool,
+}
+
+/// Converts milliseconds since 1970 to the wire's time. An out-of-range value becomes the Unix epoch.
+pub fn time(ms: u64) -> Time {
+    i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::UNIX_EPOCH)
 }
