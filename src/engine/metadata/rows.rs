@@ -32,11 +32,11 @@
 //! events in one row. Loading accepts both formats.
 
 pub(super) mod combined;
-mod id;
+pub(super) mod encoding;
+pub(super) mod id;
 mod load;
 
 use ruvector_cluster_protocol::ids::Revision;
-use serde::Serialize;
 
 pub use id::RowId;
 pub(crate) use id::local_home;
@@ -50,9 +50,7 @@ use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
 use super::tables::Tables;
 use combined::{CombinedPolicy, SEPARATES_TABLES};
-
-/// The format tag for this build's JSON, stored as the first byte of each value.
-const FORMAT: u8 = 1;
+use encoding::{FORMAT, Row, value};
 
 /// The format tag of the command version's row from [`GUARDED_SINCE`] on. Builds that support at most version 2 accept any number
 /// under [`FORMAT`], and would continue with outdated rules. They reject this tag.
@@ -63,15 +61,6 @@ const GUARDED_SINCE: u32 = 3;
 
 /// The size of one part of a cached outcome.
 const PART_BYTES: usize = 32 * 1024;
-
-/// Key and value.
-pub(super) type Row = (Vec<u8>, Vec<u8>);
-
-pub(super) fn value(row: &impl Serialize) -> Vec<u8> {
-    let mut value = vec![FORMAT];
-    serde_json::to_writer(&mut value, row).expect("rows are plain data with string keys");
-    value
-}
 
 /// Where the tables are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +113,13 @@ fn request_in_parts(index: Revision, row: &Remembered) -> Vec<Row> {
         (key, [&[FORMAT], part].concat())
     });
     parts.collect()
+}
+
+impl RowId {
+    /// The reverse of [`RowId::bytes`].
+    pub fn parse(key: &[u8]) -> Option<Self> {
+        Self::parse_with_tables(key, Tables::NAMES)
+    }
 }
 
 impl Metadata {

@@ -25,7 +25,8 @@ use super::maintenance::Waiting;
 use super::members::MembersRow;
 use super::removals::{DrainNotice, RemovedStore};
 use super::restarts::{RestartRow, RestartSettings};
-use super::rows::{Row, RowId, value};
+use super::rows::encoding::{Row, value};
+use super::rows::id::{RowId, TableKey};
 use super::runtime_settings::RuntimeSettingsRow;
 use super::slow_nodes::AsideRow;
 use super::splits::SplitRow;
@@ -202,72 +203,6 @@ impl<V: Clone> Table<(), V> {
     /// Returns the only row.
     pub(super) fn row(&self) -> Option<&V> {
         self.get(&())
-    }
-}
-
-/// The key of a table. Its encoding must sort like the key.
-pub(super) trait TableKey: Ord + Clone + Send + Sync + 'static {
-    fn encode(&self) -> Vec<u8>;
-    fn decode(bytes: &[u8]) -> Option<Self>;
-
-    /// Returns the key of the node's row, if such tables belong to the nodes.
-    fn of_node(_: &NodeId) -> Option<Self> {
-        None
-    }
-}
-
-impl TableKey for () {
-    fn encode(&self) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        bytes.is_empty().then_some(())
-    }
-}
-
-impl TableKey for ShardId {
-    fn encode(&self) -> Vec<u8> {
-        self.0.to_be_bytes().to_vec()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        Some(Self(u32::from_be_bytes(bytes.try_into().ok()?)))
-    }
-}
-
-impl TableKey for CollectionId {
-    fn encode(&self) -> Vec<u8> {
-        ShardId(self.0).encode()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        ShardId::decode(bytes).map(|id| Self(id.0))
-    }
-}
-
-impl TableKey for NodeId {
-    fn encode(&self) -> Vec<u8> {
-        self.as_str().as_bytes().to_vec()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        Self::new(std::str::from_utf8(bytes).ok()?).ok()
-    }
-
-    fn of_node(node: &NodeId) -> Option<Self> {
-        Some(node.clone())
-    }
-}
-
-/// The command that stores a name must bound its length, since storage takes keys of at most 1,024 bytes.
-impl TableKey for String {
-    fn encode(&self) -> Vec<u8> {
-        self.as_bytes().to_vec()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        Self::from_utf8(bytes.to_vec()).ok()
     }
 }
 

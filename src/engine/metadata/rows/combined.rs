@@ -19,7 +19,8 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, Revision, Sh
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 use serde::{Deserialize, Serialize};
 
-use super::{Row, RowId, value};
+use super::encoding::{Row, value};
+use super::id::{RowId, TableKey};
 use crate::engine::metadata::integrity::IntegrityRow;
 use crate::engine::metadata::logged;
 use crate::engine::metadata::members::MembersRow;
@@ -28,7 +29,7 @@ use crate::engine::metadata::runtime_settings::{LimitsRow, QuorumRow, Replicatio
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::splits::{SplitPolicy, SplitRow};
 use crate::engine::metadata::state::{Metadata, PolicyRow};
-use crate::engine::metadata::tables::{TableKey, Tables};
+use crate::engine::metadata::tables::Tables;
 
 /// The first command version in which tables have their own rows.
 pub(in crate::engine::metadata) const SEPARATES_TABLES: u32 = 8;

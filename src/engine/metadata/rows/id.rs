@@ -1,9 +1,7 @@
 //! Defines the keys of *rows*, the key-value pairs in which the replicated state is stored. The table in `metadata/rows.rs` lists
 //! each key and its value.
 
-use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
-
-use crate::engine::metadata::tables::{TableKey, Tables};
+use ruvector_cluster_protocol::ids::{CollectionId, MigrationId, NodeId, Revision, ShardId};
 
 /// Number of revisions whose events share a row, so that many writes change few rows.
 pub(super) const REVISIONS: u64 = 64;
@@ -85,8 +83,8 @@ impl RowId {
         }
     }
 
-    /// The reverse of [`RowId::bytes`].
-    pub fn parse(key: &[u8]) -> Option<Self> {
+    /// The reverse of [`RowId::bytes`], for a state whose tables have these names.
+    pub(super) fn parse_with_tables(key: &[u8], table_names: &[&'static str]) -> Option<Self> {
         match key {
             b"head" => Some(Self::Head),
             b"founded" => Some(Self::Founded),
@@ -106,7 +104,7 @@ impl RowId {
             [b'm', b'/', id @ ..] => Some(Self::Migration(MigrationId(number(id)?))),
             [b'E', b'/', id @ ..] => Some(Self::Events(number(id)?)),
             [b'K', b'/', index @ ..] => Some(Self::Request(Revision(number(index)?))),
-            _ => Tables::NAMES.iter().find_map(|name| {
+            _ => table_names.iter().find_map(|name| {
                 let key = key.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?;
                 Some(Self::Table(name, key.to_vec()))
             }),
@@ -127,4 +125,72 @@ pub(crate) fn local_home(key: &[u8]) -> Option<RowId> {
 
 fn number(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
+}
+
+/// The key of a table. Its encoding must sort like the key.
+pub(in crate::engine::metadata) trait TableKey:
+    Ord + Clone + Send + Sync + 'static
+{
+    fn encode(&self) -> Vec<u8>;
+    fn decode(bytes: &[u8]) -> Option<Self>;
+
+    /// Returns the key of the node's row, if such tables belong to the nodes.
+    fn of_node(_: &NodeId) -> Option<Self> {
+        None
+    }
+}
+
+impl TableKey for () {
+    fn encode(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        bytes.is_empty().then_some(())
+    }
+}
+
+impl TableKey for ShardId {
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_be_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(Self(u32::from_be_bytes(bytes.try_into().ok()?)))
+    }
+}
+
+impl TableKey for CollectionId {
+    fn encode(&self) -> Vec<u8> {
+        ShardId(self.0).encode()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        ShardId::decode(bytes).map(|id| Self(id.0))
+    }
+}
+
+impl TableKey for NodeId {
+    fn encode(&self) -> Vec<u8> {
+        self.as_str().as_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::new(std::str::from_utf8(bytes).ok()?).ok()
+    }
+
+    fn of_node(node: &NodeId) -> Option<Self> {
+        Some(node.clone())
+    }
+}
+
+/// The command that stores a name must bound its length, since storage takes keys of at most 1,024 bytes.
+impl TableKey for String {
+    fn encode(&self) -> Vec<u8> {
+        self.as_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::from_utf8(bytes.to_vec()).ok()
+    }
 }

@@ -18,7 +18,8 @@ use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{Founded, Head, Metadata, Remembered, ShardEntry};
 use super::super::wall_clock::DayOffset;
 use super::combined::{CombinedNode, CombinedPolicy, CombinedShard};
-use super::{FORMAT, GUARDED, RowId};
+use super::encoding::FORMAT;
+use super::{GUARDED, RowId};
 
 /// Why this build can't load a set of rows.
 #[derive(Debug, thiserror::Error)]
