@@ -11,20 +11,20 @@
 
 mod command;
 mod eligibility;
+pub(super) mod row;
+pub(super) mod rules;
 mod unused_default;
 
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::hashing::{PartitionError, Separator};
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{
-    CollectionState, DEFAULT_COLLECTION, ShardCounts, ShardStatus, StoredCollection,
-};
-use serde::{Deserialize, Serialize};
+use ruvector_cluster_protocol::wire::{DEFAULT_COLLECTION, ShardCounts, ShardStatus, StoredCollection};
 
 pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
-pub(crate) use eligibility::{Exclusion, Rules};
+pub(crate) use row::{CollectionRow, CollectionSettings, Purged};
+pub(crate) use rules::{Exclusion, Rules};
 
 use super::security::TokenRow;
 use super::shard::ShardRow;
@@ -51,95 +51,10 @@ pub(crate) const MAX_COLLECTIONS: usize = 256;
 /// The limit of a collection's config, and of its placement rules.
 pub(crate) const MAX_JSON_BYTES: usize = 4 << 10;
 
-/// A collection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct CollectionRow {
-    pub(crate) id: CollectionId,
-    /// Stays set when the collection is dropped, for display and for an undrop.
-    pub(crate) name: String,
-    /// Sorted. Empty for a dropped collection.
-    pub(crate) aliases: Vec<String>,
-    /// The number of shards at its creation.
-    pub(crate) num_shards: u32,
-    /// Set if keys are routed by their partition. It never changes, and `default` has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) partition_separator: Option<Separator>,
-    pub(crate) settings: CollectionSettings,
-    /// A JSON object, as text, since it may have floats.
-    pub(crate) config: String,
-    pub(crate) placement: Rules,
-    /// Whether all its shards have been initialized at some time. Always set for `default`.
-    pub(crate) is_initialized: bool,
-    pub(crate) is_dropped: bool,
-    /// The log time from which a dropped collection may be purged.
-    pub(crate) purge_at_ms: Option<u64>,
-    /// Whether it has ever had an alias. A gateway that is cut off may use an alias forever.
-    pub(crate) has_had_alias: bool,
-    /// The revision at which a named collection's replication factor last changed.
-    pub(crate) factor_revision: Option<Revision>,
-    /// The revision of its creation, or 0 for `default`.
-    pub(crate) created: Revision,
-    /// The revision of the last change. A restore doesn't raise it, so that it can be compared with the data nodes' records.
-    pub(crate) revision: Revision,
-}
-
-/// A collection whose files the data nodes must delete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Purged {
-    pub(super) id: CollectionId,
-    /// `None` for an orphan. An operator has then given up all files with that id.
-    pub(super) created: Option<Revision>,
-}
-
-/// The settings that each collection has for itself. They mean the same as the cluster's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct CollectionSettings {
-    pub(crate) replication_factor: u32,
-    pub(crate) min_in_sync: u32,
-    pub(crate) split_bytes: Option<u64>,
-    /// Whether the size limit grows with the collection (`leader_view/split_limits.rs`). Never set for `default`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) split_auto: bool,
-    pub(crate) split_hot: bool,
-    pub(crate) split_interval_ms: u64,
-}
-
 impl CollectionSettings {
     pub(crate) fn split_policy(self) -> SplitPolicy {
         let (bytes, hot, interval_ms) = (self.split_bytes, self.split_hot, self.split_interval_ms);
         SplitPolicy { bytes, hot, interval_ms, revision: Revision(0) }
-    }
-}
-
-impl CollectionRow {
-    pub(crate) fn state(&self) -> CollectionState {
-        match (self.is_dropped, self.is_initialized) {
-            (true, _) => CollectionState::Dropped,
-            (false, true) => CollectionState::Active,
-            (false, false) => CollectionState::Creating,
-        }
-    }
-
-    pub(crate) fn is_partitioned(&self) -> bool {
-        self.partition_separator.is_some()
-    }
-
-    /// Refuses a key without a partition, if the collection is partitioned.
-    pub(crate) fn check_key(&self, key: &str) -> Result<(), PartitionError> {
-        self.partition_separator.map_or(Ok(()), |separator| separator.partition_of(key).map(drop))
-    }
-
-    /// Iterates over its name and its aliases. A dropped collection has none.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
-        [&self.name].into_iter().chain(&self.aliases).filter(|_| !self.is_dropped)
-    }
-
-    /// Iterates over the ids of the shards that it was created with.
-    pub(super) fn first_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
-        (self.id.0..self.id.0.saturating_add(self.num_shards)).map(ShardId)
     }
 }
 

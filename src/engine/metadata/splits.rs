@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::wire::SplitPhase;
 use serde::{Deserialize, Serialize};
 
 use super::Metadata;
-use super::collections::CollectionRow;
+use super::collections::row::CollectionRow;
 
 /// The first command version with splits.
 pub(crate) const KNOWS_SPLITS: u32 = 7;

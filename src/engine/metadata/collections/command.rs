@@ -5,7 +5,8 @@ use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{CollectionRow, Rules};
+use super::row::CollectionRow;
+use super::rules::Rules;
 use crate::engine::metadata::command::Register;
 use crate::engine::metadata::security::TokenRow;
 use crate::engine::metadata::splits::SplitPolicyChange;

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::{Message, Reason};
-use crate::engine::metadata::collections::Exclusion;
+use crate::engine::metadata::collections::rules::Exclusion;
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
 use crate::engine::text::{counted, duration};
 
