@@ -72,6 +72,7 @@ pub use events::EventRow;
 pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
 pub(crate) use location::ChangedPlace;
 pub use members::RecordMembers;
+pub(crate) use messages::{AsideObstacle, UnresolvedRows, Unsupported};
 pub use migration::MigrationRow;
 pub use node::{NodeRow, Verdict};
 pub use outcome::{Answer, Outcome, Rejection, RejectionCode};

@@ -7,8 +7,7 @@ use super::Refusal;
 use crate::engine::coordinator::splits::{needs_all_nodes, node_without_space, unable_nodes};
 use crate::engine::health::{must_stop, newest_copy};
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::attached::Unsupported;
-use crate::engine::metadata::{Metadata, ShardRow};
+use crate::engine::metadata::{Metadata, ShardRow, Unsupported};
 use crate::engine::text::some;
 
 /// Returns whether the request could queue a new split. Otherwise the state machine's response is the accurate one.

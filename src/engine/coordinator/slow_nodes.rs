@@ -7,8 +7,8 @@
 use ruvector_cluster_protocol::ids::NodeId;
 
 use crate::engine::leader_view::{LeaderView, Now, Purpose, Scope};
-use crate::engine::metadata::Metadata;
-use crate::engine::metadata::slow_nodes::{AsideObstacle, SlowNodeCommand};
+use crate::engine::metadata::slow_nodes::SlowNodeCommand;
+use crate::engine::metadata::{AsideObstacle, Metadata};
 
 /// Returns the command that is due, if any. It visits all shards of a slow node, so it belongs in the background lane.
 pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowNodeCommand> {

@@ -8,8 +8,8 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{CopyIntegrity, VerifyRequest};
 
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::Metadata;
-use crate::engine::metadata::integrity::{UnresolvedRows, VerificationResult, VerificationRow};
+use crate::engine::metadata::integrity::{VerificationResult, VerificationRow};
+use crate::engine::metadata::{Metadata, UnresolvedRows};
 use crate::engine::node_report::StorageReport;
 use crate::engine::text::MAX_NAMED;
 

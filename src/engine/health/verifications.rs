@@ -3,8 +3,8 @@
 use ruvector_cluster_protocol::wire::{CopyIntegrity, DamagedCopy, Verification, VerificationStatus};
 
 use crate::engine::coordinator::storage_reports::StorageReports;
-use crate::engine::metadata::integrity::{DamageCounts, UnresolvedRows, VerificationRow};
-use crate::engine::metadata::{Metadata, view};
+use crate::engine::metadata::integrity::{DamageCounts, VerificationRow};
+use crate::engine::metadata::{Metadata, UnresolvedRows, view};
 
 /// The maximum number of damaged copies in a response.
 const MAX_LISTED: usize = 100;

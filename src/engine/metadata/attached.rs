@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use serde::{Deserialize, Serialize};
 
+use super::messages::Unsupported;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
@@ -22,17 +23,6 @@ pub(crate) struct TakeOver {
     pub(crate) to: NodeId,
 }
 
-/// What a cluster of attached servers can't have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Unsupported {
-    Collections,
-    Splits,
-    MinInSync,
-    LocalCopies,
-    Verification,
-}
-
 impl Unsupported {
     /// Returns what is wrong with these settings for `storage`, if anything.
     pub(super) fn among(storage: AttachedStorage, factor: u32, min_in_sync: u32) -> Option<Self> {
@@ -40,23 +30,6 @@ impl Unsupported {
             return Some(Self::LocalCopies);
         }
         (min_in_sync > 1).then_some(Self::MinInSync)
-    }
-
-    pub(crate) fn sentence(self) -> &'static str {
-        match self {
-            Self::Collections => {
-                "a cluster of attached servers has no named collections and no aliases: its shards are those of `--num-shards`"
-            }
-            Self::Splits => "attached servers can't split shards, since the cluster never sees their keys",
-            Self::Verification => {
-                "the cluster can't verify the copies of attached servers, since it never sees their data"
-            }
-            Self::MinInSync => "attached servers don't replicate writes, so min_in_sync must be 1",
-            Self::LocalCopies => {
-                "attached servers with `--storage local` don't replicate writes, so replication_factor must be 1: \
-                 before the first one joins, run `ruvector-cluster settings set replication_factor=1`"
-            }
-        }
     }
 }
 

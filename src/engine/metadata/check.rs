@@ -111,10 +111,10 @@ use ruvector_cluster_protocol::wire::Intent;
 pub(super) use step::check_operation;
 pub use step::check_step;
 
-use super::attached::Unsupported;
 use super::brought::KNOWS_BROUGHT;
 use super::effects::{Effects, Modified};
 use super::entry::Op;
+use super::messages::Unsupported;
 use super::node::NodeRow;
 use super::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS};
 use super::state::Metadata;

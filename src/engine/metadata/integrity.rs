@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::Metadata;
+use super::messages::UnresolvedRows;
 
 /// The first command version with [`IntegrityChange`].
 pub(crate) const KNOWS_INTEGRITY: u32 = 8;
@@ -77,15 +78,6 @@ pub(crate) struct DamageRow {
     pub(super) differing_rows: u64,
     /// The log time of the last change.
     pub(crate) at_ms: u64,
-}
-
-/// Counts the rows that are not repaired.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct UnresolvedRows {
-    pub(crate) damaged: u64,
-    pub(crate) lost: u64,
-    pub(crate) differing: u64,
 }
 
 /// What a verification has covered, and the damage that is left.

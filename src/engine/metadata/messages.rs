@@ -6,19 +6,18 @@
 //!
 //! Command versions 1 to 7 store sentences instead. Those are frozen, and `text/stored.rs` rewords them.
 
+mod arguments;
 mod brought;
 mod collections;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId, Thousandths};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use arguments::{AsideObstacle, UnresolvedRows, Unsupported};
 pub(super) use brought::{BroughtMessage, BroughtReason};
 pub(super) use collections::{CollectionMessage, CollectionReason};
 
-use super::attached::Unsupported;
-use super::integrity::UnresolvedRows;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
-use super::slow_nodes::AsideObstacle;
 
 /// What an event says. `Tx::emit` adds one to the event log. The emitter bounds any text in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

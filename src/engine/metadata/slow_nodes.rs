@@ -5,12 +5,11 @@
 //!
 //! Invariant: at most one node is set aside.
 
-use std::fmt;
-
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 use serde::{Deserialize, Serialize};
 
+use super::messages::AsideObstacle;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
@@ -44,40 +43,6 @@ pub(crate) enum SlowNodeCommand {
         node: NodeId,
         obstacle: Option<AsideObstacle>,
     },
-}
-
-/// Why a slow node can't be set aside, or can't stay so. The names are stored in events.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum AsideObstacle {
-    TurnedOff,
-    Upgrading,
-    Failed,
-    TooFewCopies,
-    Cooldown,
-    AlsoSlow(NodeId),
-    Impaired(NodeId),
-    Maintenance(NodeId),
-    Unsupported(NodeId),
-}
-
-/// A clause that follows "because".
-impl fmt::Display for AsideObstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TurnedOff => write!(f, "set_aside_slow_nodes is off"),
-            Self::Upgrading => write!(f, "not all control nodes support that yet"),
-            Self::Failed => write!(f, "it has failed or restarted"),
-            Self::TooFewCopies => write!(f, "none of its shards has a copy to spare"),
-            Self::Cooldown => write!(f, "it was just readmitted"),
-            Self::AlsoSlow(other) => write!(f, "{other} is slow too"),
-            Self::Impaired(other) => {
-                write!(f, "{other} is down, or has a copy that is failing or out of sync")
-            }
-            Self::Maintenance(other) => write!(f, "{other} has requested maintenance"),
-            Self::Unsupported(other) => write!(f, "{other} has not reported that it supports that"),
-        }
-    }
 }
 
 impl Metadata {

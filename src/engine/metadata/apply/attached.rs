@@ -5,9 +5,9 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded};
-use crate::engine::metadata::attached::{TakeOver, Unsupported};
+use crate::engine::metadata::attached::TakeOver;
 use crate::engine::metadata::events::Edit;
-use crate::engine::metadata::messages::{Message, Reason};
+use crate::engine::metadata::messages::{Message, Reason, Unsupported};
 use crate::engine::metadata::outcome::{Answer, Rejection};
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::splits::SplitPolicyChange;

@@ -17,13 +17,12 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::check_match;
 use super::tx::{About, Tx, cut};
-use crate::engine::metadata::attached::Unsupported;
 use crate::engine::metadata::collections::{
     CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection,
     RELEASES_DEFAULT, Rules, SettingsChange,
 };
 use crate::engine::metadata::events::Edit;
-use crate::engine::metadata::messages::{CollectionMessage, CollectionReason};
+use crate::engine::metadata::messages::{CollectionMessage, CollectionReason, Unsupported};
 use crate::engine::metadata::profile::{Feature, NodeProfile};
 use crate::engine::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
 pub(super) use validate::check_range;

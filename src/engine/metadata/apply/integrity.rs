@@ -6,11 +6,10 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 
 use super::tx::{About, Tx, cut};
 use super::{MAX_BATCH, bounded};
-use crate::engine::metadata::attached::Unsupported;
 use crate::engine::metadata::integrity::{
     DamageCounts, DamageRecord, DamageRow, IntegrityChange, IntegrityRow, VerificationResult, VerificationRow,
 };
-use crate::engine::metadata::messages::{Message, Reason};
+use crate::engine::metadata::messages::{Message, Reason, Unsupported};
 use crate::engine::metadata::outcome::Rejection;
 
 /// The number of requests to verify that a data node accepts at once.

@@ -4,9 +4,9 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 
 use super::tx::{About, Tx};
 use crate::engine::metadata::events::Edit;
-use crate::engine::metadata::messages::{Message, Reason};
+use crate::engine::metadata::messages::{AsideObstacle, Message, Reason};
 use crate::engine::metadata::outcome::Rejection;
-use crate::engine::metadata::slow_nodes::{AsideObstacle, AsideRow, SlowNodeCommand};
+use crate::engine::metadata::slow_nodes::{AsideRow, SlowNodeCommand};
 
 /// How long a node must be fast before its first readmission. It is the period that the primaries observe.
 const FIRST_WAIT_MS: u64 = 20_000;

@@ -9,9 +9,8 @@ use ruvector_cluster_protocol::wire::SplitPhase;
 use super::tx::{About, Tx, cut as truncated};
 use super::{MAX_BATCH, bounded, reject};
 use crate::engine::metadata::RejectionCode::{AlreadyMigrating, Conflict, Invalid, StalePhase, TooLate};
-use crate::engine::metadata::attached::Unsupported;
 use crate::engine::metadata::events::Edit;
-use crate::engine::metadata::messages::Reason;
+use crate::engine::metadata::messages::{Reason, Unsupported};
 use crate::engine::metadata::splits::{
     ActiveSplit, SplitCommand, SplitPolicy, SplitPolicyChange, SplitRow, SplitStep,
 };

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use serde_json::{Value, json};
 
 use super::super::check::check;
-use super::super::slow_nodes::AsideObstacle;
+use super::super::messages::AsideObstacle;
 use super::super::*;
 use super::script::Runner;
 

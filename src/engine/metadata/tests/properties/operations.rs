@@ -14,8 +14,9 @@ use super::kinds::*;
 use crate::engine::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, VerificationResult};
 use crate::engine::metadata::maintenance::GrantMaintenance;
 use crate::engine::metadata::members::{MemberChange, SeenMember, SeenMembers};
+use crate::engine::metadata::messages::AsideObstacle;
 use crate::engine::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
-use crate::engine::metadata::slow_nodes::{AsideObstacle, SETS_ASIDE, SlowNodeCommand};
+use crate::engine::metadata::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
 use crate::engine::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use crate::engine::metadata::*;
 
