@@ -44,6 +44,7 @@ mod explain;
 mod forced;
 mod free_space;
 mod gauges;
+mod goal;
 mod hashed;
 mod hotspots;
 mod layout;

@@ -4,9 +4,9 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Phase;
 
 use super::build::{Built, place_of};
+use super::goal::Recent;
 use super::objective::Loads;
 use super::problem::Why;
-use super::solve::Recent;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::load::READ_US;
 use crate::engine::metadata::Metadata;

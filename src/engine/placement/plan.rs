@@ -8,12 +8,13 @@ use ruvector_cluster_protocol::wire::{Balance, MigrationKind, Move, Plan, Rebala
 
 use super::build::{Built, Source};
 use super::describe::Describer;
+use super::goal::{Goal, Recent, Stage};
 use super::hashed::Orders;
 use super::layout::Layout;
 use super::loads::{LoadUnit, recent};
 use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective};
 use super::problem::{Action, Problem, Step, Tolerance, Why};
-use super::solve::{Balancing, Goal, Recent, Solution, Stage, solve_by_orders, solve_for};
+use super::solve::{Balancing, Solution, solve_by_orders, solve_for};
 use super::space::Machine;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;

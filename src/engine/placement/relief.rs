@@ -15,10 +15,10 @@
 use std::cmp::Reverse;
 
 use super::count_limits::CountLimits;
+use super::goal::Goal;
 use super::layout::{Counting, Layout};
 use super::objective::{Amounts, Doubt, Objective, Resource, as_gain, counts, ratio_of};
 use super::problem::{NodeIndex, ShardUse, Why};
-use super::solve::Goal;
 
 /// The most steps for resources in a plan.
 pub(crate) const MAX_STEPS: usize = 64;

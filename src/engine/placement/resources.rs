@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::{NodeResources, ResourceUse, Resources, Str
 use super::build::{Built, Source};
 use super::free_space::Room;
 use super::gauges::{Gauges, scale};
+use super::goal::{Goal, Stage};
 use super::layout::Layout;
 use super::loads::LoadUnit;
 use super::objective::Resource;
@@ -15,7 +16,6 @@ use super::plan::{PlanOptions, Solved};
 use super::problem::{Action, Problem, Step};
 use super::relief::MAX_STEPS;
 use super::shed::{obstacle, shed};
-use super::solve::{Goal, Stage};
 use super::space::Size;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::{Metadata, NodeRow};

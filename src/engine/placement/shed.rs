@@ -8,11 +8,11 @@
 
 use std::cmp::Reverse;
 
+use super::goal::{Goal, Stage};
 use super::layout::{Counting, Layout};
 use super::objective::{Doubt, counts};
 use super::problem::{NodeIndex, ShardUse, Why};
 use super::relief::{Change, MAX_STEPS, Means, make, may_move};
-use super::solve::{Goal, Stage};
 use super::space::{Machine, Size, Space};
 
 /// About how many pairs of a copy and a target a plan tries in vain. It bounds the time in a large cluster that is full.

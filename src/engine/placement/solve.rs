@@ -13,22 +13,22 @@
 //! With `c` copies, `n` nodes, `r` racks and `m` moves, reading the state costs O(c), and each move costs O(r + log n). A search
 //! for a chain of moves through several nodes (`chain.rs`) costs O(c r), and ordering the steps costs O(m log m).
 
-use std::collections::BTreeSet;
-
 use super::balance::{Balancer, Targets, balance_by_scans};
 use super::bound::lower_bound;
 use super::cancel;
 use super::chain;
 use super::forced::{self, Unplaced};
+pub(super) use super::goal::Recent;
+use super::goal::{Goal, Stage};
 use super::hashed::{self, Orders};
 use super::layout::{Layout, Scope, Unit};
-use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective, Resource};
+use super::objective::{Doubt, FLOOR_BYTES, Objective, Resource};
 use super::primaries::{self, balance_primaries};
-use super::problem::{Action, Blocked, NodeIndex, Problem, Step, Tolerance, Why};
+use super::problem::{Blocked, Problem, Step, Tolerance};
 use super::relief::{Relief, Search};
 use super::shares::Shares;
 use super::shed::shed;
-use super::space::{Machine, Space};
+use super::space::Space;
 use super::steer::{Repaired, steer};
 use super::steps::{settle_primaries, steps};
 
@@ -65,62 +65,6 @@ impl Balancing {
         let is_totals = layout.scope == Scope::Totals && layout.has_collections();
         if is_totals { Self::between(self.start_of_totals, Tolerance::NONE) } else { self }
     }
-}
-
-/// How far the balancing of a resource is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    Off,
-    /// It has not begun, so its start threshold applies. Load is then only reported as uneven, since it may be a burst.
-    Watched,
-    /// It continues to its stop threshold.
-    Begun,
-}
-
-/// What earlier plans have done within the cool-down.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Recent {
-    /// The shards that have moved. Their resources are not balanced now.
-    pub(crate) resting: BTreeSet<usize>,
-    /// The shard and the target of each move for counts, including those in flight.
-    pub(crate) arrivals: Vec<(usize, NodeIndex)>,
-    /// Likewise, the shard and the source of each move off a full disk.
-    pub(crate) shed: Vec<(usize, NodeIndex)>,
-}
-
-impl Recent {
-    /// Adds a step that has been made, and whose space was freed at once.
-    pub(crate) fn add(&mut self, step: &Step) {
-        self.resting.insert(step.shard);
-        if let (Why::Balance, Action::Move { to, .. }) = (step.why, step.action) {
-            self.arrivals.push((step.shard, to));
-        }
-    }
-}
-
-/// What a plan does about memory, disk and load.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Goal<'a> {
-    /// By node.
-    pub(crate) machines: &'a [Machine],
-    pub(crate) loads: Option<&'a Loads>,
-    pub(crate) recent: &'a Recent,
-    /// The thresholds, in thousandths of a node's share.
-    pub(crate) start: u64,
-    pub(crate) stop: u64,
-    /// A shard is hot above this many thousandths of the mean load.
-    pub(crate) hot_factor: u64,
-    /// The tolerance that counts stay within where they come first, in thousandths.
-    pub(crate) counts_upto: u64,
-    /// False while an older leader may take over, which would balance the counts again.
-    pub(crate) may_unbalance_counts: bool,
-    pub(crate) doubt_of_counts: Doubt,
-    pub(crate) shedding: Stage,
-    /// For memory and disk.
-    pub(crate) bytes: Stage,
-    pub(crate) load: Stage,
-    /// Whether resources are balanced after all other steps, and not only if there are none.
-    pub(crate) is_complete: bool,
 }
 
 /// What a later plan has to continue, or for watched load to begin.

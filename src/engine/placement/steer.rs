@@ -16,11 +16,11 @@
 use std::cmp::Reverse;
 
 use super::count_limits::CountLimits;
+use super::goal::Goal;
 use super::layout::Layout;
 use super::objective::{Amounts, Objective, counts, ratio_of};
 use super::problem::{NodeIndex, ShardUse};
 use super::relief::{Change, LEAST_GAIN, Means, may_move};
-use super::solve::Goal;
 
 /// The most copies and changes that a plan examines.
 const MAX_TRIALS: usize = 200_000;

@@ -2,11 +2,12 @@
 
 use proptest::prelude::*;
 
+use super::super::goal::{Goal, Stage};
 use super::super::layout::Layout;
 use super::super::objective::{Loads, Resource};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Why};
 use super::super::relief::MAX_STEPS;
-use super::super::solve::{Balancing, Goal, Solution, Stage, solve, solve_for};
+use super::super::solve::{Balancing, Solution, solve, solve_for};
 use super::load::{START, STOP, are_counts_missed, goal, hottest, plan_for, unevenness, zipf};
 use super::{carry_out, cases, counts, node, on_disk, problems, settled};
 

@@ -2,11 +2,12 @@
 
 use super::super::balance::Targets;
 use super::super::build::place_of;
+use super::super::goal::Goal;
 use super::super::layout::{Layout, Unit};
 use super::super::objective::{Loads, Resource};
 use super::super::primaries::are_uneven;
 use super::super::problem::Access;
-use super::super::solve::{Goal, solve_for};
+use super::super::solve::solve_for;
 use super::load::{STOP, goal};
 use super::quality::transfers;
 use super::*;

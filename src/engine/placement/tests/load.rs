@@ -7,12 +7,13 @@ use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::super::balance::Targets;
+use super::super::goal::{Goal, Recent, Stage};
 use super::super::layout::{Layout, Unit};
 use super::super::objective::{Doubt, Loads, Resource};
 use super::super::plan::{PlanOptions, chosen};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
 use super::super::relief::MAX_STEPS;
-use super::super::solve::{Balancing, Goal, Recent, Solution, Stage, solve, solve_for};
+use super::super::solve::{Balancing, Solution, solve, solve_for};
 use super::{carry_out, cases, counts, node, primaries, problems, settled};
 
 pub(super) const START: u64 = 1_100;

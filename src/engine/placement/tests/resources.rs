@@ -5,9 +5,10 @@ mod fleet;
 use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
 
+use super::super::goal::{Goal, Recent};
 use super::super::objective::{Doubt, Loads, Resource};
 use super::super::problem::{Action, NodeUse, ShardUse, Step, Why};
-use super::super::solve::{Balancing, Goal, Recent, solve, solve_for};
+use super::super::solve::{Balancing, solve, solve_for};
 use super::super::space::{Machine, Size, Space};
 use super::load::{goal, plan_for, unevenness};
 use super::quality::transfers;

@@ -12,6 +12,7 @@ use crate::engine::placement::build::{Built, Source, number_racks};
 use crate::engine::placement::forced::Unplaced;
 use crate::engine::placement::free_space::Room;
 use crate::engine::placement::gauges::Gauges;
+use crate::engine::placement::goal::{Recent, Stage};
 use crate::engine::placement::hashed::Orders;
 use crate::engine::placement::loads::LoadUnit;
 use crate::engine::placement::objective::Loads;
@@ -20,7 +21,7 @@ use crate::engine::placement::problem::{
     Access, Action, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardUse, Step, Why,
 };
 use crate::engine::placement::resources::held;
-use crate::engine::placement::solve::{Pending, Recent, Solution, Stage, solve_by_orders, solve_for};
+use crate::engine::placement::solve::{Pending, Solution, solve_by_orders, solve_for};
 use crate::engine::placement::space::Machine;
 
 /// Most plans need about ten rounds, since each stage of balancing waits for the one before, and a shard moves once in a round.

@@ -1,10 +1,11 @@
 //! A cluster in three zones whose nodes have memory, and a coordinator for it that has no clock.
 
+use super::super::super::goal::{Goal, Recent, Stage};
 use super::super::super::layout::Layout;
 use super::super::super::objective::{Doubt, Loads, Resource};
 use super::super::super::problem::{Access, Action, Class, NodeUse, Problem, ShardSpec, Tolerance};
 use super::super::super::resources::held;
-use super::super::super::solve::{Balancing, Goal, Recent, Solution, Stage, solve, solve_for};
+use super::super::super::solve::{Balancing, Solution, solve, solve_for};
 use super::super::super::space::{Machine, Size, Space};
 use super::super::load::{START, STOP, goal};
 use super::super::{carry_out, fresh, node, unassigned};
