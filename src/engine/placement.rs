@@ -51,6 +51,7 @@ mod layout;
 mod loads;
 mod objection;
 mod objective;
+mod pairing;
 mod plan;
 mod primaries;
 mod problem;

@@ -11,11 +11,11 @@
 mod resources;
 mod scope;
 
-use smallvec::SmallVec;
-
 use super::caps::Caps;
 use super::objective::Objective;
-use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardUse, Why};
+use super::problem::{
+    Copies, Copy, NodeIndex, NodeSpec, NodeUse, Places, Problem, ShardUse, Why, outside_any_one,
+};
 use super::space::Space;
 use resources::Guard;
 use scope::Tally;
@@ -37,15 +37,6 @@ pub(crate) enum Crowd {
     Rack,
     /// The zone, though not the rack.
     Zone,
-}
-
-/// Racks or zones of a shard's copies.
-pub(crate) type Places = SmallVec<[usize; 4]>;
-
-/// Returns how many copies survive the loss of the rack or zone that holds the most.
-pub(crate) fn outside_any_one(places: &Places) -> usize {
-    let held = |place: &usize| places.iter().filter(|other| *other == place).count();
-    places.len() - places.iter().map(held).max().unwrap_or(0)
 }
 
 /// The working state of a plan.

@@ -16,9 +16,9 @@ use std::cell::Cell;
 use super::{Layout, Unit};
 use crate::engine::placement::goal::Goal;
 use crate::engine::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, as_gain, counts, ratio_of};
+use crate::engine::placement::pairing::is_settled;
 use crate::engine::placement::problem::{NodeIndex, Problem};
 use crate::engine::placement::space::{Machine, Size, Space};
-use crate::engine::placement::steps::is_settled;
 
 /// The refusals that a pass may have beyond one for each copy.
 const EXTRA_REFUSALS: u64 = 256;
