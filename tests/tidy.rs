@@ -978,6 +978,69 @@ fn performance_page_shows_the_commands_of_the_report() {
     assert_eq!(shown, runs);
 }
 
+/// Returns the lines of a Markdown page that are outside its code blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    let mut is_code = false;
+    page.lines().filter(move |line| {
+        is_code ^= line.trim_start().starts_with("```");
+        !is_code
+    })
+}
+
+/// Whether `link`, which is relative to the file `from`, names a file and one of its anchors.
+fn leads_somewhere(from: &str, link: &str) -> bool {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join(from);
+    let path = if path.is_empty() { from } else { from.with_file_name(path) };
+    let page = fs::read_to_string(&path).unwrap_or_default();
+    let is_heading = |line: &str| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        line.starts_with('#')
+            && title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).eq(anchor.chars())
+    };
+    path.exists()
+        && (anchor.is_empty()
+            || page.contains(&format!("<a id=\"{anchor}\">"))
+            || prose(&page).any(is_heading))
+}
+
+#[test]
+fn links_in_the_documentation_lead_somewhere() {
+    let mut broken = Vec::new();
+    for Source { path, text } in &files(".md") {
+        let links =
+            prose(text).flat_map(|line| line.split("](").skip(1)).filter_map(|rest| rest.split(')').next());
+        let wrong = links.filter(|link| !link.contains("://") && !leads_somewhere(path, link));
+        broken.extend(wrong.map(|link| format!("{path}: {link}")));
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+    assert!(
+        !leads_somewhere("README.md", "#no-such-heading") && !leads_somewhere("README.md", "docs/none.md")
+    );
+}
+
+/// Messages, alerts and unit files name pages of the manual. Those of the releases can't be changed, so their pages forward.
+#[test]
+fn pages_that_programs_name_exist() {
+    let mut broken = Vec::new();
+    let endings =
+        [".rs", ".py", ".js", ".json", ".sh", ".yml", ".yaml", ".service", ".timer", "released-links.txt"];
+    for Source { path, text } in
+        endings.into_iter().flat_map(files).filter(|file| file.path != "tests/tidy.rs")
+    {
+        for (at, _) in text.match_indices("docs/") {
+            let link = text[at..]
+                .split(|c: char| !c.is_ascii_alphanumeric() && !"/.#-_".contains(c))
+                .next()
+                .unwrap();
+            if link.contains(".md") && !leads_somewhere("README.md", link.trim_end_matches('.')) {
+                broken.push(format!("{path}: {link}"));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
 #[test]
 fn the_table_of_arrows_has_no_circle() {
     assert_no_circle(ARROWS);
