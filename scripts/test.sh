@@ -33,7 +33,7 @@ libraries=(
 checkers=(ruvector-cluster-{check,model,simulation})
 # The part of tests/integration.rs that runs without --ci.
 quick_tests=(
-    placement:: api::{bad_input,contract,drains,routes,semantics}:: manual::readme cluster::operator::remedies::
+    placement:: api::{bad_input,contract,drains,routes,semantics}:: manual::{readme,search_guide} cluster::operator::remedies::
     cluster::{bootstrap,fencing,hundred_lines,leader_kill,members,power_failure,restart,rolling_restart,stored_state}::
     cluster::splits::{shards_split,restore_of} restores::any_backup security::{restored,roles}:: embedded::origin::
 )

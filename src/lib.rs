@@ -125,6 +125,12 @@ pub mod state_machine;
 #[doc(hidden)]
 pub mod unstable;
 
+/// Compiles the manual's Rust examples.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+#[doc = include_str!("../docs/start/embed.md")]
+mod manual {}
+
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
 #[allow(deprecated, reason = "released paths")]
 #[doc(hidden)]
