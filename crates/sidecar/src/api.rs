@@ -25,7 +25,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::protocol::encoded_bytes;
-use crate::store::Rows;
+use crate::store::{LAYOUT_PREFIX, Rows};
 
 const KEY: KeyName = KeyName("key");
 const OPENAPI: &str = include_str!("../openapi.json");
@@ -123,7 +123,7 @@ async fn info(service: Service) -> Json<Value> {
     let mut info = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "capabilities": [ruvector_cluster_server::raw::CAPABILITY],
-        "layout": options.layout.strip_prefix(crate::node::LAYOUT_PREFIX),
+        "layout": options.layout.strip_prefix(LAYOUT_PREFIX),
         "program": if options.indexes.program.link().is_ok() { "running" } else { "down" },
         "index_backlog": options.indexes.backlog(),
     });

@@ -12,10 +12,8 @@ use crate::api;
 use crate::command_line::StoreFlags;
 use crate::index::Indexes;
 use crate::program::Program;
-use crate::store::Options;
+use crate::store::{LAYOUT_PREFIX, Options};
 
-/// Keeps `--layout` from matching the layout of another kind of data node. Health recognizes sidecars by it.
-pub(crate) const LAYOUT_PREFIX: &str = "the sidecar layout ";
 /// How long the node waits for its program before it joins the cluster. Otherwise each start would fail writes and alarm health.
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 

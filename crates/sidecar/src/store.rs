@@ -17,6 +17,8 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::index::{Collection, Index, Indexes, Reply};
 
+/// Keeps `--layout` from matching the layout of another kind of data node. Health recognizes sidecars by it.
+pub(crate) const LAYOUT_PREFIX: &str = "the sidecar layout ";
 /// The number of keys in a full response to [`Query::Keys`]. A shard deletes this many in one write.
 pub(crate) const KEYS_PER_SHARD: usize = 256;
 
