@@ -47,6 +47,7 @@ mod splits;
 mod store;
 mod suspects;
 mod task;
+mod task_input;
 #[cfg(test)]
 pub(crate) mod tests;
 mod worker;
@@ -78,7 +79,7 @@ pub use outcome::Outcome;
 pub use outside::{Addressee, ConfirmCall, ConfirmError, Messenger, Spawn, TokioSpawn};
 pub use store::{Carried, CopySize, CopyStore, DiskAge, Halves, Idle, NodeStore, PutOff, group_of};
 pub(crate) use suspects::Suspects;
-use task::TaskInput;
+use task_input::{Message, TaskInput};
 
 /// The maximum attempts of a read. An attempt fails if the primary loses its authority between reading and responding.
 const MAX_READ_TRIES: usize = 3;
@@ -192,7 +193,7 @@ impl<N: NodeStore> Copies<N> {
         };
         handle.pacer.on_message();
         let (answer, answered) = oneshot::channel();
-        handle.send(TaskInput::Message(task::Message { from, to, request, answer })).await;
+        handle.send(TaskInput::Message(Message { from, to, request, answer })).await;
         answered.await.unwrap_or(Answer::NoCopy)
     }
 

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy};
 use tokio::sync::mpsc;
 
 use super::failing::Failing;
-use super::task::TaskInput;
+use super::task_input::TaskInput;
 use crate::agent::LeaseWatch;
 
 /// The initial and maximum backoff for retrying a failing store.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::failing::Failing;
 use super::handle::CopyHandle;
 use super::store::{CopySize, CopyStore, DiskAge, NodeStore};
-use super::task::TaskInput;
+use super::task_input::TaskInput;
 use super::{Copies, unpoison};
 use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, OUTCOME_UNKNOWN, ShardHost};

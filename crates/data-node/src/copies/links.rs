@@ -19,7 +19,7 @@ use super::fills::Fills;
 use super::outside::{Addressee, ConfirmCall, ConfirmError};
 use super::pacing::MAX_PACED;
 use super::suspects::Suspects;
-use super::task::TaskInput;
+use super::task_input::TaskInput;
 use super::{Parts, unpoison};
 use crate::replica::fencing::{ConfirmationRequest, ConfirmationResult};
 use crate::replica::input::Input;

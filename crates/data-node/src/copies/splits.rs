@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::Failing;
 use super::host::Round;
-use super::task::{CutStep, TaskInput};
+use super::task_input::{CutStep, TaskInput};
 use super::{Copies, CopyStore, Halves, Idle, NodeStore, unpoison};
 use crate::agent::{AssignmentUpdate, HostError, SplitsByShard};
 use crate::replica::cutting::{Local, Obstacle, obstacle};

@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, WithoutQuorum};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
@@ -30,57 +30,18 @@ use tokio::time::MissedTickBehavior;
 use super::CopyStore;
 use super::links::Links;
 use super::published::Published;
+use super::task_input::TaskInput;
 use super::{Parts, unpoison};
 use crate::replica::event::ReportOutcome;
 use crate::replica::fencing::Confirmation;
-use crate::replica::input::{Input, Operation};
+use crate::replica::input::Input;
 use crate::replica::output::{Output, Reply};
 use crate::replica::store::{StoreAction, StoreState};
 use crate::replica::wire::{Answer, Request};
 use crate::replica::{CallId, Key, OpId, Replica, ReportId, Status, Ticket};
 
-pub(super) use cuts::{CutStep, Message};
-
 /// The interval of the replica's ticks.
 const TICK: Duration = Duration::from_millis(50);
-
-/// An input of a shard's task.
-pub(super) enum TaskInput {
-    /// An input that the task only passes on to the replica.
-    Replica(Input),
-    /// The store has begun to fail, or works again.
-    StoreFailing(bool),
-    Assigned(Box<Assignment>, Cuts, oneshot::Sender<()>),
-    /// The shard's checkpoint from a registration; `None` if the whole disk was rolled back.
-    Checkpoint(Option<Position>, oneshot::Sender<()>),
-    Unassigned(oneshot::Sender<()>),
-    LeaseLost(oneshot::Sender<()>),
-    /// Start no more requests, and acknowledge once no write is in flight.
-    Finish(oneshot::Sender<()>),
-    Client {
-        epoch: Option<Epoch>,
-        operation: Operation,
-        reply: oneshot::Sender<Reply>,
-    },
-    ConfirmRead {
-        epoch: Epoch,
-        answer: oneshot::Sender<bool>,
-    },
-    StaleReadVersion(oneshot::Sender<Option<(Epoch, u64)>>),
-    /// The primary `from` asks this copy to confirm its epoch.
-    Confirm {
-        from: (NodeId, Incarnation),
-        /// This node's incarnation, as the sender knows it.
-        named: Incarnation,
-        epoch: Epoch,
-        answer: oneshot::Sender<Confirmation>,
-    },
-    Message(Message),
-    Cut(CutStep),
-    /// The state of a copy whose store could not be opened at first.
-    Found(Option<StoreState>),
-    Reported(ReportId, ReportOutcome),
-}
 
 /// The response channel of a waiting sender.
 enum Waiter {

@@ -15,7 +15,7 @@ use super::deletions::{Deletions, Reason};
 use super::health::{Health, Waits};
 use super::pacing::Pacer;
 use super::store::{Carried, CopyStore, Idle, PutOff};
-use super::task::TaskInput;
+use super::task_input::TaskInput;
 use crate::replica::OpId;
 use crate::replica::input::Input;
 use crate::replica::store::{StoreAction, StoreResult};

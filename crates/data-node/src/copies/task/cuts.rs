@@ -2,37 +2,19 @@
 
 use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::Cut;
-use ruvector_cluster_protocol::ids::{Epoch, NodeId};
+use ruvector_cluster_protocol::ids::Epoch;
 use tokio::sync::oneshot;
 
 use super::{CopyTask, Waiter};
-use crate::copies::Addressee;
-use crate::replica::cutting::Inheritance;
+use crate::copies::task_input::{CutStep, Message};
 use crate::replica::input::Input;
 use crate::replica::output::Output;
-use crate::replica::store::StoreState;
 use crate::replica::wire::{Answer, Request};
 
 /// How long a message waits for a cut. Its sender would drop this copy after a second without a response.
 const HOLD_MS: u64 = 500;
 /// The maximum number of waiting messages. A primary has at most two in flight.
 const MAX_HELD: usize = 16;
-
-/// A request from another copy.
-pub(in crate::copies) struct Message {
-    pub(in crate::copies) from: NodeId,
-    pub(in crate::copies) to: Option<Addressee>,
-    pub(in crate::copies) request: Request,
-    pub(in crate::copies) answer: oneshot::Sender<Answer>,
-}
-
-/// The steps of [`crate::replica::cutting`].
-pub(in crate::copies) enum CutStep {
-    /// Acknowledged once the cut is due. The epoch is that of the assignment that waits.
-    Close(Cut, Epoch, Option<oneshot::Sender<()>>),
-    Made(Cut, oneshot::Sender<Inheritance>),
-    Inherit(Box<(Inheritance, StoreState)>, oneshot::Sender<()>),
-}
 
 #[derive(Default)]
 pub(super) struct AwaitingCut {

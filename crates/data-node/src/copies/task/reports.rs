@@ -4,7 +4,8 @@ use ruvector_cluster_protocol::fail_point::{self, Go};
 use ruvector_cluster_protocol::ids::Incarnation;
 use ruvector_cluster_protocol::wire::{MigrationKind, PEER_AHEAD, Phase, Report, SET_BACK};
 
-use super::{CopyTask, TaskInput};
+use super::CopyTask;
+use crate::copies::task_input::TaskInput;
 use crate::replica::ReportId;
 use crate::replica::event::ReportOutcome;
 
