@@ -34,6 +34,7 @@ mod integrity;
 mod journal;
 pub(crate) mod kept_rows;
 mod maintenance;
+mod names;
 mod recovery;
 mod space;
 #[cfg(test)]

@@ -51,6 +51,7 @@ use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
 
 use super::journal::{self, AppendError, Journal};
+use super::names::DATABASE;
 use crate::storage::open_files::check_spare_descriptors;
 use crate::store::content::{Base, Content, Held, Record};
 use crate::store::damage::{Damage, Guarded, guard_file, is_damage, system_fault};
@@ -61,9 +62,6 @@ pub(super) use checks::{STEP_BYTES, findings_of_file};
 use compaction::Retired;
 use condition::{Condition, DatabaseState, Event, FileState, JournalState, Life};
 pub(super) use open::{BadSectors, OpenError};
-
-/// The prefix of database names.
-pub(super) const DATABASE: &str = "database-";
 
 /// The maximum bytes read for one message to another node, exceeded by at most one value.
 const MAX_READ_BYTES: usize = 32 << 20;

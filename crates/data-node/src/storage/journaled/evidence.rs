@@ -8,7 +8,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::copy::DATABASE;
+use super::names::{DATABASE, files_of};
 use crate::disk::{self, Entry, File, Mode};
 use crate::replica::Key;
 
@@ -17,14 +17,6 @@ const LOST_IDS: &str = "lost-ids";
 /// Returns the directory for the copy in `dir`.
 pub(super) fn dir_of(dir: &Path) -> PathBuf {
     dir.with_extension("damaged")
-}
-
-/// Returns the files that belong to a database: all whose names start with its name.
-pub(super) fn files_of(database: &Path) -> io::Result<Vec<Entry>> {
-    let mut entries = disk::list(&disk::parent_of(database))?;
-    let name = database.file_name().unwrap_or_default().to_string_lossy();
-    entries.retain(|entry| entry.name().starts_with(&*name));
-    Ok(entries)
 }
 
 /// Returns the databases that are kept for the copy in `dir`.

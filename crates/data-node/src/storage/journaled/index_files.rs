@@ -8,13 +8,11 @@ use ruvector_cluster_protocol::wire::split_space_bytes;
 
 use super::Kept;
 use super::copy::unpoison;
+use super::names::RECEIVED;
 use crate::disk::{self, File, Mode};
 use crate::store::ShardStore;
 use crate::store::index::Indexed as _;
 use crate::store::row::StoreFault;
-
-/// Follows the database's name, while an index is being received. The next start removes such a file.
-pub(super) const RECEIVED: &str = "received-index";
 
 /// More unsynced data would delay the syncs of the node's journals.
 const SYNC_BYTES: u64 = 16 << 20;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
-use super::copy::{Copy, DATABASE, unpoison};
+use super::copy::{Copy, unpoison};
+use super::names::DATABASE;
 use super::{Kept, evidence};
 use crate::copies::Idle;
 use crate::disk;

@@ -18,8 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, TryLockError};
 
 use super::*;
-use crate::storage::journaled::evidence::files_of;
-use crate::storage::journaled::index_files::RECEIVED;
+use crate::storage::journaled::names::{RECEIVED, files_of};
 
 /// A process compacts one copy at a time, since compaction needs extra disk space and memory.
 static COMPACTION: Mutex<()> = Mutex::new(());
