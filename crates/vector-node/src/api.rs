@@ -4,6 +4,7 @@
 
 mod batch;
 mod body;
+mod compat;
 mod delete;
 mod narrowing;
 mod points;
@@ -34,11 +35,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::{Found, Metric, Points, Quantization, StoreOptions};
 use service::Service;
+use shards::Store;
 
-pub use crate::compat::ApiError;
+pub use compat::ApiError;
 #[expect(deprecated, reason = "the released paths")]
-pub use crate::compat::{App, router};
-pub(crate) use shards::Store;
+pub use compat::{App, router};
 
 /// The header with the shard's epoch. In a request, it is the epoch that the client routed by.
 pub const SHARD_EPOCH: &str = http::SHARD_EPOCH;
@@ -147,7 +148,7 @@ pub fn routes(node: DataNode<Points>, options: StoreOptions) -> Router {
     routes_for(node, options)
 }
 
-pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
+fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
     let service = Service {
         node: node.clone(),
         options,

@@ -7,7 +7,6 @@
 
 pub mod api;
 mod command_line;
-mod compat;
 mod filter;
 mod json;
 mod metric;

@@ -1,6 +1,8 @@
 //! Runs a `vector-node` from startup to graceful shutdown. The node opens its data directory, registers with the control nodes,
 //! and serves requests.
 
+mod compat;
+
 use std::net::SocketAddr;
 
 use ruvector_cluster_data_node::node::{self, DataDir, DataDirError, NodeConfig, ShardStore as _};
@@ -8,11 +10,11 @@ use ruvector_cluster_server::startup::{self, ServerError};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-#[expect(deprecated, reason = "the released path")]
-pub use crate::compat::run;
 use crate::options::Options;
 use crate::store::{Metric, Points, StoreOptions};
 use crate::{CommandLine, Index, api};
+#[expect(deprecated, reason = "the released path")]
+pub use compat::run;
 
 /// Why a node ended.
 #[derive(Debug, thiserror::Error)]

@@ -11,6 +11,7 @@
 //! the copies of a shard. A new copy or a half starts from an existing index (`adoption`).
 
 mod adoption;
+mod compat;
 mod config;
 mod content;
 mod conversion;
@@ -47,14 +48,14 @@ use ruvector_cluster_row_file::RowFile;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command_line::Index;
-#[expect(deprecated, reason = "the released path")]
-pub use crate::compat::Vectors;
 pub use crate::metric::Metric;
 use crate::query::Request;
 pub use crate::query::{Query, Response};
 use crate::value;
+#[expect(deprecated, reason = "the released path")]
+pub use compat::Vectors;
 use config::Config;
-pub(crate) use content::Content;
+use content::Content;
 use footprint::{Share, Totals};
 pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};

@@ -4,11 +4,13 @@
 //! text. The text is empty if the vector has no metadata. The node never rewrites that text, so a value has the same bytes on
 //! every copy.
 
+mod compat;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 #[expect(deprecated, reason = "the released path")]
-pub use crate::compat::Point;
+pub use compat::Point;
 
 /// The only format so far.
 const FORMAT: u8 = 1;

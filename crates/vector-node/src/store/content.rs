@@ -29,9 +29,9 @@ use crate::query::{Payload, Reply, Request, Search, With};
 use crate::value;
 
 /// A shard as one query sees it.
-pub(crate) struct Content<'a, S> {
-    pub(crate) points: &'a Points,
-    pub(crate) view: &'a View<'a, S>,
+pub(super) struct Content<'a, S> {
+    pub(super) points: &'a Points,
+    pub(super) view: &'a View<'a, S>,
 }
 
 /// The result of reading a point.
@@ -78,7 +78,7 @@ impl<S: ShardStore> Content<'_, S> {
         }
     }
 
-    pub(crate) fn search(&self, search: &Search) -> Result<Vec<Found>, StoreFault> {
+    pub(super) fn search(&self, search: &Search) -> Result<Vec<Found>, StoreFault> {
         let Points { metric, dimensions, .. } = self.points;
         if search.vector.len() != *dimensions {
             return Err(
