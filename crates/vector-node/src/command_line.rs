@@ -7,6 +7,7 @@ use clap::Parser;
 use ruvector_cluster_process::arguments::duration_ms;
 use ruvector_cluster_server::flags::{MEMORY_LIMIT_VARIABLE, label, memory_limit};
 
+use crate::index::Index;
 use crate::options::Options;
 use crate::store::{Metric, Quantization};
 
@@ -48,17 +49,6 @@ pub struct CommandLine {
     /// Log searches that take this long, with the slowest node, at most once a minute for each collection. 1s by default.
     #[arg(long = "slow-search", value_name = "DURATION", value_parser = duration_ms)]
     pub(crate) slow_search_ms: Option<u64>,
-}
-
-/// How a node searches its shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-#[non_exhaustive]
-pub enum Index {
-    /// Scans all vectors, and is exact.
-    #[default]
-    Flat,
-    /// Searches a graph, which is approximate and much faster for large shards.
-    Hnsw,
 }
 
 impl From<Options> for CommandLine {

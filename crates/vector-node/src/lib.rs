@@ -8,6 +8,7 @@
 pub mod api;
 mod command_line;
 mod filter;
+mod index;
 mod json;
 mod metric;
 pub mod node;
@@ -16,4 +17,5 @@ mod query;
 pub mod store;
 pub mod value;
 
-pub use command_line::{CommandLine, Index};
+pub use command_line::CommandLine;
+pub use index::Index;

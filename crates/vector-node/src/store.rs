@@ -47,7 +47,7 @@ use ruvector_cluster_protocol::wire::CollectionConfig;
 use ruvector_cluster_row_file::RowFile;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::command_line::Index;
+use crate::index::Index;
 pub use crate::metric::Metric;
 use crate::query::Request;
 pub use crate::query::{Query, Response};

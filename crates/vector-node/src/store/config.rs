@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde_json::Value;
 
 use super::Quantization;
-use crate::command_line::Index;
+use crate::index::Index;
 use crate::metric::Metric;
 use crate::options::MAX_DIMENSIONS;
 
