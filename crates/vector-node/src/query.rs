@@ -10,10 +10,33 @@ use std::collections::BTreeSet;
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_server::http::Page;
 use ruvector_cluster_server::http::raw::KeyStates;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::filter::Filter;
-use crate::store::{Found, Nearest};
+
+/// A nearest-neighbour query.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Nearest {
+    /// As many components as the node's dimensions.
+    pub vector: Vec<f32>,
+    /// The number of neighbours to return.
+    pub k: usize,
+}
+
+/// A search result.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Found {
+    /// Its id.
+    pub id: String,
+    /// The distance by the node's [`Metric`](crate::store::Metric), limited to the range of `f32` so that JSON can represent it.
+    #[serde(deserialize_with = "finite")]
+    pub score: f32,
+}
+
+/// Deserializes a score. Data nodes of older builds send `null` for a distance that overflows `f32`.
+fn finite<'de, D: Deserializer<'de>>(score: D) -> Result<f32, D::Error> {
+    Ok(Option::deserialize(score)?.unwrap_or(f32::MAX))
+}
 
 /// A query to a shard of [`Points`](crate::store::Points).
 #[derive(Clone, Debug, Serialize, Deserialize)]

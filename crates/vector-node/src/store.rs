@@ -45,12 +45,11 @@ use ruvector_cluster_matrix::Precision;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use ruvector_cluster_row_file::RowFile;
-use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::index::Index;
 pub use crate::metric::Metric;
 use crate::query::Request;
-pub use crate::query::{Query, Response};
+pub use crate::query::{Found, Nearest, Query, Response};
 use crate::value;
 #[expect(deprecated, reason = "the released path")]
 pub use compat::Vectors;
@@ -76,25 +75,6 @@ fn quickly_scanned(dimensions: usize) -> usize {
 
 /// The number of a point within its shard's table.
 type Slot = u32;
-
-/// A nearest-neighbour query.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Nearest {
-    /// As many components as the node's dimensions.
-    pub vector: Vec<f32>,
-    /// The number of neighbours to return.
-    pub k: usize,
-}
-
-/// A search result.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Found {
-    /// Its id.
-    pub id: String,
-    /// The distance by the node's [`Metric`], limited to the range of `f32` so that JSON can represent it.
-    #[serde(deserialize_with = "finite")]
-    pub score: f32,
-}
 
 /// The options of the shards of one collection. A node is opened with those of `default`.
 #[derive(Clone)]
@@ -447,11 +427,6 @@ impl Drop for Points {
     fn drop(&mut self) {
         self.memory.close();
     }
-}
-
-/// Deserializes a score. Data nodes of older builds send `null` for a distance that overflows `f32`.
-fn finite<'de, D: Deserializer<'de>>(score: D) -> Result<f32, D::Error> {
-    Ok(Option::deserialize(score)?.unwrap_or(f32::MAX))
 }
 
 /// Returns the `k` nearest results.
