@@ -8,15 +8,15 @@
 //! that are not flushed yet (`content`).
 //!
 //! The HNSW index is built in the background (`indexer`), and saved next to the rows. It is only a cache, so it may differ between
-//! the copies of a shard. A new copy or a half starts from an existing index (`adoption`).
+//! the copies of a shard. A new copy or a half starts from an existing index (`memory::adoption`).
 
-mod adoption;
 mod compat;
 mod config;
 mod content;
 mod conversion;
 mod footprint;
 mod graph;
+mod index_counts;
 mod indexer;
 mod loading;
 mod memory;

@@ -18,21 +18,19 @@ mod pacing;
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::unstable::{SEARCH_NICENESS, Tenant};
-use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
+use super::index_counts::Counts;
 use super::memory::Memory;
-use pacing::{MAX_BACKLOG, Pacing};
+use pacing::Pacing;
 
 /// How long a thread sleeps if no shard has work.
 const IDLE_POLL: Duration = Duration::from_millis(200);
-/// How long indexing pauses for a cut. Despite their low priority, busy threads delay each step of it.
-const PAUSE_MS: u64 = 300;
 /// The nice increment of the threads, except those for halves. Under contention, they get a third of the CPU time of a search.
 const NICENESS: i32 = 10;
 /// One for each half of a split.
@@ -50,71 +48,11 @@ pub(crate) struct Indexer {
     pacing: Pacing,
 }
 
-/// Sums over all shards of a node.
-#[derive(Default)]
-pub(super) struct Counts {
-    pub(super) backlog: AtomicU64,
-    pub(super) indexed: AtomicU64,
-    /// The vectors that have to move to a rebuilt graph, or that wait for the index of another copy.
-    pub(super) to_reindex: AtomicU64,
-    /// The sum of all [`RebuildPermit`]s.
-    rebuilding: AtomicU64,
-    /// All vectors that were ever added to a graph, except in the halves of a split.
-    pub(super) added: AtomicU64,
-    paused_until_ms: AtomicU64,
-    cores: usize,
-    /// The indexer's threads that are not sleeping.
-    busy: AtomicUsize,
-}
-
-/// Allows a shard to hold its vectors in memory twice, while it rebuilds its graph.
-pub(super) struct RebuildPermit {
-    counts: Arc<Counts>,
-    vectors: u64,
-}
-
-impl Drop for RebuildPermit {
-    fn drop(&mut self) {
-        self.counts.rebuilding.fetch_sub(self.vectors, Ordering::Relaxed);
-    }
-}
-
-impl Counts {
-    /// Returns `None` while over an eighth of the node's vectors are in shards that rebuild. Writes spread
-    /// evenly, so all shards would otherwise rebuild at once.
-    pub(super) fn permit_rebuild(self: &Arc<Self>, vectors: u64) -> Option<RebuildPermit> {
-        let limit = (self.indexed.load(Ordering::Relaxed) + self.to_reindex.load(Ordering::Relaxed)) / 8;
-        let others = self.rebuilding.fetch_add(vectors, Ordering::Relaxed);
-        let permit = RebuildPermit { counts: self.clone(), vectors };
-        (others <= limit).then_some(permit)
-    }
-
-    /// Returns how many threads may work on one shard now: its own, and its share of the idle ones.
-    pub(super) fn threads_for_shard(&self) -> usize {
-        self.cores.checked_div(self.busy.load(Ordering::Relaxed)).unwrap_or(1).max(1)
-    }
-
-    /// Whether writes are paced.
-    fn is_behind(&self) -> bool {
-        self.backlog.load(Ordering::Relaxed) > MAX_BACKLOG
-    }
-
-    pub(super) fn pause(&self) {
-        self.paused_until_ms.store(SystemClock.boot_ms() + PAUSE_MS, Ordering::Relaxed);
-    }
-
-    /// Indexing never pauses while writes wait for it.
-    pub(super) fn is_paused(&self, now_ms: u64) -> bool {
-        now_ms < self.paused_until_ms.load(Ordering::Relaxed) && !self.is_behind()
-    }
-}
-
 impl Indexer {
     /// Starts a thread for each core, and those for halves.
     pub(super) fn start() -> std::io::Result<Arc<Self>> {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let indexer =
-            Arc::new(Self { counts: Arc::new(Counts { cores, ..Counts::default() }), ..Self::default() });
+        let indexer = Arc::new(Self { counts: Arc::new(Counts::new(cores)), ..Self::default() });
         for _ in 0..cores {
             indexer.spawn(NICENESS, |indexer| &indexer.shards)?;
         }
@@ -204,29 +142,11 @@ mod tests {
     use super::*;
     use crate::metric::Metric;
     use crate::store::footprint::Share;
+    use crate::store::index_counts::MAX_BACKLOG;
     use crate::store::memory::Indexing;
     use crate::store::postings::PointTerms;
     use crate::store::table::Table;
     use crate::store::vector::Encoded;
-
-    #[test]
-    fn a_pause_ends_by_itself_or_once_writes_wait() {
-        let (counts, before_ms) = (Counts::default(), SystemClock.boot_ms());
-        counts.pause();
-        assert!(counts.is_paused(before_ms) && !counts.is_paused(SystemClock.boot_ms() + PAUSE_MS));
-        counts.backlog.store(MAX_BACKLOG + 1, Ordering::Relaxed);
-        assert!(!counts.is_paused(before_ms));
-    }
-
-    #[test]
-    fn busy_shards_share_the_idle_cores() {
-        let counts = Counts { cores: 8, ..Counts::default() };
-        let threads = [1, 2, 3, 8, 10].map(|busy| {
-            counts.busy.store(busy, Ordering::Relaxed);
-            counts.threads_for_shard()
-        });
-        assert_eq!((threads, Counts::default().threads_for_shard()), ([8, 4, 2, 1, 1], 1));
-    }
 
     #[test]
     fn few_shards_rebuild_at_once_and_throttle_no_writes() {

@@ -4,6 +4,7 @@
 //! for a few vectors at a time, and lets waiting searches run in between. Saving the graph blocks changes to the table, but not
 //! searches.
 
+pub(super) mod adoption;
 mod transfer;
 
 use std::path::PathBuf;
@@ -15,11 +16,11 @@ use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 
-use super::adoption::Inheritance;
 use super::footprint::Share;
 use super::graph::Graph;
-use super::indexer::{Counts, RebuildPermit};
+use super::index_counts::{Counts, RebuildPermit};
 use super::table::Table;
+use adoption::Inheritance;
 
 /// Each thread adds up to this many vectors in one step of the indexer, which holds the lock.
 const VECTORS_PER_LOCK: usize = 4;

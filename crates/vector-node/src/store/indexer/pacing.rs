@@ -11,10 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::unstable::{Permit, Permits, Tenant};
 
-use super::Counts;
+use crate::store::index_counts::{Counts, MAX_BACKLOG};
 
-/// Above this backlog, a node accepts vectors only as fast as it indexes them.
-pub(super) const MAX_BACKLOG: u64 = 100_000;
 /// How many vectors a tenant's writes of one size class may be ahead of the indexer, unless they are a single write.
 const MAX_AHEAD: u64 = 2_048;
 /// The largest write of each size class, in vectors. The last class also has all larger ones.
@@ -107,7 +105,9 @@ mod tests {
     use super::*;
 
     fn behind() -> (Pacing, Counts) {
-        (Pacing::default(), Counts { backlog: (MAX_BACKLOG * 10).into(), ..Counts::default() })
+        let counts = Counts::default();
+        counts.backlog.store(MAX_BACKLOG * 10, Ordering::Relaxed);
+        (Pacing::default(), counts)
     }
 
     fn tenant(partition: &'static str) -> impl FnOnce() -> Tenant {
