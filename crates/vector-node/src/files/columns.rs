@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use clap::builder::NonEmptyStringValueParser;
 
 use super::UsageError;
-use super::csv::CsvOptions;
+use super::csv_options::CsvOptions;
 use super::point::{Location, excerpt, shortened};
 use super::progress::print_line;
 use super::record::METADATA;

@@ -11,7 +11,6 @@ mod dialect;
 mod evidence;
 mod footer;
 mod header;
-mod options;
 mod records;
 mod sample;
 #[cfg(test)]
@@ -24,15 +23,14 @@ use anyhow::{Context, ensure};
 use super::columns::{Columns, print_columns};
 use super::point::{BadRow, Location, Point, excerpt};
 use super::progress::print_line;
+use super::quoting::{Quoting, unescape};
 use super::record;
 use super::types::is_number;
 use cell::{Syntax, shows_decimal_comma};
 use column::Column;
 use footer::{Body, Sums};
 use header::Header;
-pub(super) use options::CsvOptions;
 use records::{Cell, Dialect, IF_UNQUOTED, POSTGRES_NULL, Record, Records};
-pub(super) use records::{Quoting, unescape};
 use sample::{Rejoined, Sample};
 
 /// An iterator over the points of a CSV file.

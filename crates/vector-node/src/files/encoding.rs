@@ -4,6 +4,8 @@ use std::io::{self, BufRead, Cursor, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
+/// May begin any line, since files get concatenated.
+pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The remedy for invalid text.
 pub(super) const NAME_ENCODING: &str = "name the file's encoding, such as --encoding windows-1252";
 const BLOCK_BYTES: usize = 64 << 10;

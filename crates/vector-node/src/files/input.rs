@@ -9,9 +9,11 @@ use anyhow::{Context, bail, ensure};
 use encoding_rs::Encoding;
 
 use super::columns::Columns;
-use super::csv::{Csv, CsvOptions};
+use super::csv::Csv;
+use super::csv_options::CsvOptions;
+use super::encoding::BYTE_ORDER_MARK;
 use super::encoding::{self, Decoded};
-use super::json_lines::{self, BYTE_ORDER_MARK};
+use super::json_lines;
 use super::point::Points;
 use super::progress::print_line;
 use super::rows::{Layout, Rows};

@@ -5,7 +5,7 @@ use std::io::BufRead;
 use anyhow::{Context, bail, ensure};
 
 use super::columns::Columns;
-use super::json_lines::BYTE_ORDER_MARK;
+use super::encoding::BYTE_ORDER_MARK;
 use super::json_records::{JsonRecords, Unparsed};
 use super::point::{Location, MAX_RECORD_BYTES};
 

@@ -5,12 +5,11 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, anyhow, bail};
 
 use super::columns::Columns;
-use super::csv::unescape;
+use super::encoding::BYTE_ORDER_MARK;
 use super::json_records::{JsonRecords, Unparsed};
 use super::point::{Location, MAX_RECORD_BYTES, excerpt};
+use super::quoting::unescape;
 
-/// May begin any line, since files get concatenated.
-pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 pub(super) const TRUNCATED: &str =
     "the file ends in the middle of this line, so it is truncated: copy or create it again";
 pub(super) const IF_ESCAPED: &str =
@@ -225,7 +224,7 @@ mod tests {
         let line = r#"{"id":"a","vector":[1],"text":"say \\"hi\\"\\nC:\\\\x"}"#;
         assert!(read(line.as_bytes()).unwrap_err().contains("pass --quoting postgres"));
         let mut columns = Columns::default();
-        columns.csv.quoting = Some(crate::files::csv::Quoting::Postgres);
+        columns.csv.quoting = Some(crate::files::quoting::Quoting::Postgres);
         let point = points(line.as_bytes(), columns).next().unwrap().unwrap();
         assert_eq!(point.metadata.unwrap().get(), r#"{"text":"say \"hi\"\nC:\\x"}"#);
     }

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use anyhow::anyhow;
 
 use super::columns::Columns;
-use super::csv::{Quoting, unescape};
 use super::fields::{Fields, SAMPLE_RECORDS};
 use super::point::{BadRow, Location, Point};
 use super::progress::print_line;
+use super::quoting::{Quoting, unescape};
 use super::record::{self, Roles};
 use super::types::{NULL, Type, without_non_finite};
 use super::{encoding, json_lines};

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 
 use super::header::{has_vector_column, is_component, is_vector};
-use super::records::{Dialect, POSTGRES_NULL, Quoting, Record, Records, unescape};
+use super::records::{Dialect, POSTGRES_NULL, Record, Records};
 use super::sample::Sample;
 use crate::files::columns::Columns;
 use crate::files::progress::print_line;
+use crate::files::quoting::{Quoting, unescape};
 use crate::files::types::is_json;
 
 /// In order of preference, if a line has equally many of several.

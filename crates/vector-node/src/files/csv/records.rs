@@ -11,21 +11,11 @@ use memchr::{memchr, memchr2};
 
 use crate::files::encoding::NAME_ENCODING;
 use crate::files::point::{Location, MAX_RECORD_BYTES};
+use crate::files::quoting::{Quoting, unescape};
 
 pub(super) const IF_UNQUOTED: &str = "if quotes are ordinary text in this file, pass --quoting none, \
     or --quoting postgres for psql's text format";
 pub(super) const POSTGRES_NULL: &str = "\\N";
-
-/// How cells protect delimiters and line ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(in crate::files) enum Quoting {
-    /// A cell may be in double quotes, as in RFC 4180
-    Csv,
-    /// Quotes and backslashes are ordinary text
-    None,
-    /// PostgreSQL's text format: backslash escapes, and \N for a missing value
-    Postgres,
-}
 
 #[derive(Clone, Copy)]
 pub(super) struct Dialect {
@@ -87,28 +77,6 @@ impl Record {
         !self.has_text_after_quote
             && self.spans.iter().all(|(range, _)| self.text[range.clone()].trim_ascii().is_empty())
     }
-}
-
-/// Decodes the escapes that PostgreSQL's `COPY TO` writes. Returns `None` if the cell has no backslash, or any other escape.
-pub(in crate::files) fn unescape(cell: &str) -> Option<String> {
-    let (plain, rest) = cell.split_at(cell.find('\\')?);
-    let (mut chars, mut text) = (rest.chars(), plain.to_owned());
-    while let Some(next) = chars.next() {
-        text.push(match next {
-            '\\' => match chars.next()? {
-                'b' => '\x08',
-                'f' => '\x0c',
-                'n' => '\n',
-                'r' => '\r',
-                't' => '\t',
-                'v' => '\x0b',
-                escaped @ ('\\' | ',' | ';' | '|') => escaped,
-                _ => return None,
-            },
-            other => other,
-        });
-    }
-    Some(text)
 }
 
 /// Appends a line with its line end to `text`, and returns where that line end starts. Returns `None` at the end of the input.

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 
 use super::records::read_line;
-use crate::files::json_lines::BYTE_ORDER_MARK;
+use crate::files::encoding::BYTE_ORDER_MARK;
 
 /// As in DuckDB.
 pub(super) const SAMPLE_LINES: usize = 20_480;

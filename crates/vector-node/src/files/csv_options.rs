@@ -2,11 +2,11 @@
 
 use chrono::format::StrftimeItems;
 
-use super::records::Quoting;
+use super::quoting::Quoting;
 
 #[derive(Clone, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "CSV options")]
-pub(in crate::files) struct CsvOptions {
+pub(super) struct CsvOptions {
     /// The names of the columns, for a file without a header, such as id,text,vector. A * stands for one column per component.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(super) column_names: Vec<String>,
@@ -15,7 +15,7 @@ pub(in crate::files) struct CsvOptions {
     pub(super) delimiter: Option<u8>,
     /// How cells protect delimiters and line ends. `postgres` and `none` also apply to JSON Lines [default: inferred]
     #[arg(long, value_enum)]
-    pub(in crate::files) quoting: Option<Quoting>,
+    pub(super) quoting: Option<Quoting>,
     /// The number of lines to leave out at the start [default: any title above the header]
     #[arg(long, value_name = "LINES")]
     pub(super) skip_rows: Option<u64>,
@@ -29,7 +29,7 @@ pub(in crate::files) struct CsvOptions {
 
 impl CsvOptions {
     /// Returns whether all given options have a meaning for JSON Lines.
-    pub(in crate::files) fn apply_to_json_lines(&self) -> bool {
+    pub(super) fn apply_to_json_lines(&self) -> bool {
         *self == Self { quoting: self.quoting.filter(|quoting| *quoting != Quoting::Csv), ..Self::default() }
     }
 }
