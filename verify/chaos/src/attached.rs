@@ -22,9 +22,9 @@ use self::clients::Clients;
 use self::faults::Injector;
 use self::servers::Servers;
 use crate::cluster::Cluster;
+use crate::config::RunConfig;
 use crate::faults::Faults;
 use crate::monitor::MonitorStats;
-use crate::run::RunConfig;
 use crate::summary::{Steps, Summary};
 
 /// Parses the value of `--attached`.

@@ -17,10 +17,10 @@ use ruvector_cluster_witness::{ApiClient, ApiRequest, ApiResponse, HistoryRecord
 use tokio::time::Instant;
 
 use crate::api::{self, HttpTransport};
+use crate::config::RunConfig;
 use crate::disk::SmallDisk;
 use crate::keys::Depths;
 use crate::process::NodeProcess;
-use crate::run::RunConfig;
 use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::trace::Trace;

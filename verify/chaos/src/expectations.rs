@@ -17,8 +17,8 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::MapShard;
 use tokio::time::Instant;
 
+use crate::config::WithoutQuorum;
 use crate::probes::Probe;
-use crate::settings::WithoutQuorum;
 
 const NO_FAILURE: &str = "an outage of the control nodes fails no request to an intact shard";
 const PROGRESS: &str = "an intact shard serves reads and writes during an outage of the control nodes";

@@ -23,13 +23,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
+use crate::config::RunConfig;
 use crate::dialect::{Dialect, Post};
 use crate::faults::{Faults, healthy_map};
 use crate::monitor::MonitorStats;
 use crate::operator::change;
 use crate::points::DIMENSIONS;
 use crate::rounds::DATA_NODES;
-use crate::run::RunConfig;
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 

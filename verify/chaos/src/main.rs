@@ -31,6 +31,7 @@ mod attached;
 mod checkers;
 mod cluster;
 mod cold;
+mod config;
 mod data;
 mod dialect;
 mod disk;
@@ -72,11 +73,10 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::config::{RunConfig, WithoutQuorum};
 use crate::dialect::Dialect;
 use crate::faults::Kind;
 use crate::programs::IndexBug;
-use crate::run::RunConfig;
-use crate::settings::WithoutQuorum;
 
 /// How much more often a run with `--sidecars` picks each fault of sidecars. They then make up half of its faults.
 const SIDECAR_FAULT_WEIGHT: usize = 3;
@@ -278,7 +278,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     let config = RunConfig {
         seed: options.seed.unwrap_or_else(|| SystemClock.wall_ms()),
         duration: Duration::from_secs(seconds),
-        kinds,
+        splits_shards: vector_programs.len() == 1 && kinds.iter().any(|kind| kind.is_split()),
         clients: options.clients,
         programs,
         vector_programs,
@@ -300,7 +300,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         (None, None) if options.partitions => tenants::run(&config).await?,
         (None, None) => match options.attached {
             Some(storage) => attached::run(&config, storage).await?,
-            None => run::run(&config).await?,
+            None => run::run(&config, kinds).await?,
         },
     };
     println!("{:<36}{}\n{summary}", "seed", config.seed);

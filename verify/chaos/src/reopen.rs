@@ -7,9 +7,9 @@ use anyhow::Result;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::config::RunConfig;
 use crate::faults::Faults;
 use crate::rounds::Rounds;
-use crate::run::RunConfig;
 use crate::summary::Summary;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::trace::Trace;

@@ -108,7 +108,7 @@ impl Rounds {
         let vectors = cluster.vectors.as_ref().map(VectorNodes::addrs);
         let data_client = DataClient::new(cluster.config.dialect)?;
         let mut cold = None;
-        if let Some(addrs) = vectors.clone().filter(|_| cluster.config.splits_shards()) {
+        if let Some(addrs) = vectors.clone().filter(|_| cluster.config.splits_shards) {
             let points = ColdPoints::write(data_client.clone(), addrs, cluster.recorder.clone()).await?;
             tasks.spawn(points.clone().run(rng.fork()));
             cold = Some(points);

@@ -1,20 +1,18 @@
 //! The main loop of a chaos run. Each period injects one or two faults under load, heals them, and waits for the cluster to
 //! recover.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
-use crate::dialect::Dialect;
+use crate::config::RunConfig;
 use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
 use crate::indexed::Indexed;
-use crate::programs::IndexBug;
 use crate::rounds::{DATA_NODES, Rounds};
-use crate::settings::{self, WithoutQuorum};
+use crate::settings;
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::SharedRng;
@@ -50,53 +48,14 @@ const NOT_IN_LARGE: [(Kind, &str); 2] = [
     (Kind::MemberRemoved, "no control node was added"),
 ];
 
-/// The configuration of a run.
-#[derive(Clone)]
-pub(crate) struct RunConfig {
-    pub(crate) seed: u64,
-    pub(crate) duration: Duration,
-    pub(crate) kinds: Vec<Kind>,
-    pub(crate) clients: u32,
-    /// The control node binaries, assigned round-robin.
-    pub(crate) programs: Vec<PathBuf>,
-    /// The data node binaries, assigned round-robin. If empty, data nodes run in this process and store nothing.
-    pub(crate) vector_programs: Vec<PathBuf>,
-    /// The kind of those binaries.
-    pub(crate) dialect: Dialect,
-    pub(crate) index_bug: Option<IndexBug>,
-    /// Whether the workload includes named collections (`rebuilds.rs`).
-    pub(crate) rebuilds_collections: bool,
-    /// Number of control nodes that bootstrap the cluster.
-    pub(crate) control_nodes: usize,
-    /// The value of the cluster setting for the whole run. If `None`, each outage chooses one.
-    pub(crate) without_quorum: Option<WithoutQuorum>,
-    /// Where nodes keep their files and logs.
-    pub(crate) work: PathBuf,
-    /// Extra flags for every control node.
-    pub(crate) flags: Vec<String>,
-}
-
-impl RunConfig {
-    /// Whether some control nodes run another build.
-    pub(crate) fn has_mixed_control_nodes(&self) -> bool {
-        self.programs.len() > 1
-    }
-
-    /// Whether the faults include splits. They need data nodes that all run this build.
-    pub(crate) fn splits_shards(&self) -> bool {
-        self.vector_programs.len() == 1 && self.kinds.iter().any(|kind| kind.is_split())
-    }
-}
-
-/// Runs the periods until the configured time is up.
+/// Runs periods with faults of these `kinds`, until the configured time is up.
 ///
 /// # Errors
 /// If the cluster does not come up, or a process can't be started.
-pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
+pub(crate) async fn run(config: &RunConfig, mut kinds: Vec<Kind>) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&config.work.join("trace.log"))?);
     let rng = SharedRng::new(config.seed);
     let mut cluster = Cluster::prepare(config.clone(), 1, recorder.clone()).await?;
-    let mut kinds = config.kinds.clone();
     let mut skipped = Vec::new();
     if kinds.contains(&Kind::DiskFull) {
         match SmallDisk::mount(&config.work.join("small-disk")) {

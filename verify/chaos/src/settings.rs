@@ -2,28 +2,19 @@
 
 use std::time::Duration;
 
-use clap::ValueEnum;
 use reqwest::Method;
 use ruvector_cluster_witness::registers::POLICY_PATH;
 use ruvector_cluster_witness::{ApiRequest, ApiResponse, HistoryRecorder};
 use serde_json::json;
 
 use crate::cluster::{Cluster, retry_until};
+use crate::config::WithoutQuorum;
 
 pub(crate) const PATH: &str = "/v1/settings";
 /// A cluster without faults must respond within this time, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The down grace of a run whose faults have to outlast it. A restarted node must be able to report within it.
 pub(crate) const SHORT_DOWN_GRACE: Duration = Duration::from_secs(4);
-
-/// What a primary does when its lease has expired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum WithoutQuorum {
-    /// Data nodes keep serving.
-    Serve,
-    /// Data nodes stop serving when their leases expire.
-    Stop,
-}
 
 /// Changes the setting. Records a violation if the cluster does not accept the change.
 pub(crate) async fn write(cluster: &Cluster, value: WithoutQuorum) {

@@ -24,9 +24,9 @@ use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
+use crate::config::RunConfig;
 use crate::faults::{Faults, healthy_map};
 use crate::rounds::{DATA_NODES, Rounds};
-use crate::run::RunConfig;
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 use case::{Case, State};

@@ -24,12 +24,12 @@ use tokio::time::Instant;
 use self::clients::{Clients, Counts};
 use self::round::{Round, recover};
 use crate::cluster::Cluster;
+use crate::config::RunConfig;
 use crate::faults::Faults;
 use crate::monitor::MonitorStats;
 use crate::operator::{back_up, change};
 use crate::points::DIMENSIONS;
 use crate::rounds::DATA_NODES;
-use crate::run::RunConfig;
 use crate::summary::{Steps, Summary};
 use crate::vectors::VectorNodes;
 

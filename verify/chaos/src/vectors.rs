@@ -12,11 +12,11 @@ use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 
+use crate::config::RunConfig;
 use crate::dialect::Dialect;
 use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
 use crate::programs::Programs;
-use crate::run::RunConfig;
 use ruvector_cluster_witness::recorder::Recorder;
 
 /// A sidecar's own flags. By default, it would wait 10 minutes for a program that hangs in `open`.

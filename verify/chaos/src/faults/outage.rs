@@ -18,11 +18,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::sidecars::check_ready;
 use super::{Faults, Kind};
 use crate::cluster::Cluster;
+use crate::config::WithoutQuorum;
 use crate::dialect::Dialect;
 use crate::expectations::{DataPlane, Expectations, Expected, Phase};
 use crate::points::Points;
 use crate::probes::{Probe, Probes};
-use crate::settings::{self, WithoutQuorum};
+use crate::settings;
 use crate::vectors::VectorNodes;
 
 /// The timeout for conditions that a cluster without faults meets quickly, even on a busy machine.

@@ -82,7 +82,7 @@ impl Faults {
 
     /// Waits until no split is in progress, and counts the completed ones. Records a violation on a timeout.
     pub(crate) async fn wait_for_splits(&mut self, cluster: &Cluster) {
-        if !cluster.config.splits_shards() {
+        if !cluster.config.splits_shards {
             return;
         }
         let count = |response: &ApiResponse, field: &str| {
