@@ -9,11 +9,18 @@ use ruvector_cluster_check::Violation;
 use crate::faults::{Faults, Harm, Kind, OutageCounts};
 use crate::isolation::Breakage;
 use crate::monitor::MonitorStats;
-use crate::sweep::CaseCounts;
 use ruvector_cluster_witness::recorder::History;
 
 /// How often each step or fault of a scripted run took effect.
 pub(crate) type Steps = BTreeMap<&'static str, u64>;
+
+/// A sweep's counts for one kind of file.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CaseCounts {
+    pub(crate) cases: u64,
+    /// The cases in which the node refused to start, and the remedy worked.
+    pub(crate) refused: u64,
+}
 
 /// The results of a run.
 pub(crate) struct Summary {

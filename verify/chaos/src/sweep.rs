@@ -27,7 +27,7 @@ use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::config::RunConfig;
 use crate::faults::{Faults, healthy_map};
 use crate::rounds::{DATA_NODES, Rounds};
-use crate::summary::Summary;
+use crate::summary::{CaseCounts, Summary};
 use crate::vectors::VectorNodes;
 use case::{Case, State};
 use damage::Damaged;
@@ -44,14 +44,6 @@ const INDEX_FLAGS: [&str; 2] = ["--index=hnsw", "--index-threshold=16"];
 const CASES_PER_ROUND: usize = 25;
 /// How often a case restarts its node to obtain a file that is missing.
 const ATTEMPTS: usize = 5;
-
-/// The counts for one kind of file.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct CaseCounts {
-    pub(crate) cases: u64,
-    /// The cases in which the node refused to start, and the remedy worked.
-    pub(crate) refused: u64,
-}
 
 struct Sweep {
     cluster: Cluster,
