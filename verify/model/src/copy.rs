@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ruvector_cluster_data_node::replica::memory::MemoryCopy;
 use ruvector_cluster_data_node::replica::store::StoreAction;
-use ruvector_cluster_data_node::replica::{self, OpId, Replica, Ticket, Value};
+use ruvector_cluster_data_node::replica::wire::Request;
+use ruvector_cluster_data_node::replica::{self, CallId, OpId, Replica, Ticket, Value};
 use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, HeldShard, Role};
 
 use crate::ghost::{Began, Seen};
 use crate::key::Key;
-use crate::world::{Caller, PeerRequest};
 
 /// Identifies one shard on one node. Traces show shard 1 on node 2 as `n2/1`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,6 +31,26 @@ impl std::fmt::Debug for CopyId {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "n{}/{}", self.node, self.shard)
     }
+}
+
+/// Identifies a call to another copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Caller {
+    pub(crate) copy: CopyId,
+    pub(crate) run: Incarnation,
+    pub(crate) call: CallId,
+}
+
+/// A request to another copy of the same shard.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct PeerRequest {
+    pub(crate) caller: Caller,
+    pub(crate) to: CopyId,
+    /// The receiver's incarnation, as the sender knows it. A released build names none.
+    pub(crate) named: Option<Incarnation>,
+    /// The epoch of the last cut that the sender has made or closed for.
+    pub(crate) cut: Epoch,
+    pub(crate) body: Request,
 }
 
 /// The sender of a request that is waiting for the copy's response.

@@ -6,12 +6,12 @@ use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::replica::wire::Request;
 
 use crate::benign::MAX_TICKS;
-use crate::copy::CopyId;
+use crate::copy::{CopyId, PeerRequest};
 use crate::ghost::Rule;
 use crate::key::KEY;
 use crate::node::{SHARD, Splitter};
 use crate::scenario::{AtOnce, Before, Scenario};
-use crate::world::{Message, NODES, PeerRequest, World};
+use crate::world::{Message, NODES, World};
 
 impl World {
     /// Returns an initial state of the scenario: the end of its prefix, or the point where the prefix violates a rule. `fenced`

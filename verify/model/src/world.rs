@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::replica::fencing::{ConfirmationRequest, ConfirmationResult};
-use ruvector_cluster_data_node::replica::wire::{Answer, Request};
+use ruvector_cluster_data_node::replica::wire::Answer;
 use ruvector_cluster_data_node::replica::{CallId, Limits, ReportId};
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Report, WithoutQuorum};
 
 use crate::control::Control;
-use crate::copy::{CopyId, LocalCopy};
+use crate::copy::{Caller, CopyId, LocalCopy, PeerRequest};
 use crate::ghost::{Ghost, History};
 use crate::key::Key;
 use crate::node::{Node, SHARD};
@@ -32,26 +32,6 @@ pub(crate) const TICK_MS: u64 = 1_000;
 
 /// Maximum number of atomic follow-up steps after one action.
 const MAX_AT_ONCE: usize = 2_000;
-
-/// Identifies a call to another copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Caller {
-    copy: CopyId,
-    run: Incarnation,
-    call: CallId,
-}
-
-/// A request to another copy of the same shard.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct PeerRequest {
-    caller: Caller,
-    to: CopyId,
-    /// The receiver's incarnation, as the sender knows it. A released build names none.
-    named: Option<Incarnation>,
-    /// The epoch of the last cut that the sender has made or closed for.
-    cut: Epoch,
-    pub(crate) body: Request,
-}
 
 /// A message in flight. It identifies a node by its number, and a run of a node by its incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

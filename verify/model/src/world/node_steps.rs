@@ -12,8 +12,8 @@ use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Revision};
 use ruvector_cluster_protocol::wire::{FullAssignments, WithoutQuorum};
 
-use super::{Caller, Message, PeerRequest, World};
-use crate::copy::{Assigned, CopyId, Reading, StampRead, Waiter};
+use super::{Message, World};
+use crate::copy::{Assigned, Caller, CopyId, PeerRequest, Reading, StampRead, Waiter};
 use crate::ghost::{Began, Rule, Seen};
 use crate::key::Key;
 use crate::node::{SHARD, Splitter};

@@ -11,8 +11,8 @@ use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 
-use super::{NODES, PeerRequest, World};
-use crate::copy::{Assigned, CopyId};
+use super::{NODES, World};
+use crate::copy::{Assigned, CopyId, PeerRequest};
 use crate::node::Splitter;
 
 /// How long a request from another copy waits for a cut, as in the data node.
