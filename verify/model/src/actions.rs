@@ -8,7 +8,8 @@ use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 use crate::copy::CopyId;
 use crate::ghost::Rule;
 use crate::key::Key;
-use crate::world::{Message, NODES, World};
+use crate::node::NODES;
+use crate::world::{Message, World};
 
 /// A transition of the model. A number is that of a node, or an index into the messages in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,9 @@ use ruvector_cluster_protocol::wire::{Phase, Role, WithoutQuorum};
 
 use crate::copy::{Assigned, CopyId};
 use crate::key::Key;
+use crate::node::NODES;
 use crate::scenario::AtOnce;
-use crate::world::{NODES, World};
+use crate::world::World;
 
 /// Clock ticks within which a write must be acknowledged. The longest wait, for a node id that another store holds, is four
 /// leases.

@@ -11,6 +11,9 @@ use ruvector_cluster_protocol::wire::{HeldShard, SplitReport};
 
 use crate::copy::LocalCopy;
 
+/// Number of data nodes.
+pub(crate) const NODES: usize = 3;
+
 /// The only shard at bootstrap. Split-off shards get the following ids.
 pub(crate) const SHARD: ShardId = ShardId(0);
 

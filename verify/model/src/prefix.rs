@@ -9,9 +9,9 @@ use crate::benign::MAX_TICKS;
 use crate::copy::{CopyId, PeerRequest};
 use crate::ghost::Rule;
 use crate::key::KEY;
-use crate::node::{SHARD, Splitter};
+use crate::node::{NODES, SHARD, Splitter};
 use crate::scenario::{AtOnce, Before, Scenario};
-use crate::world::{Message, NODES, World};
+use crate::world::{Message, World};
 
 impl World {
     /// Returns an initial state of the scenario: the end of its prefix, or the point where the prefix violates a rule. `fenced`

@@ -8,7 +8,7 @@ mod splits;
 
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 
-use crate::world::NODES;
+use crate::node::NODES;
 
 /// The maximum number of each kind of fault and request in one execution.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -6,10 +6,10 @@ mod splits;
 
 use crate::actions::{Action, FencingAction};
 use crate::key::KEY;
-use crate::node::SHARD;
+use crate::node::{NODES, SHARD};
 use crate::run::{Extent, explore};
 use crate::scenario::{ALL, named};
-use crate::world::{NODES, World};
+use crate::world::World;
 
 #[test]
 fn every_initial_state_is_safe_and_live() {

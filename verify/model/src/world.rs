@@ -21,11 +21,8 @@ use crate::control::Control;
 use crate::copy::{Caller, CopyId, LocalCopy, PeerRequest};
 use crate::ghost::{Ghost, History};
 use crate::key::Key;
-use crate::node::{Node, SHARD};
+use crate::node::{NODES, Node, SHARD};
 use crate::scenario::{AtOnce, Bounds, Scenario};
-
-/// Number of data nodes.
-pub(crate) const NODES: usize = 3;
 
 /// One clock tick: half a lease.
 pub(crate) const TICK_MS: u64 = 1_000;

@@ -7,9 +7,9 @@ use ruvector_cluster_protocol::wire::Role;
 use crate::actions::{Action, FencingAction, SplitAction};
 use crate::copy::CopyId;
 use crate::key::{KEY, Key};
-use crate::node::SHARD;
+use crate::node::{NODES, SHARD};
 use crate::scenario::named;
-use crate::world::{NODES, World};
+use crate::world::World;
 
 const SPLIT_OFF: ShardId = ShardId(1);
 /// A key that every cut leaves in its shard.

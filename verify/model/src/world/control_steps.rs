@@ -10,11 +10,11 @@ use ruvector_cluster_data_node::unstable::Input;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, PEER_AHEAD, Report};
 
-use super::{Message, NODES, World};
+use super::{Message, World};
 use crate::control::leader_now;
 use crate::copy::CopyId;
 use crate::ghost::Rule;
-use crate::node::Splitter;
+use crate::node::{NODES, Splitter};
 
 impl World {
     fn lanes(&self) -> &'static [Lane<'static>] {

@@ -5,8 +5,9 @@ use ruvector_cluster_data_node::replica::fencing::{Confirmation, ConfirmationReq
 use ruvector_cluster_data_node::unstable::{Input, Output};
 use ruvector_cluster_protocol::ids::Incarnation;
 
-use super::{Message, NODES, World};
+use super::{Message, World};
 use crate::copy::CopyId;
+use crate::node::NODES;
 
 /// A short clock step: a promise of 100 ms that began just before the step has 1 ms left.
 const DRIFT_MS: u64 = 99;

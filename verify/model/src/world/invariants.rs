@@ -3,11 +3,11 @@
 use ruvector_cluster::metadata::ShardRow;
 use ruvector_cluster_protocol::ids::Position;
 
-use super::{NODES, World};
+use super::World;
 use crate::copy::{CopyId, LocalCopy};
 use crate::ghost::{Rule, Violation};
 use crate::key::Key;
-use crate::node::SHARD;
+use crate::node::{NODES, SHARD};
 
 fn require(holds: bool, rule: Rule, how: impl FnOnce() -> String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation { rule, how: how() }) }

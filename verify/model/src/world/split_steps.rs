@@ -11,9 +11,9 @@ use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 
-use super::{NODES, World};
+use super::World;
 use crate::copy::{Assigned, CopyId, PeerRequest};
-use crate::node::Splitter;
+use crate::node::{NODES, Splitter};
 
 /// How long a request from another copy waits for a cut, as in the data node.
 const HOLD_MS: u64 = 500;
