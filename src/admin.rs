@@ -13,6 +13,7 @@ mod debug;
 mod drain;
 mod events;
 mod failure;
+mod finding;
 mod health;
 mod maintenance;
 mod members;

@@ -182,7 +182,7 @@ fn show(target: &Target, json: &Value) -> Result<(), Failure> {
         ));
     }
     let reasons = collection.health.iter().flat_map(|health| &health.reasons);
-    below.extend(reasons.flat_map(|reason| super::health::lines(target, reason)));
+    below.extend(reasons.flat_map(|reason| super::finding::lines(target, reason)));
     if let Some(nodes) = collection.waiting_for.as_ref().filter(|nodes| !nodes.is_empty()) {
         below.push(format!("These primaries may not have its last change yet: {}.", some(nodes)));
     }

@@ -1,14 +1,14 @@
 //! `health`: shows the health of the cluster or of one collection, or waits until it has a given status.
 
 use ruvector_cluster_protocol::wire::HealthStatus;
-use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
+use ruvector_cluster_protocol::wire::operator::HealthReport;
 
 use super::collections::reference;
 use super::connected::filtered;
 use super::failure::{Exit, Failure};
 use super::output::{View, counted, list, word};
 use super::target::Target;
-use super::waiting;
+use super::{finding, waiting};
 use crate::config::parse_duration_ms;
 
 #[derive(clap::Args)]
@@ -98,20 +98,8 @@ pub(super) fn view(target: &Target, health: &HealthReport) -> View {
     ));
     for reason in &health.reasons {
         view.above.push(String::new());
-        view.above.extend(lines(target, reason));
+        view.above.extend(finding::lines(target, reason));
         view.rows.push(vec![reason.code.clone()]);
     }
     view
-}
-
-/// Shows a reason with its remedy.
-pub(super) fn lines(target: &Target, reason: &Finding) -> Vec<String> {
-    let weight =
-        if reason.status == HealthStatus::Healthy { "notice".to_owned() } else { word(&reason.status) };
-    let mut lines = vec![format!("{weight} [{}] {}", reason.code, reason.detail)];
-    if !reason.remedy.is_empty() {
-        lines.push(format!("  {}", reason.advice));
-        lines.push(format!("      {}", target.aimed(&reason.remedy)));
-    }
-    lines
 }
