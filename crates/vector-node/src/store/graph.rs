@@ -49,7 +49,7 @@ pub(super) enum Quality {
     Good,
     /// They can hide vectors, so the graph has to be rebuilt. An older version chose them, or the vector of a tombstone is unknown.
     Poor,
-    /// The graph gets them all at once, later ([`super::adoption`]). Searches scan it meanwhile.
+    /// The graph gets them all at once, later ([`super::memory::adoption`]). Searches scan it meanwhile.
     Unlinked,
 }
 

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use ruvector_cluster_data_node::node::StoreFault;
 
+use super::adoption::{self, Inheritance};
 use super::{Graph, Indexing, Memory};
-use crate::store::adoption::{self, Inheritance};
 
 /// This many steps take about as long as the turn of a shard that indexes its vectors.
 const STEPS_PER_TURN: usize = 32;

@@ -1,4 +1,4 @@
-//! The changes of a table during an [adoption](crate::store::adoption). Its current graph is unlinked meanwhile.
+//! The changes of a table during an [adoption](crate::store::memory::adoption). Its current graph is unlinked meanwhile.
 
 use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_hnsw::Links;

@@ -14,9 +14,9 @@ use std::path::Path;
 use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_hnsw::{Derivation, Image};
 
-use super::graph::{Claim, Label, Quality, Received};
-use super::memory::Memory;
-use super::table::Table;
+use super::Memory;
+use crate::store::graph::{Claim, Label, Quality, Received};
+use crate::store::table::Table;
 
 /// Each of these takes a few milliseconds.
 const CLAIMS_PER_LOCK: usize = 1_024;
