@@ -351,7 +351,9 @@ fn check_arrows(source: &Source) -> Vec<String> {
     let mut wrong = Vec::new();
     for (other, line) in paths_from(&code, "crate", module_depth(path)) {
         let is_module = other.starts_with(|c: char| c.is_ascii_lowercase());
-        if is_module && other != module && !allowed.contains(&other.as_str()) {
+        // The released wrappers are tested with the engine's fixtures.
+        let is_wrapper_test = source.is_test() && other == "coordinator";
+        if is_module && other != module && !is_wrapper_test && !allowed.contains(&other.as_str()) {
             wrong.push(format!("{}:{line}: an arrow {module} -> {other} is not drawn", source.path));
         }
     }
