@@ -174,7 +174,7 @@ impl HttpError {
         Self::new(ErrorCode::NotFound, "there is no such path")
     }
 
-    /// Like [`HttpError::unknown_path`], with a hint if `path` is one of a data node.
+    /// Like [`HttpError::unknown_path`], with a hint. A path that a newer control node might serve gets none.
     pub(crate) fn unknown(path: &str) -> Self {
         let operation = match path.strip_prefix("/v1/collections/") {
             Some(rest) => rest.split('/').nth(1),
@@ -187,6 +187,15 @@ impl HttpError {
                 ErrorCode::NotFound,
                 "there is no such path on a control node: send the request to a data node; `GET /v1/nodes` lists their addresses",
             ),
+            None | Some("healthz" | "livez" | "readyz" | "ready" | "ping" | "metrics" | "version")
+                if !path.starts_with("/v1/collections/") =>
+            {
+                Self::new(
+                    ErrorCode::NotFound,
+                    "there is no such path on a control node: /openapi.json lists its routes; the cluster's health is at \
+                     /v1/health; this node's probes are /livez and /readyz; the dashboard is at /ui/",
+                )
+            }
             _ => Self::unknown_path(),
         }
     }

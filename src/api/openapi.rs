@@ -15,7 +15,7 @@ use crate::api::route::{AnsweredBy, Query, Route};
 use crate::api::shapes::Responses;
 
 const ABOUT: &str = "The API of a control node. Any control node accepts any request. Responses may gain fields. Fields that are \
-                     described as soft come from the leader's memory, and may be null. docs/reference/api.md has the conventions.";
+                     marked \"Not replicated\" come from the leader's memory, and may be null. docs/reference/api.md has the conventions.";
 
 /// Describes the routes that have a summary.
 pub(crate) fn document(routes: &[Route]) -> Value {
@@ -38,7 +38,7 @@ pub(crate) fn document(routes: &[Route]) -> Value {
 }
 
 /// Adapts a schema for client generators, which understand `int64` and `enum`. They map other integer formats to 32 bits, and
-/// emit a class for each `const`.
+/// emit a class for each `const`. An `enum` can't describe its values, so the type's description lists them.
 fn for_generators(schema: &mut Schema) {
     let maximum = match schema.get("format").and_then(Value::as_str) {
         Some("uint32") => Some(u64::from(u32::MAX)),
@@ -49,14 +49,22 @@ fn for_generators(schema: &mut Schema) {
         schema.insert("format".into(), "int64".into());
         schema.insert("maximum".into(), maximum.into());
     }
-    let variants = schema.get("oneOf").and_then(Value::as_array);
-    let names = variants
-        .and_then(|variants| variants.iter().map(|one| one.get("const").cloned()).collect::<Option<Value>>());
-    if let Some(names) = names {
+    let Some(variants) = schema.get("oneOf").and_then(Value::as_array) else { return };
+    if let Some(names) = variants.iter().map(|one| one.get("const").cloned()).collect::<Option<Value>>() {
+        let about = schema.get("description").and_then(Value::as_str).unwrap_or_default();
+        let items: Vec<String> = variants.iter().filter_map(list_item).collect();
+        let description = format!("{about}\n\n{}", items.join("\n"));
+        schema.insert("description".into(), description.trim().into());
         schema.remove("oneOf");
         schema.insert("type".into(), "string".into());
         schema.insert("enum".into(), names);
     }
+}
+
+/// Formats an enum's variant and its doc comment as an item of a Markdown list.
+fn list_item(variant: &Value) -> Option<String> {
+    let (name, about) = (variant.get("const")?.as_str()?, variant.get("description")?.as_str()?);
+    Some(format!("- `{name}`: {}", about.replace('\n', "\n  ")))
 }
 
 fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {

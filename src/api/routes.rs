@@ -244,6 +244,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/version",                      Reader,   Any,                  Ignored, () => Value, probes::version;
 
     // For browsers and client generators.
+    /// Returns this document, as `/openapi.json` does
+    GET    "/v1/openapi.json",              Anyone,   Any,                  Ignored, () => Value, document;
     GET    "/openapi.json",                 Anyone,   Any,                  Ignored, () => Value, document;
     GET    "/",                             Anyone,   Any,                  Ignored, () => With<307, Empty>, dashboard::redirect;
     GET    "/ui",                           Anyone,   Any,                  Ignored, () => With<307, Empty>, dashboard::redirect;

@@ -124,3 +124,31 @@ async fn the_openapi_document_describes_each_route_and_each_parameter() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn openapi_is_at_both_paths_and_describes_the_values_of_enums() {
+    let served = Served::start().await;
+    let document = call(&served.api, "GET", "/openapi.json", None, 200).await.body;
+    assert!(document == call(&served.api, "GET", "/v1/openapi.json", None, 200).await.body);
+    for name in ["Phase", "Intent", "Role"] {
+        let schema = &document["components"]["schemas"][name];
+        let description = schema["description"].as_str().unwrap();
+        for value in schema["enum"].as_array().unwrap() {
+            assert!(description.contains(&format!("- `{}`: ", value.as_str().unwrap())), "{schema}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guessed_path_gets_a_404_that_names_the_routes() {
+    let served = Served::start().await;
+    for path in ["/health", "/healthz", "/v1/readyz", "/docs", "/collections"] {
+        let body = call(&served.api, "GET", path, None, 404).await.body;
+        let detail = body["detail"].as_str().unwrap();
+        let routes = ["/v1/health", "/readyz", "/openapi.json"];
+        assert!(routes.iter().all(|route| detail.contains(route)), "{path}: {detail}");
+    }
+    // By this text, released command lines recognize a control node that is too old for a command.
+    let body = call(&served.api, "GET", "/v1/future", None, 404).await.body;
+    assert_eq!(body["detail"], "there is no such path");
+}

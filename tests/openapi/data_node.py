@@ -186,6 +186,33 @@ def check_examples(node: Node, write_path: str) -> None:
                 node.call("POST", write_path, content, status=200)
 
 
+def check_guesses(addr: str, path: str, body: Any) -> None:
+    """`curl -d` can post `body` to `path`, but a web page's form can't. A guessed path gets the names of the right ones."""
+
+    def send(method: str, target: str, headers: dict[str, str]) -> tuple[int, str]:
+        with closing(HTTPConnection(addr, timeout=DEADLINE_S)) as connection:
+            connection.request(method, target, json.dumps(body) if method == "POST" else None, headers)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    pages = [
+        ({}, 200),
+        ({"Origin": "http://elsewhere.example"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"Sec-Fetch-Site": "cross-site"}, 403),
+        ({"Origin": "http://localhost:3000"}, 400),
+        ({"Referer": "http://elsewhere.example/"}, 400),
+    ]
+    for content_type in [{}, {"Content-Type": "application/x-www-form-urlencoded"}, {"Content-Type": "text/plain"}]:
+        for page, expected in pages:
+            status, text = send("POST", path, {**content_type, **page})
+            assert status == expected, f"{content_type}, {page}: {status} {text}"
+    assert send("GET", "/openapi.json", {}) == send("GET", "/v1/openapi.json", {})
+    for guess in ["/health", "/healthz", "/v1/health"]:
+        status, text = send("GET", guess, {})
+        assert status == 404 and "/readyz" in text and "/openapi.json" in text, f"{guess}: {status} {text}"
+
+
 def check_errors(node: Node) -> None:
     for path, body, status in INVALID:
         assert not node.document.request_validator("POST", path).is_valid(body), f"the document allows {body} for {path}"
@@ -207,4 +234,5 @@ def check(addr: str) -> None:
     assert node.call("GET", "/v1/openapi.json", status=200) == json.loads(text), "the node serves another document: build it again"
     check_examples(node, "/v1/vectors")
     check_errors(node)
+    check_guesses(addr, "/v1/vectors", {"points": [POINT]})
     print("vector-node responds as its document says", flush=True)

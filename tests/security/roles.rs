@@ -19,6 +19,7 @@ const CONTROL_NODE: &str = "
     GET    /ui/                           plain nobody join reader writer operator admin own other control
     GET    /ui/{id}                       plain nobody join reader writer operator admin own other control
     GET    /openapi.json                  plain nobody join reader writer operator admin own other control
+    GET    /v1/openapi.json               plain nobody join reader writer operator admin own other control
     GET    /v1/status                     reader writer operator admin control
     GET    /metrics                       reader writer operator admin control
     GET    /version                       reader writer operator admin control
@@ -112,6 +113,7 @@ const DATA_NODE: &str = "
     POST   /v1/scroll                     reader writer operator admin control
     GET    /v1/info                       reader writer operator admin control
     GET    /v1/openapi.json               reader writer operator admin control
+    GET    /openapi.json                  reader writer operator admin control
     POST   /v1/vectors                    writer admin control
     POST   /v1/delete                     writer admin control
     POST   /v1/update                     writer admin control

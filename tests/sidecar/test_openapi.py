@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from data_node import Document, Node, check_examples, routes_of
+from data_node import Document, Node, check_examples, check_guesses, routes_of
 from sidecars import FAISS, OPENAPI, SidecarCluster, SidecarTest
 
 ROW = {"key": "a", "value": {"vector": [1, 0, 0]}}
@@ -48,6 +48,9 @@ class OpenApi(SidecarTest):
 
     def test_examples(self) -> None:
         check_examples(self.node, "/v1/rows")
+
+    def test_guesses(self) -> None:
+        check_guesses(self.cluster.sidecars["d1"].addr, "/v1/rows", {"rows": [ROW]})
 
     def test_errors(self) -> None:
         for path, body, status in INVALID:

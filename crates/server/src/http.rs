@@ -42,6 +42,10 @@ pub use response::{Reservation, ResponseBudget};
 pub use round::{Page, Round, Share, Values};
 pub use scroll::{Scroll, Window, count_shards};
 
+/// Completes "there is no".
+const UNKNOWN_PATH: &str = "such path on a data node: /openapi.json lists its routes; its probes are /livez and /readyz; \
+                            the control nodes, which /v1/coordinators lists, serve /v1/health and /v1/collections";
+
 /// Builds a node's router.
 ///
 /// - `operations` returns the routes of one collection under a prefix, such as `/v1`. `classify` gets the rest of their paths.
@@ -56,18 +60,20 @@ pub fn router<S: ShardStore>(
     let in_collection = from_fn_with_state(node.clone(), collections::in_collection::<S>);
     let (queries, forwarded_queries) = Default::default();
     let receiver = Arc::new(body::Receiver { node: node.clone(), classify, queries, forwarded_queries });
+    let document = move || async move { ([(header::CONTENT_TYPE, "application/json")], openapi) };
     Router::new()
         .route("/v1/coordinators", get(coordinators))
         .route("/v1/stats", get(stats))
         .route("/v1/debug", get(debug))
-        .route("/v1/openapi.json", get(async move || ([(header::CONTENT_TYPE, "application/json")], openapi)))
+        .route("/v1/openapi.json", get(document))
+        .route("/openapi.json", get(document))
         .route("/livez", get(|| async { "ok" }))
         .route("/peer/v1/{*path}", post(answer_peer))
         .with_state(node)
         .merge(monitoring)
         .merge(operations("/v1"))
         .merge(operations("/v1/collections/{collection}").route_layer(in_collection))
-        .fallback(async || ApiError::not_found("such path: /v1/openapi.json lists this data node's routes"))
+        .fallback(async || ApiError::not_found(UNKNOWN_PATH))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::disable())
         .layer(from_fn_with_state(receiver, body::receive::<S>))

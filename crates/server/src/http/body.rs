@@ -132,15 +132,20 @@ async fn admit_and_run<S: ShardStore>(
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 
-/// Requires the content type of JSON.
+/// Requires the content type of JSON from browsers. Other clients may send any, as `curl -d` does.
+///
+/// The node has already rejected pages of foreign origins, by the rule of [`ruvector_cluster_protocol::origin`]. This check also
+/// stops the forms of the pages that the rule trusts, such as those on another port of the same host. A form can't send this type.
 ///
 /// # Errors
 /// 400.
 pub fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
-    if !is_json(headers) {
+    let is_browser = ["origin", "referer", "sec-fetch-site"].iter().any(|name| headers.contains_key(*name));
+    if is_browser && !is_json(headers) {
         let given = headers.get(header::CONTENT_TYPE).map_or("none".to_owned(), |given| format!("{given:?}"));
-        let detail =
-            format!("the request needs `Content-Type: application/json`, but has {given}; nothing was done");
+        let detail = format!(
+            "a browser's request needs `Content-Type: application/json`, but has {given}; nothing was done"
+        );
         return Err(ApiError::malformed(detail));
     }
     Ok(())

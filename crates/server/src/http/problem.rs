@@ -108,7 +108,6 @@ impl ApiError {
     }
 
     /// The path exists, but does not support this method.
-    /// The path exists, but not with this method.
     pub fn method_not_allowed() -> Self {
         let detail = "this path does not support the method; see the `Allow` header".to_owned();
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)

@@ -66,7 +66,9 @@ pub(super) fn probes(shell: Arc<Shell>) -> Router {
         .route("/readyz", get(readiness))
         .route("/metrics", get(scrape))
         .fallback(async || {
-            ApiError::not_found("such path: a server polls `POST /v1/sync` at the address of --listen")
+            ApiError::not_found(
+                "such path: a server polls `POST /v1/sync` at the address of --listen; the probes are /livez and /readyz",
+            )
         })
         .with_state(shell)
 }
