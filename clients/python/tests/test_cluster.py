@@ -242,7 +242,7 @@ class Changing(OnCluster):
 
     def test_the_example_of_the_readme_works(self) -> None:
         text = (REPOSITORY / "clients" / "python" / "README.md").read_text("utf-8")
-        example = text.split("```python\n")[1].split("```")[0]
+        [example] = [block.split("```")[0] for block in text.split("```python\n") if block.startswith("from ruvector_cluster import Changes")]
         seeds = '"127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"'
         self.assertIn(seeds, example)
         code = compile(example.replace(f"[{seeds}]", repr(CLUSTER.seeds)), "README.md", "exec")

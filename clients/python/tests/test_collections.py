@@ -61,6 +61,19 @@ class Administration(Scripted):
             client.create_collection("docs")
         self.assertEqual(pickle.loads(pickle.dumps(caught.exception)).collection.id, 4)
 
+    def test_create_purges_only_the_revision_that_failed(self) -> None:
+        client = self.told(collection(4, "docs", state="creating", error="d1: no dimensions"), problem(412, "precondition_failed"))
+        self.assertRaisesRegex(CollectionFailed, "no dimensions; .*@4 may still exist", client.create_collection, "docs")
+        purge = self.control.asked[1]
+        self.assertEqual((purge.method, purge.target), ("DELETE", "/v1/collections/@4?grace_ms=0"))
+        self.assertEqual({name.lower(): value for name, value in purge.headers.items()}["if-match"], '"3"')
+
+    def test_create_rejects_an_ambiguous_config(self) -> None:
+        client: Any = self.told({})
+        self.assertRaisesRegex(ConfigError, "config sets it to 3", client.create_collection, "docs", {"dimensions": 3}, dimensions=4)
+        self.assertRaisesRegex(ConfigError, "dimensions=384", client.create_collection, "docs", 384)
+        self.assertEqual(self.control.asked, [])
+
     def test_create_fails_if_the_collection_is_purged_meanwhile(self) -> None:
         client = self.told(collection(4, "docs", state="creating"), problem(404, "not_found"))
         self.assertRaisesRegex(CollectionFailed, "it was dropped", client.create_collection, "docs")

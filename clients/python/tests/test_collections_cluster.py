@@ -89,9 +89,40 @@ class Real(Scripted):
 
     def test_bad_config_raises_its_cause_and_can_be_dropped(self) -> None:
         self.assertRaisesRegex(CollectionFailed, "dimensions", self.admin.create_collection, "bad", {"dimensions": 0})
-        self.assertRaises(Conflict, self.admin.create_collection, "bad", {"dimensions": 1})
-        self.admin.drop_collection("bad", grace_ms=0)
+        self.assertEqual(self.admin.drop_collection("bad", grace_ms=0).state, "dropped")
+        self.assertRaises(NotFound, self.user.drop_collection, "bad")
         self.admin.create_collection("bad", {"dimensions": 1}, num_shards=1)
+
+    def test_corrected_call_succeeds_after_a_mistyped_config(self) -> None:
+        async def create(**config: Any) -> Any:
+            async with AsyncClient(self.cluster.seeds, timeout=5) as client:
+                return (await client.create_collection("typo", num_shards=1, exist_ok=True, **config)).config
+
+        self.assertRaisesRegex(CollectionFailed, "`dimension`.*free again", self.admin.create_collection, "typo", {"dimension": 2})
+        self.assertRaisesRegex(CollectionFailed, "cosine.*free again", asyncio.run, create(dimensions=2, metric="cosin"))
+        self.assertEqual(asyncio.run(create(dimensions=2, metric="cosine")), {"dimensions": 2, "metric": "cosine"})
+
+    def test_failed_collection_of_another_call_is_kept(self) -> None:
+        failed = self.admin.create_collection("foreign", dimensions=0, wait_ms=0)
+        self.assertRaisesRegex(CollectionFailed, "drop it", self.user.create_collection, "foreign", dimensions=0, exist_ok=True)
+        self.assertEqual(self.admin.drop_collection("foreign", grace_ms=0).id, failed.id)
+
+    def test_exist_ok_hides_no_difference(self) -> None:
+        same: dict[str, Any] = {"dimensions": 2, "metric": "cosine", "partition_separator": "/"}
+        settings: dict[str, Any] = {"num_shards": 1, "split_bytes": None, "placement": Placement({"host": ["d3", "d1"]})}
+        created = self.admin.create_collection("once", exist_ok=True, **same, **settings)
+        self.assertRaises(Conflict, self.admin.create_collection, "once", **same)
+        for given in (settings, {}):
+            self.assertEqual(self.admin.create_collection("once", exist_ok=True, **same, **given).id, created.id)
+        for name, change in [
+            ("config", {"dimensions": 3}),
+            ("config", {"metric": None}),
+            ("partition_separator", {"partition_separator": None}),
+            ("num_shards", {"num_shards": 2}),
+            ("placement", {"placement": Placement()}),
+        ]:
+            with self.assertRaisesRegex(Conflict, f"its {name} is"):
+                self.admin.create_collection("once", exist_ok=True, **{**same, **change})
 
     def test_placement_and_settings_are_applied(self) -> None:
         self.assertRaises(Invalid, self.admin.create_collection, "placed", {"dimensions": 1}, placement=Placement({"host": ["d9"]}))

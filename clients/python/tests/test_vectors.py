@@ -150,13 +150,13 @@ class Real(Scripted):
 
     def test_the_examples_of_the_readme_work(self) -> None:
         blocks = (REPOSITORY / "clients" / "python" / "README.md").read_text("utf-8").split("```python\n")
-        # tests/sidecar/test_check.py runs the sidecar's example, and test_attach.py that of an attached server.
-        tested_elsewhere = ("from ruvector_cluster.sidecar ", "from ruvector_cluster.attach ")
-        for block in (block for block in blocks[2:] if not block.startswith(tested_elsewhere)):
+        # tests/sidecar/test_check.py runs the sidecar's example, test_attach.py that of an attached server, and test_cluster.py the watch.
+        tested_elsewhere = ("from ruvector_cluster.sidecar ", "from ruvector_cluster.attach ", "from ruvector_cluster import Changes")
+        for block in (block for block in blocks[1:] if not block.startswith(tested_elsewhere)):
             code, printed = block.split("```")[0], io.StringIO()
-            self.assertIn("127.0.0.1:7001", code)
+            self.assertIn("127.0.0.1:7000", code)
             with contextlib.redirect_stdout(printed):
-                exec(code.replace("127.0.0.1:7001", self.cluster.seeds[0]), {})
+                exec(code.replace("127.0.0.1:7000", self.cluster.seeds[0]), {})
             hit = "Hit(id='acme/a'" if "partition" in code else "Hit(id='a'"
             self.assertIn("page_content='Raft" if "langchain" in code else hit, printed.getvalue())
 

@@ -144,6 +144,8 @@ from .sidecar_rows import Rows
 from .vectors import Vectors
 from .watch import Watch
 
+__version__ = "0.1.16"
+
 __all__ = [
     "Access",
     "AffectedShards",

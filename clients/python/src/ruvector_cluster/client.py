@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import weakref
+from collections import deque
 from pathlib import Path
 from types import TracebackType
 from typing import Iterable, Optional, Union
@@ -12,10 +13,11 @@ from typing import Iterable, Optional, Union
 from .access import Access
 from .backup import save_snapshot
 from .caller import Caller, bound
-from .collection_calls import CollectionCalls
+from .collection_calls import MAX_PURGED, CollectionCalls
 from .data_caller import DataCaller
 from .errors import ClientClosed, ClusterError, ConfigError
 from .forks import notice_fork, register
+from .guesses import CLIENT_ARGUMENTS, CLIENT_CALLS, AdvisesCalls, advises_arguments
 from .held import Freshness
 from .ids import PointId, id_text
 from .model import Route
@@ -29,7 +31,7 @@ from .vectors import Vectors
 from .watch import Watch
 
 
-class Client(CollectionCalls):
+class Client(CollectionCalls, AdvisesCalls):
     """A client for one cluster. It connects on first use and is thread-safe. Close it after use.
 
     It is also fork-safe: a child gets its own connections and its own `follow` thread.
@@ -48,6 +50,9 @@ class Client(CollectionCalls):
     Raises ConfigError, which names the invalid argument.
     """
 
+    _GUESSES = CLIENT_CALLS
+
+    @advises_arguments(CLIENT_ARGUMENTS)
     def __init__(
         self,
         seeds: Union[str, Iterable[str], None] = None,
@@ -75,6 +80,7 @@ class Client(CollectionCalls):
         #: Vector operations on the collection `default`, for clusters whose data nodes run `vector-node`.
         self.vectors = self.vectors_in(DEFAULT_COLLECTION)
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()
+        self._purged = deque(maxlen=MAX_PURGED)
         self._lock = threading.Lock()
         register(self)
 

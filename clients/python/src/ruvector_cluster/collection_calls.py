@@ -6,14 +6,18 @@ reaches the collection by that name. The methods wait for that, or for a creatio
 
 from __future__ import annotations
 
+import json
+from collections import deque
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, Optional, Sequence, Union
 
-from .errors import CollectionFailed, ConfigError, NotFound, WaitExpired
+from .errors import ClusterError, CollectionFailed, ConfigError, Conflict, NotFound, WaitExpired
+from .guesses import CREATE_ARGUMENTS, advises_arguments
 from .model import AliasChange, Collection, Placement
 from .paths import Consistency, collection_path, number
 from .reads import Reads, after_ms, next_slice_ms
+from .scalars import to_json
 from .writes import Marker, Writes
 
 #: The default of `wait_ms`. It covers a failover that has to wait for a lease, several times over.
@@ -21,6 +25,9 @@ _WAIT_MS = 60_000
 
 #: The pause between two long polls, in seconds. A poll returns at once while a data node reports an error.
 _PAUSE_S = 0.1
+
+#: How many failed creations a client remembers for `drop_collection`.
+MAX_PURGED = 1_024
 
 
 @dataclass(frozen=True)
@@ -30,6 +37,9 @@ class _BackupResponse:
 
 class CollectionCalls(Reads, Writes):
     """Part of `Client`. The methods raise as its other reads and writes do. Control nodes before 0.1.12 cause NotFound."""
+
+    #: The collections that `create_collection` has purged.
+    _purged: deque[Collection]
 
     def collections(
         self, *, dropped: bool = False, page_size: int = 1_000, consistency: Optional[Consistency] = None
@@ -50,11 +60,17 @@ class CollectionCalls(Reads, Writes):
                 return found
             name = found.reference
 
+    @advises_arguments(CREATE_ARGUMENTS)
     def create_collection(
         self,
         name: str,
         config: Optional[Mapping[str, Any]] = None,
         *,
+        dimensions: Optional[int] = None,
+        metric: Optional[str] = None,
+        index: Optional[str] = None,
+        quantization: Optional[str] = None,
+        exist_ok: bool = False,
         num_shards: Optional[int] = None,
         partition_separator: Optional[str] = None,
         replication_factor: Optional[int] = None,
@@ -67,25 +83,57 @@ class CollectionCalls(Reads, Writes):
         wait_ms: int = _WAIT_MS,
         idempotency_key: Optional[str] = None,
     ) -> Collection:
-        """Creates a collection, and waits until it is active. For `vector-node`, `config` is like `{"dimensions": 384}`.
+        """Creates a collection, and waits until it is active: `create_collection("docs", dimensions=384, metric="cosine")`.
+
+        The data nodes interpret `config`. `dimensions`, `metric`, `index` and `quantization` set its fields of those names.
+        With `exist_ok`, it returns an existing collection that has the same config and separator, and the other given settings.
 
         By default it has one shard for each eligible data node, and the cluster's settings, which `set_settings` describes.
         With `split_auto`, the size limit of its shards grows with it. That is the default unless it or the cluster sets `split_bytes`.
         With a `partition_separator` such as "/", each id starts with its partition and that character: see `Vectors.partition`.
 
         Raises Conflict if the name is taken, and Invalid if no node satisfies `placement`. Raises CollectionFailed if a data node
-        rejects `config`, and WaitExpired after `wait_ms`. The collection exists in these two cases.
+        rejects `config`. It then purges the collection that it has created, so that the corrected call succeeds. Raises WaitExpired
+        after `wait_ms`, and the collection then still exists.
         """
         number("wait_ms", wait_ms)
         body = _settings(replication_factor, min_in_sync, split_bytes, split_auto, split_hot, split_interval_ms, placement)
-        body.update(name=name, config=config, num_shards=num_shards, partition_separator=partition_separator)
-        created = self._write("POST", "/v1/collections", body, idempotency_key).read(Collection)
+        config = _config(config, dimensions=dimensions, metric=metric, index=index, quantization=quantization)
+        body.update(config=config, num_shards=num_shards, partition_separator=partition_separator)
+        try:
+            created, is_own = self._write("POST", "/v1/collections", {"name": name, **body}, idempotency_key).read(Collection), True
+        except Conflict as taken:
+            if not exist_ok or taken.code != "conflict":
+                raise
+            created, is_own = self._existing(name, body, taken), False
         if not wait_ms:
             return created
         created = self._wait(created, lambda one: one.state != "creating" or one.error is not None, wait_ms, after_ms(wait_ms))
+        if created.state == "creating" and is_own:
+            raise CollectionFailed(created, self._purge(created))
         if created.state in ("creating", "dropped"):
             raise CollectionFailed(created)
         return created
+
+    def _existing(self, name: str, request: Mapping[str, object], taken: Conflict) -> Collection:
+        """Returns the collection that has the name. Raises `taken` unless it is as `request` asks."""
+        try:
+            existing = self.collection(name, consistency="linearizable")
+        except NotFound:
+            raise taken from None
+        if differences := _differences(existing, request):
+            taken.reword(f"collection {name!r} exists, but {'; '.join(differences)}")
+            raise taken
+        return existing
+
+    def _purge(self, failed: Collection) -> str:
+        """Purges a collection that was never active, and describes the outcome. Becoming active raises its revision."""
+        try:
+            purged = self.drop_collection(failed.reference, grace_ms=0, wait_ms=0, if_revision=failed.revision)
+        except ClusterError as error:
+            return f"the new collection {failed.reference} may still exist, since removing it failed ({error})"
+        self._purged.append(purged)
+        return "the new collection was removed, so its name is free again"
 
     def patch_collection(
         self,
@@ -125,7 +173,14 @@ class CollectionCalls(Reads, Writes):
         """
         number("wait_ms", wait_ms)
         query = {"grace_ms": None if grace_ms is None else number("grace_ms", grace_ms)}
-        dropped = self._write("DELETE", collection_path(name), {}, idempotency_key, if_revision, query).read(Collection)
+        try:
+            dropped = self._write("DELETE", collection_path(name), {}, idempotency_key, if_revision, query).read(Collection)
+        except NotFound:
+            # Programs that were written against earlier releases drop a collection after CollectionFailed.
+            for purged in reversed(self._purged.copy()):
+                if name in (purged.name, purged.reference):
+                    return purged
+            raise
         if not wait_ms:
             return dropped
         # A node that can't create its copies never confirms a change.
@@ -178,6 +233,37 @@ class CollectionCalls(Reads, Writes):
 
 def _is_settled(collection: Collection) -> bool:
     return collection.waiting_for == ()
+
+
+def _config(config: Optional[Mapping[str, Any]], **fields: object) -> Optional[Mapping[str, Any]]:
+    """Adds the given `fields` to `config`."""
+    if config is not None and not isinstance(config, Mapping):
+        raise ConfigError(f"config is {config!r:.60}: give a dict, or arguments such as dimensions=384")
+    for name, value in fields.items():
+        if value is not None:
+            config = {name: value, **(config or {})}
+            if config[name] != value:
+                raise ConfigError(f"{name} is {value!r}, but config sets it to {config[name]!r}")
+    return config
+
+
+def _differences(existing: Collection, request: Mapping[str, object]) -> list[str]:
+    """Compares a collection with a request to create it. An omitted setting matches any value, unlike an omitted config or separator."""
+    wanted: dict[str, Any] = {"config": {}, "partition_separator": None}
+    wanted.update((name, None if value is Marker.NULL else value) for name, value in request.items() if value is not None)
+    differences = []
+    for name, value in json.loads(to_json("request", wanted)).items():
+        actual = getattr(existing, name)
+        if name == "placement":
+            actual, value = _as_sets(actual), _as_sets(Placement(**value))
+        if actual != value:
+            differences.append(f"its {name} is {actual!r}, not {value!r}")
+    return differences
+
+
+def _as_sets(placement: Placement) -> dict[str, dict[str, set[str]]]:
+    rules = {"require": placement.require, "exclude": placement.exclude}
+    return {kind: {label: set(values) for label, values in labels.items()} for kind, labels in rules.items()}
 
 
 def _settings(

@@ -178,11 +178,11 @@ REFUSALS_BY_CODE: Mapping[str, type[Refused]] = {"no_collection": NoCollection, 
 class CollectionFailed(ClusterError):
     """A new collection did not become active: a data node can't create its copies, or it was dropped meanwhile.
 
-    In the first case it keeps its name until you drop it.
+    In the first case, the call that created it has purged it, unless the message says otherwise.
     """
 
-    def __init__(self, collection: Collection) -> None:
-        why = "it was dropped" if collection.state == "dropped" else f"{collection.error}; drop it to use its name again"
+    def __init__(self, collection: Collection, outcome: str = "drop it to use its name again") -> None:
+        why = "it was dropped" if collection.state == "dropped" else f"{collection.error}; {outcome}"
         super().__init__(f"cannot create collection {collection.name!r}: {why}")
         self.collection = collection
 

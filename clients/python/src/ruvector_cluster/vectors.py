@@ -18,6 +18,7 @@ from .caller import Call
 from .data_caller import DataCall
 from .errors import ConfigError
 from .filters import filter_members, selector_members
+from .guesses import SEARCH_ARGUMENTS, VECTORS_CALLS, AdvisesCalls, advises_arguments
 from .handle import Handle
 from .ids import PointId, is_one_id
 from .lookups import Lookups, read_call
@@ -32,7 +33,7 @@ from .writes import Marker
 _MAX_PAGE_SIZE = 10_000
 
 
-class Vectors(Handle):
+class Vectors(Handle, AdvisesCalls):
     """The vectors of one collection, for clusters whose data nodes run `vector-node`: `Client.vectors` or `Client.vectors_in`.
 
     Calls are retried across migrations, splits and failovers. All methods may raise Refused, Unavailable, BadAnswer, UnknownHash,
@@ -44,6 +45,8 @@ class Vectors(Handle):
     The data nodes resolve the name for each call, and cause NoCollection if there is no such name. If an alias is switched during a
     call of several requests, the call starts again in the new collection, or raises CollectionChanged if it can't.
     """
+
+    _GUESSES = VECTORS_CALLS
 
     def partition(self, name: PointId) -> Vectors:
         """Returns the same calls for only one partition, such as a tenant. Does no I/O. None and "" raise ConfigError.
@@ -212,6 +215,7 @@ class Vectors(Handle):
         members = [*members_of({"all": True}), *change_members(set, unset, replace, dry_run=dry_run)]
         return self._update_matching(members, deadline, dry_run=dry_run)
 
+    @advises_arguments(SEARCH_ARGUMENTS)
     def search(
         self,
         vector: Iterable[SupportsFloat],
@@ -234,6 +238,7 @@ class Vectors(Handle):
         query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef, max_score))
         return self._lookups(consistency).search(query)
 
+    @advises_arguments(SEARCH_ARGUMENTS)
     def search_partial(
         self,
         vector: Iterable[SupportsFloat],

@@ -11,6 +11,7 @@ from typing import Any, AsyncIterable, Iterable, Optional, Union
 from ..access import Access
 from ..batch import DELETE, Operation, put_of
 from ..client import Client
+from ..guesses import CLIENT_ARGUMENTS, CLIENT_CALLS, VECTORS_CALLS, AdvisesCalls, advises_arguments
 from ..held import Freshness
 from ..ids import PointId, id_text
 from ..model import Route
@@ -31,9 +32,10 @@ MAX_WAITS = 1_024
 _ITEMS_PER_TURN = 16
 
 
-class AsyncVectors(Mirror):
+class AsyncVectors(Mirror, AdvisesCalls):
     """The asyncio form of `Vectors`, available as `AsyncClient.vectors` and from `AsyncClient.vectors_in`."""
 
+    _GUESSES = VECTORS_CALLS
     _blocking: Vectors
 
     resolve = awaited(Vectors.resolve)
@@ -114,7 +116,7 @@ class AsyncRows(Mirror):
         return AsyncRows(self._blocking.partition(name), self._calls, self._waits)
 
 
-class AsyncClient(Mirror):
+class AsyncClient(Mirror, AdvisesCalls):
     """The asyncio form of `Client`, with the same arguments and errors. Tasks may share it. Close it after use.
 
     Iterate over lists and `watch` with `async for`. `follow`, `freshness`, `vectors_in` and `rows_in` are synchronous, and all other
@@ -123,6 +125,9 @@ class AsyncClient(Mirror):
     The constructor reads the access file, and needs no running event loop.
     """
 
+    _GUESSES = CLIENT_CALLS
+
+    @advises_arguments(CLIENT_ARGUMENTS)
     def __init__(
         self,
         seeds: Union[str, Iterable[str], None] = None,

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any, Mapping, Optional, Sequence
 
 from ..decode import Extra, extra_field
+from ..guesses import COLLECTION_CALLS, AdvisesCalls
 from .cluster import HealthReason, ShardCounts
 from .enums import CollectionState, HealthStatus, Open, open_dataclass
 
@@ -82,8 +83,10 @@ class CollectionHealth:
 
 
 @open_dataclass
-class Collection(CollectionRecord):
+class Collection(CollectionRecord, AdvisesCalls):
     """`GET /v1/collections/{id}`."""
+
+    _GUESSES = COLLECTION_CALLS
 
     # Repeated, since mypy reads an inherited `Open` field as `str`.
     state: Open[CollectionState]
