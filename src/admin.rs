@@ -14,6 +14,7 @@ mod drain;
 mod events;
 mod failure;
 mod finding;
+mod guesses;
 mod health;
 mod maintenance;
 mod members;
@@ -22,6 +23,7 @@ mod new_file;
 mod node_edit;
 mod nodes;
 mod output;
+mod policy;
 mod probe;
 mod rebalance;
 mod repeated;
@@ -49,6 +51,9 @@ use target::Target;
 #[derive(Subcommand)]
 enum Group {
     /// Show an overview: problems and their remedies, all nodes, and migrations (start here)
+    #[command(after_help = "\
+It lists up to 12 data nodes and 12 collections, unhealthy ones first; `-o wide` lists all.
+If it omits data nodes, it names the one with the fullest memory.")]
     Status(Target),
     /// Show problems and their remedies, or wait until the cluster is healthy
     Health(Single<health::Health>),
@@ -67,6 +72,7 @@ enum Group {
     /// Control automatic rebalancing: plan, run, pause, resume, set the policy
     Rebalance(Invocation<rebalance::Verb>),
     /// List the shards and data nodes whose load is far above the mean
+    #[command(after_help = "WORK/S is the time of work per second. It is shown if all data nodes report it.")]
     Hotspots(Target),
     /// Look up the shard and the data nodes for each key, or the shards of a partition
     Route(Single<route::Lookup>),
@@ -74,7 +80,7 @@ enum Group {
     Members(Invocation<members::Verb>),
     /// Transfer leadership to another control node
     Leader(Invocation<members::Leader>),
-    /// Show or change the cluster's settings: the replication factor, automatic splits, and serving without a quorum
+    /// Show or change the cluster's settings: the replication factor, automatic splits, timeouts, and the rebalancing policy
     Settings(Invocation<settings::Verb>),
     /// Resume the cluster after a restore
     Cluster(Invocation<cluster::Verb>),
@@ -92,6 +98,8 @@ enum Group {
         /// The shell
         shell: clap_complete::Shell,
     },
+    /// Print this program's version
+    Version,
 }
 
 #[derive(Args)]
@@ -128,27 +136,15 @@ fn with_exit_codes(command: Command) -> Command {
     command.after_help(own + failure::EXIT_CODES)
 }
 
-/// Moves any leading [`Target`] options behind the command's name. Returns `None` if it is not an admin command.
-fn reorder_options(args: &[OsString]) -> Option<Vec<OsString>> {
-    let mut name = 1;
-    // Each of these options has a value.
-    while let Some(option) = args.get(name)?.to_str().filter(|word| word.starts_with('-')) {
-        let has_value = option.contains('=') || (!option.starts_with("--") && option.len() > 2);
-        name += if has_value { 1 } else { 2 };
-    }
-    let words = match args[name].to_str()? {
-        "snapshot" if args.get(name + 1)? == "save" => 2,
-        name => Group::has_subcommand(name).then_some(1)?,
-    };
-    let mut args = args.to_vec();
-    args[1..name + words].rotate_right(words);
-    Some(args)
-}
-
 /// Parses `args` with `grammar` and runs the command. Returns `None` if it is not an admin command. Bad usage and `--help` exit
 /// the process.
 pub fn run(grammar: Command, args: &[OsString]) -> Option<Result<(), Failure>> {
-    let args = reorder_options(args)?;
+    let args = guesses::resolve(&grammar, args);
+    let name = args.get(1)?.to_str()?;
+    let is_save = name == "snapshot" && args.get(2).is_some_and(|verb| verb == "save");
+    if !is_save && !Group::has_subcommand(name) {
+        return None;
+    }
     let matches = grammar.clone().get_matches_from(args);
     let running = async {
         let Some(("snapshot", Some((_, save)))) =
@@ -185,6 +181,7 @@ impl Group {
             Self::Security(Invocation { verb, target }) => verb.run(&target).await,
             Self::Tokens(Invocation { verb, target }) => verb.run(&target).await,
             Self::Debug(Invocation { verb, target }) => unless_interrupted(verb.run(&target)).await,
+            Self::Version => output::write(grammar.render_version().as_bytes()).map(drop),
             Self::Completion { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut grammar, env!("CARGO_PKG_NAME"), &mut script);

@@ -88,6 +88,7 @@ The data directory must be empty or missing. A backup that is corrupt or has a n
 const OPTION_HELP: &str = "\
 Each option can also be set in the TOML config file (`num_shards = 64`) and in the environment
 (RUVECTOR_CLUSTER_NUM_SHARDS=64). Precedence: flag, environment variable, config file, default.
+A mistyped RUVECTOR_CLUSTER_ variable, within two edits of an option's, is an error. Other unknown ones are logged.
 Durations are numbers with a unit: 500ms, 1.5s, 2m, 1h.
 
 Exit codes: 0 clean shutdown (SIGTERM or SIGINT; a second signal stops the process immediately),
@@ -121,11 +122,16 @@ fn snapshot() -> Command {
                 .help("The backup file, given as a flag instead"),
         ]
     };
-    let inspect = Command::new("inspect").visible_alias("verify").args(from()).after_help(INSPECT_HELP);
+    let inspect = Command::new("inspect")
+        .visible_alias("verify")
+        .aliases(["show", "status"])
+        .args(from())
+        .after_help(INSPECT_HELP);
     let inspect = inspect.about("Verify a backup and summarize its contents");
     let restore = Command::new("restore").about("Create a new cluster from a backup, offline").args(from());
     let restore = with_options(restore).after_help(format!("{RESTORE_HELP}\n\n{OPTION_HELP}"));
     Command::new("snapshot")
+        .alias("snapshots")
         .about("Save, inspect and restore backups")
         .subcommand_required(true)
         .arg_required_else_help(true)
@@ -143,7 +149,9 @@ fn with_options(command: Command) -> Command {
             Some(default) => format!("{} [default: {default}]", spec.help),
             None => spec.help.to_owned(),
         };
-        let arg = Arg::new(spec.key).long(spec.key).help(help);
+        // `--url` is no alias, since it could also mean this node's own address.
+        let alias = (spec.key == "seeds").then_some("coordinators");
+        let arg = Arg::new(spec.key).long(spec.key).aliases(alias).help(help);
         command.arg(match spec.value {
             Some(name) => {
                 arg.value_name(name).action(ArgAction::Set).allow_hyphen_values(true).value_parser(value)
@@ -286,6 +294,13 @@ mod tests {
         // Taking `--seeds` as the directory would make the node bootstrap a cluster of its own.
         let missing = parsed(&["server", "--node-id", "n1", "--data-dir", "--seeds=a:1,b:1"]);
         assert!(matches!(missing, Err(CliError::Usage(e)) if e.to_string().contains("--data-dir")));
+    }
+
+    #[test]
+    fn coordinators_is_another_name_for_seeds() {
+        let with = |flag| parsed(&["dev", flag, "a:1,b:1"]);
+        assert_eq!(with("--coordinators").unwrap(), with("--seeds").unwrap());
+        assert!(matches!(with("--url"), Err(CliError::Usage(_))));
     }
 
     #[test]

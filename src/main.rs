@@ -173,6 +173,12 @@ fn start(
     if !unknown.is_empty() {
         tracing::info!(?unknown, "ignoring environment variables that match no option");
     }
+    let copies = options.0.settings.replication_factor;
+    if matches!(announce, Announce::Print) && copies > 1 {
+        tracing::warn!(
+            "collections are degraded with fewer than {copies} data nodes: to use only one, start with --replication-factor 1"
+        );
+    }
     let security = options.1.security.as_ref().map(|security| Security::open(&options.0.node_id, security));
     let security = security.transpose().map_err(|error| Failure::Usage(error.to_string()))?.map(Arc::new);
     raise_open_files();

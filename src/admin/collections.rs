@@ -31,7 +31,7 @@ use settlement::Settlement;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List the collections, those with the worst health first
+    /// List the collections, those with the worst health first; only -o json includes a `default` that no data node holds
     List {
         /// Also list the dropped collections that are not purged yet
         #[arg(long)]
@@ -48,6 +48,9 @@ pub(super) enum Verb {
     /// Change a collection's settings or placement rules; --require and --exclude replace all its rules
     Set(Set),
     /// Free a collection's name now, and delete its data after a grace period
+    #[command(
+        after_help = "For a collection that is already dropped, `collections drop @ID` sets a new deadline."
+    )]
     Drop(removal::Removal),
     /// Bring back a dropped collection that is not purged yet
     Undrop {

@@ -104,6 +104,11 @@ impl Connected {
         self.send(Call::write(method, path, body)?).await
     }
 
+    /// Counts a write that is not needed, so that the later ones keep their keys when the command is repeated.
+    pub(super) fn skip_write(&self) {
+        self.writes.set(self.writes.get() + 1);
+    }
+
     /// Sends a write under the command's idempotency key.
     pub(super) async fn send(&self, call: Call) -> Result<Value, Failure> {
         let key = match self.writes.replace(self.writes.get() + 1) {

@@ -26,7 +26,8 @@ const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Save the status, events, and each node's version, settings, metrics and recent log lines; works without a leader
+    /// Save the status, events, and each node's version, settings, metrics and last 500 log lines; works without a leader
+    #[command(after_help = "The file also has the nodes, collections, shards, migrations and the policy.")]
     Bundle {
         /// The JSON file to write; it contains addresses, names and labels, but no tokens or keys
         file: PathBuf,

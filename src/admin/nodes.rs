@@ -25,7 +25,7 @@ const REMOVALS_IN_FLIGHT: usize = 8;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List the data nodes
+    /// List the data nodes; MEMORY and DISK are the shares in use
     List {
         /// Only nodes in this rack
         #[arg(long)]

@@ -1,19 +1,18 @@
 //! Implements the admin commands `rebalance` and `hotspots`. `rebalance` plans and controls automatic migrations. `hotspots`
 //! shows uneven load.
 
-mod setting;
 mod what_if;
 
 use http::Method;
-use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::{
-    HotNodeDetails, HotShardDetails, HotspotDetails, Move, Plan, RebalancePolicy, RebalanceRequest,
+    HotNodeDetails, HotShardDetails, HotspotDetails, Move, Plan, RebalanceRequest,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::connected::{Connected, typed};
 use super::failure::{Exit, Failure};
 use super::output::{View, counted, maybe, word};
+use super::policy;
 use super::target::Target;
 use crate::engine::text::{MAX_NAMED, bytes};
 
@@ -81,7 +80,7 @@ impl Verb {
                     .output
                     .print(&json, &view(&typed(&json)?, "Follow them with `migrations watch`"));
             }
-            Self::Policy { change } => return policy(target, &cluster, change).await,
+            Self::Policy { change } => return run_policy(target, &cluster, change).await,
             Self::Pause => (
                 "/v1/rebalance/pause",
                 "Rebalancing is paused: no rebuilds, drains, balancing or automatic splits until `rebalance resume`.",
@@ -98,44 +97,27 @@ impl Verb {
     }
 }
 
-async fn policy(target: &Target, cluster: &Connected, change: Option<Change>) -> Result<(), Failure> {
-    let (policy, revision) = cluster.control.policy().await?;
-    let (old, mut new) = (json!(policy), json!(policy));
+async fn run_policy(target: &Target, cluster: &Connected, change: Option<Change>) -> Result<(), Failure> {
     let Some(Change::Set { fields }) = change else {
-        let (defaults, schema) =
-            (json!(RebalancePolicy::default()), schemars::schema_for!(RebalancePolicy).to_value());
-        let row = |key: &str| {
-            vec![
-                key.to_owned(),
-                word(&old[key]),
-                word(&defaults[key]),
-                word(&schema["properties"][key]["description"]),
-            ]
-        };
-        let view = View {
-            columns: &["KEY", "VALUE", "DEFAULT", "MEANING"],
-            rows: keys(&old).map(row).collect(),
-            ..View::default()
-        };
-        return target.output.print(&old, &view);
+        let json = json!(cluster.control.policy().await?.0);
+        let rows = policy::rows(&json).into_iter().map(Vec::from).collect();
+        let view = View { columns: &["KEY", "VALUE", "DEFAULT", "MEANING"], rows, ..View::default() };
+        return target.output.print(&json, &view);
     };
+    let mut parsed = Vec::new();
     for (key, value) in &fields {
-        setting::set(&mut new, key, value)
-            .map_err(|why| Failure::new(Exit::Usage, format!("{key}={value}: {why}")))?;
+        let field = policy::field(key, value, &[]);
+        parsed.push(field.map_err(|why| Failure::new(Exit::Usage, format!("{key}={value}: {why}")))?);
     }
-    let wanted: RebalancePolicy = typed(&new)?;
-    if wanted == policy {
-        return target.output.print(&old, &View::text("The policy already has these values."));
+    let change = policy::Change::plan(cluster, parsed).await?;
+    let (old, new) = (&change.old, &change.new);
+    if change.is_empty() {
+        return target.output.print(old, &View::text("The policy already has these values."));
     }
-    let new =
-        cluster.send(Call::write(Method::PUT, "/v1/rebalance/policy", &wanted)?.if_match(revision)).await?;
-    let changed = keys(&old).filter(|key| old[key] != new[key]);
+    change.write(cluster).await?;
+    let changed = policy::keys(old).filter(|key| old[key] != new[key]);
     let rows = changed.map(|key| vec![key.to_owned(), word(&old[key]), word(&new[key])]).collect();
-    target.output.print(&new, &View { columns: &["KEY", "OLD", "NEW"], rows, ..View::default() })
-}
-
-fn keys(policy: &Value) -> impl Iterator<Item = &str> {
-    policy.as_object().into_iter().flat_map(|fields| fields.keys()).map(String::as_str)
+    target.output.print(new, &View { columns: &["KEY", "OLD", "NEW"], rows, ..View::default() })
 }
 
 /// Shows a plan, followed by `outcome`.

@@ -1,4 +1,4 @@
-//! `settings`: shows and changes the cluster settings that are not fixed at bootstrap.
+//! `settings`: shows and changes the cluster settings that are not fixed at bootstrap, and the fields of the rebalancing policy.
 
 mod change;
 
@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use super::collections::catalog::Catalog;
 use super::connected::typed;
-use super::failure::Failure;
+use super::failure::{Exit, Failure};
 use super::output::View;
+use super::policy;
 use super::rebalance::pair;
 use super::target::Target;
 use crate::engine::text::{bytes, duration, share};
@@ -45,8 +46,12 @@ const KEYS: [&str; 12] = [
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Show the settings; `events --kind settings` shows who changed them
-    Show,
+    /// Show the settings and the rebalancing policy; `events --kind settings,policy` shows who changed them
+    Show {
+        /// Show only these settings
+        #[arg(value_name = "KEY")]
+        keys: Vec<String>,
+    },
     /// Change settings
     #[command(after_help = "\
 Settings:
@@ -63,18 +68,19 @@ Settings:
   stop_grace_ms=5m           wait this long for a data node that has stopped gracefully
   without_quorum=serve|stop  what data nodes do while the control cluster has no quorum
 
+The fields of the rebalancing policy, such as down_grace_ms=2m, are settings too; `settings show` lists them.
 The settings for copies and splits are those of the collection `default`, and the defaults for new collections.
 Existing named collections keep their own, unless you pass --all-collections. `collections set` changes one of them.")]
     Set(change::Change),
 }
 
 /// Parses `KEY=VALUE` into a field of the request. Like `rebalance policy set`, it ignores case and accepts `-` for `_`.
-fn setting(text: &str) -> Result<(&'static str, Value), String> {
+fn setting(text: &str) -> Result<(String, Value), String> {
     let (key, value) = pair(&text.to_lowercase())?;
     let value = value.trim();
     let copies = || value.parse::<u32>().map_err(|_| format!("{value:?} is not a number of copies"));
     let millis = || value.parse::<u64>().or_else(|_| duration_ms(value));
-    Ok(match key.trim().replace('-', "_").as_str() {
+    let (key, value): (&str, Value) = match key.trim().replace('-', "_").as_str() {
         WITHOUT_QUORUM => {
             let parsed = serde_json::from_value::<WithoutQuorum>(value.into());
             (WITHOUT_QUORUM, json!(parsed.map_err(|_| format!("{value:?} is neither serve nor stop"))?))
@@ -92,13 +98,9 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
         STOP_GRACE_MS | "stop_grace" => (STOP_GRACE_MS, millis()?.into()),
         START_LIMIT_MS | "start_limit" => (START_LIMIT_MS, millis()?.into()),
         START_STALL_MS | "start_stall" => (START_STALL_MS, millis()?.into()),
-        _ => {
-            let keys = KEYS.join(", ");
-            return Err(format!(
-                "unknown key; the keys are {keys}; `rebalance policy set` has those for moves"
-            ));
-        }
-    })
+        _ => return policy::field(&key, value, &KEYS),
+    };
+    Ok((key.to_owned(), value))
 }
 
 impl Verb {
@@ -106,19 +108,36 @@ impl Verb {
         let cluster = target.connect_for_data().await?;
         match self {
             Self::Set(change) => change.run(target, &cluster).await,
-            Self::Show => {
+            Self::Show { keys } => {
                 let (json, _) = cluster.get::<RuntimeSettings>(PATH).await?;
-                print(target, &json)?;
-                change::note_differences(&Catalog::fetch(&cluster).await?, &json);
+                let shown = print(target, &json, &json!(cluster.control.policy().await?.0), &keys)?;
+                change::note_differences(&Catalog::fetch(&cluster).await?, &shown);
                 Ok(())
             }
         }
     }
 }
 
-fn print(target: &Target, json: &Value) -> Result<(), Failure> {
-    let rows = rows(&typed(json)?);
-    target.output.print(json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })
+/// Prints the settings and the policy's fields as one list, or only `keys` if there are any. Returns the printed JSON.
+fn print(target: &Target, settings: &Value, fields: &Value, keys: &[String]) -> Result<Value, Failure> {
+    let (mut json, mut rows) = (settings.clone(), rows(&typed(settings)?));
+    for [key, value, _, meaning] in policy::rows(fields) {
+        json[&key] = fields[&key].clone();
+        rows.push(vec![key, value, meaning]);
+    }
+    if !keys.is_empty() {
+        let mut chosen = json!({});
+        for key in keys {
+            let unknown =
+                || Failure::new(Exit::Usage, format!("{key}: unknown key; `settings show` lists the keys"));
+            let key = policy::find_key(&json, key).ok_or_else(unknown)?;
+            chosen[key] = json[key].clone();
+        }
+        rows.retain(|row| chosen.get(&row[0]).is_some());
+        json = chosen;
+    }
+    target.output.print(&json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })?;
+    Ok(json)
 }
 
 /// Omits the settings that an older control node lacks.

@@ -29,12 +29,14 @@ pub(super) struct Target {
     access: Option<PathBuf>,
     /// The control nodes' addresses [default: those in the access file, or else 127.0.0.1:7000]
     #[arg(long, global = true, value_name = "HOST:PORT,...", env = "RUVECTOR_CLUSTER_URL")]
+    #[arg(aliases = ["seeds", "coordinators", "endpoints"])]
     url: Option<String>,
     /// Authenticate as a control node, without a token, using the `control` directory that `security init` created
     #[arg(long, global = true, value_name = "DIR")]
     security_dir: Option<PathBuf>,
-    /// The output format
+    /// The output format; --json is short for -o json
     #[arg(short, long, global = true, value_enum, default_value_t = Mode::Table, value_name = "MODE")]
+    #[arg(aliases = ["format", "write-out"], short_alias = 'w')]
     pub(super) output: Mode,
     /// Retry a change whose outcome was unknown; with the same key it takes effect only once
     #[arg(long, global = true, value_name = "KEY")]

@@ -68,6 +68,17 @@ fn the_limit_of_open_files_is_raised_and_a_low_one_is_told() {
     assert!(log.contains("the limit of open files is low") && log.contains("limit=1024"), "{log}");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn dev_names_the_flag_for_a_single_data_node() {
+    let ports = PortPair::reserve();
+    let (running, log) = dev_under("true", &ports);
+    assert!(log.contains("--replication-factor 1"), "{log}");
+    drop(running);
+    let (_running, log) = dev_under("export RUVECTOR_CLUSTER_REPLICATION_FACTOR=1", &ports);
+    assert!(!log.contains("--replication-factor"), "{log}");
+}
+
 /// Most that an idle node may have of its own, in KiB. An unoptimised one takes 30 MiB, one in release 8; huge pages and openraft's tables of
 /// statistics once took 84 more.
 #[cfg(target_os = "linux")]

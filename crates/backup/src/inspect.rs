@@ -20,7 +20,7 @@ use crate::{EXIT_CODES, until_signal};
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Lists the backups in a target, oldest first. Reads only their manifests.
-    #[command(after_help = EXIT_CODES)]
+    #[command(after_help = EXIT_CODES, alias = "ls")]
     List {
         /// Print JSON instead of a table.
         #[arg(long)]

@@ -31,6 +31,7 @@ macro_rules! node_options {
             pub advertise: Option<String>,
             /// Comma-separated host:port addresses of control nodes. With gossip, the address of any one node of the cluster is enough.
             #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = $crate::flags::coordinator)]
+            #[arg(aliases = ["seeds", "url"])]
             pub coordinators: Vec<String>,
             /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
             /// needs no token, and stays secure without this flag.

@@ -43,9 +43,14 @@ pub fn with_inherited_pages<T>(spawn: impl FnOnce() -> T) -> T {
     spawned
 }
 
-/// Parses `args`, or exits with a usage error.
+/// Parses `args`, or exits with a usage error. `version` and `help` work like the flags of these names.
 #[must_use]
-pub fn parse<P: clap::Parser>(args: Vec<OsString>) -> P {
+pub fn parse<P: clap::Parser>(mut args: Vec<OsString>) -> P {
+    if let [_, word] = args.as_mut_slice()
+        && (*word == "version" || *word == "help")
+    {
+        *word = format!("--{}", word.to_string_lossy()).into();
+    }
     if let Some(name) = not_utf8(&args, &["--data-dir"]) {
         clap::Error::raw(clap::error::ErrorKind::InvalidUtf8, format!("{name}: is not UTF-8\n")).exit();
     }

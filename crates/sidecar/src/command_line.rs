@@ -103,6 +103,8 @@ pub(crate) struct AttachFlags {
     pub(crate) advertise: String,
     /// Comma-separated host:port addresses of control nodes.
     #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
+    // `--url` is no alias, since it could also mean the server.
+    #[arg(alias = "seeds")]
     pub(crate) coordinators: Vec<String>,
     /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
     /// needs no token, and stays secure without this flag.

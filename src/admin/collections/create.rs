@@ -23,7 +23,8 @@ use crate::admin::terminal::note;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-The data nodes interpret the config, and it can't be changed later. A setting that is not given is the cluster's.
+The data nodes interpret the config, and it can't be changed later. If they refuse it, the command prints their error and
+purges the new collection, so the corrected command works at once.
 
 Examples:
   ruvector-cluster collections create docs --dimensions 384
@@ -34,22 +35,22 @@ pub(in crate::admin) struct Create {
     #[arg(value_parser = reference)]
     name: String,
     /// The number of dimensions of its vectors; sets `dimensions` in the config
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", aliases = ["dim", "dims", "dimension"])]
     dimensions: Option<u32>,
-    /// Its distance metric, such as cosine; sets `metric` in the config
+    /// Its distance metric, such as cosine; sets `metric` in the config [default: euclidean in vector-node]
     #[arg(long)]
     metric: Option<String>,
-    /// Its kind of index, such as hnsw; sets `index` in the config
+    /// Its kind of index, such as hnsw; sets `index` in the config [default: hnsw in vector-node]
     #[arg(long)]
     index: Option<String>,
-    /// How its vectors are held in memory, such as i8; sets `quantization` in the config
+    /// How its vectors are held in memory, such as i8; sets `quantization` in the config [default: none in vector-node]
     #[arg(long)]
     quantization: Option<String>,
     /// Its config, as a JSON object
     #[arg(long, value_name = "JSON", value_parser = config)]
     config: Option<CollectionConfig>,
     /// Its initial number of shards, from 1 to 1000 [default: one per eligible data node]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", alias = "num-shards")]
     shards: Option<u32>,
     /// Keep ids together that have the same text before this character, so that a tenant's search asks only its own shards
     #[arg(long, value_name = "CHAR")]

@@ -8,16 +8,17 @@ use ruvector_cluster_protocol::wire::PlacementRules;
 
 #[derive(Clone, Copy, clap::Args)]
 pub(super) struct Settings {
-    /// The number of copies of each shard, from 1 to 7
+    /// The number of copies of each shard, from 1 to 7 [default: the cluster's, for a new collection]
     #[arg(long, value_name = "N")]
     pub(super) replication_factor: Option<u32>,
-    /// Refuse writes to shards with fewer in-sync copies
+    /// Refuse writes to shards with fewer in-sync copies [default: the cluster's, at most the factor, for a new collection]
     #[arg(long, value_name = "N")]
     pub(super) min_in_sync: Option<u32>,
     /// Split the shards that are larger than this, such as 1GiB; with auto, the limit grows with the collection
+    /// [default: the cluster's, or auto if that is off, for a new collection]
     #[arg(long, value_name = "SIZE|auto|off", value_parser = split_limit)]
     pub(super) split_bytes: Option<SplitLimit>,
-    /// Split the shards that have more load than any node's share
+    /// Split the shards that have more load than any node's share [default: the cluster's, for a new collection]
     #[arg(long, value_name = "on|off", value_parser = switch)]
     pub(super) split_hot: Option<bool>,
 }

@@ -1,5 +1,8 @@
 //! `settings set`. Each named collection has its own settings for copies and splits. So the command names those that it doesn't
 //! reach, or changes them too, one by one.
+//!
+//! The policy's fields need a request of their own. The command validates them first, and sends them once the leader has accepted
+//! the other settings. So an invalid value changes nothing.
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
@@ -7,16 +10,16 @@ use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Runtime
 use serde_json::{Value, json};
 
 use super::{
-    FAILURE_TIMEOUT_MS, MIN_IN_SYNC, PATH, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS,
-    print, setting,
+    FAILURE_TIMEOUT_MS, KEYS, MIN_IN_SYNC, PATH, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT,
+    SPLIT_INTERVAL_MS, print, setting,
 };
-use crate::admin::caveats;
 use crate::admin::collections::catalog::Catalog;
 use crate::admin::connected::Connected;
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::word;
 use crate::admin::target::Target;
 use crate::admin::terminal::{Consent, note};
+use crate::admin::{caveats, policy};
 use crate::engine::text::{duration, some};
 
 /// The settings that a collection copies when it is created.
@@ -26,7 +29,7 @@ const INHERITED: [&str; 5] = [REPLICATION_FACTOR, MIN_IN_SYNC, SPLIT_BYTES, SPLI
 pub(in crate::admin) struct Change {
     /// The settings to change, all at once
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = setting)]
-    settings: Vec<(&'static str, Value)>,
+    settings: Vec<(String, Value)>,
     /// Also change the existing named collections, except dropped ones
     #[arg(long)]
     all_collections: bool,
@@ -36,9 +39,13 @@ pub(in crate::admin) struct Change {
 
 impl Change {
     pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
-        let request = Value::from_iter(self.settings.clone());
+        let (settings, fields): (Vec<_>, Vec<_>) =
+            self.settings.iter().cloned().partition(|(key, _)| KEYS.contains(&key.as_str()));
+        let request = Value::from_iter(settings);
+        let policy = policy::Change::plan(cluster, fields).await?;
+        policy.check()?;
         if inherited(&request).next().is_none() {
-            return write(target, cluster, &request).await;
+            return write(target, cluster, &request, &policy).await;
         }
         let is_suspended = caveats::is_suspended(cluster).await;
         if self.all_collections && is_suspended {
@@ -48,7 +55,7 @@ impl Change {
         }
         let catalog = Catalog::fetch(cluster).await?;
         self.confirm_fewer_copies(cluster, &catalog, &request).await?;
-        write(target, cluster, &request).await?;
+        write(target, cluster, &request, &policy).await?;
         if inherited(&request).any(|(key, _)| key != MIN_IN_SYNC) {
             caveats::note_pause(target, cluster).await;
         }
@@ -103,9 +110,30 @@ impl Change {
     }
 }
 
-async fn write(target: &Target, cluster: &Connected, request: &Value) -> Result<(), Failure> {
-    let settings = cluster.write(Method::PATCH, PATH, request).await?;
-    print(target, &settings)?;
+async fn write(
+    target: &Target,
+    cluster: &Connected,
+    request: &Value,
+    policy: &policy::Change,
+) -> Result<(), Failure> {
+    let has_settings = *request != json!({});
+    let mut settings = Value::Null;
+    if has_settings {
+        settings = cluster.write(Method::PATCH, PATH, request).await?;
+    }
+    policy.write(cluster).await.map_err(|failure| {
+        let done = if has_settings {
+            "the other settings were changed, but the request for the policy failed: "
+        } else {
+            ""
+        };
+        Failure::new(failure.exit, format!("{done}{failure}"))
+    })?;
+    // The default of `stop_grace_ms` follows the policy.
+    if !has_settings || !policy.is_empty() {
+        settings = cluster.get::<Value>(PATH).await?.0;
+    }
+    print(target, &settings, &policy.new, &[])?;
     let longest_ms = settings["longest_failure_timeout_ms"].as_u64();
     if let Some((new_ms, old_ms)) = request[FAILURE_TIMEOUT_MS].as_u64().zip(longest_ms)
         && new_ms < old_ms

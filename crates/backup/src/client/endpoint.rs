@@ -26,7 +26,7 @@ pub struct Connection {
 pub struct Endpoint {
     /// The addresses of any nodes or their proxies, as HOST:PORT or URLs [default: RUVECTOR_CLUSTER_URL, or those in the access
     /// file, or 127.0.0.1:7100]
-    #[arg(long, value_name = "HOST:PORT,...", value_parser = url_list)]
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = url_list, aliases = ["seeds", "coordinators"])]
     pub url: Option<String>,
     /// An access file with the addresses, the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
     #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]

@@ -27,30 +27,38 @@ pub struct RebalancePolicy {
     /// Whether the cluster rebalances automatically.
     pub enabled: bool,
     /// Maximum number of concurrent migrations in the cluster.
+    /// It is at least 1, as are the limits for one node.
     pub max_migrations: u32,
     /// Maximum number of concurrent migrations into one node.
     pub max_in_per_node: u32,
     /// Maximum number of concurrent migrations out of one node.
     pub max_out_per_node: u32,
-    /// Cluster-wide limit on the copy rate, in bytes per second. 0 means unlimited.
+    /// Cluster-wide limit on the average copy rate, in bytes per second. 0 means unlimited.
     pub max_bytes_per_s: u64,
     /// Balancing starts when the ratio of the fullest node to the mean exceeds this value.
+    /// It is at most 2. With 1.1, a node may be 10% from its share.
     pub start_imbalance: Thousandths,
     /// Balancing stops when the ratio of the fullest node to the mean falls to this value.
+    /// It is from 1 to `start_imbalance`.
     pub stop_imbalance: Thousandths,
     /// How long a node must be down before its copies are rebuilt on other nodes.
+    /// A node that restarts gets longer: see `stop_grace_ms`.
     pub down_grace_ms: u64,
     /// A migration is aborted if a phase before `handing_over` makes no progress for this long.
+    /// So is a split that makes none while it divides the shard.
     pub phase_timeout_ms: u64,
     /// If this fraction of the nodes fails at once, the cluster suspects a network partition.
+    /// It counts those that went down within `mass_failure_hold_ms`, except retired ones. One failure never suffices.
     pub mass_failure_share: Thousandths,
     /// How long the rebuilding of copies is delayed after such a mass failure.
     pub mass_failure_hold_ms: u64,
     /// A shard is hot if its load is at least this multiple of the mean.
+    /// `hotspots` lists such shards.
     pub hot_factor: Thousandths,
     /// A node receives no new copies while it uses more than this fraction of its disk or of its `capacity_bytes`.
+    /// It also gives some copies away.
     pub disk_watermark: Thousandths,
-    /// The placement algorithm.
+    /// The placement algorithm: `balanced`, `ketama` or `jump`.
     pub strategy: Strategy,
 }
 

@@ -112,7 +112,8 @@ impl RuntimeSettings {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PatchSettingsRequest {
-    /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
+    /// Whether data nodes keep serving while they can't reach a quorum of control nodes: `serve` or `stop`.
+    /// Neither value affects failovers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_quorum: Option<WithoutQuorum>,
     /// A data node is declared down after this long without a heartbeat. From 2.5 heartbeat intervals to one hour.
@@ -125,21 +126,24 @@ pub struct PatchSettingsRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
     /// How long the copies of a gracefully stopped data node are not rebuilt.
+    /// Until you set it, it follows a `down_grace_ms` that you have changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
     /// How long a starting data node delays the rebuilding of its copies at most.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_limit_ms: Option<u64>,
-    /// How long a start may make no progress before that delay ends.
+    /// How long a start may make no progress before it no longer delays the rebuilding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_stall_ms: Option<u64>,
-    /// The fraction of its memory at which a data node takes no new copies. Above 0, and at most 1.
+    /// The fraction of its memory at which a data node takes no new copies or splits. Above 0, and at most 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_watermark: Option<Thousandths>,
     /// Whether the leader takes a slow data node out of service. It reports one either way.
+    /// Turning this off readmits a node that is set aside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside_slow_nodes: Option<bool>,
     /// Shards with more bytes than this are split. Null turns that off.
+    /// While it is off, a new named collection gets `split_auto`, with a `split_bytes` of 1 GiB.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,
     /// Whether a shard is split if it has more load than any node's share.

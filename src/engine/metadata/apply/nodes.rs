@@ -20,7 +20,7 @@ use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::engine::metadata::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS, RemovedStore};
 use crate::engine::metadata::settings::Settings;
 use crate::engine::metadata::shard::ShardRow;
-use crate::engine::metadata::state::Founded;
+use crate::engine::metadata::state::{Founded, Metadata};
 
 /// Upper bound for the policy's limits on concurrent migrations, in total and per node.
 const MAX_AT_ONCE: u32 = 100_000;
@@ -365,6 +365,13 @@ impl Tx<'_> {
             let kind = if paused { "paused" } else { "resumed" };
             self.event(kind, About::default(), format!("automatic migrations are {kind}"));
         }
+    }
+}
+
+impl Metadata {
+    /// Validates a policy without applying it.
+    pub(crate) fn check_policy(policy: &RebalancePolicy) -> Result<(), Rejection> {
+        check_policy(policy)
     }
 }
 
