@@ -4,6 +4,8 @@
 //! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields in the last
 //! `<!-- varying: ... -->` before a block need only have the same structure.
 
+mod configuration;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpListener;
