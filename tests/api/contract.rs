@@ -1,4 +1,4 @@
-//! Calls the endpoints of docs/reference/api.md, and fails if a field that it names is missing.
+//! Calls the endpoints of docs/reference/api.md, and fails if a documented field is missing.
 
 use serde_json::{Value, json};
 

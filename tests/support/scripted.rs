@@ -1,4 +1,4 @@
-//! A data node in the test's own process. It implements docs/reference/api.md ("What data nodes send"), and holds no data.
+//! A data node in the test's own process. It implements docs/reference/data-node-contract.md, and holds no data.
 //!
 //! It carries out and reports every assignment at once. Unlike a real data node, it can stop its heartbeats on demand.
 
@@ -213,7 +213,7 @@ impl Client {
         assigned.iter().filter_map(|assignment| self.report_of(assignment)).collect()
     }
 
-    /// Returns the report that docs/reference/api.md requires in the assignment's phase.
+    /// Returns the report that docs/reference/data-node-contract.md requires in the assignment's phase.
     fn report_of(&self, assignment: &Assignment) -> Option<Report> {
         let mut report = Report::new(assignment.shard, assignment.epoch);
         let is_target = |end: &Option<NodeAddr>| end.as_ref().is_some_and(|end| end.node == self.id);

@@ -2,7 +2,7 @@
 //! to follow its assignments.
 //!
 //! You implement [`ShardHandler`] (the *handler*), which has one method for each step that an assignment may require of the node
-//! (docs/reference/api.md, "What data nodes send"). [`HandlerHost`] (the *driver*) wraps the handler as a
+//! (docs/reference/data-node-contract.md). [`HandlerHost`] (the *driver*) wraps the handler as a
 //! [`ShardHost`](crate::agent::ShardHost), the trait through which assignments arrive from the control nodes. The driver calls
 //! the handler's methods, and reports their results to the coordinator. If a newer assignment makes a call obsolete, the driver
 //! cancels the call and doesn't report its result. Every method of the handler has a default implementation that succeeds

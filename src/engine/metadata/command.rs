@@ -172,7 +172,7 @@ pub enum Command {
     },
 }
 
-/// A data node's registration (docs/reference/api.md, "What data nodes send").
+/// A data node's registration (docs/reference/data-node-contract.md).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Register {

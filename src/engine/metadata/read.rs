@@ -303,7 +303,7 @@ impl Metadata {
         self.migrations.get(&id).map(|row| &**row)
     }
 
-    /// Computes the shard's status. If several apply, returns the worst (docs/reference/api.md, "Map and shards").
+    /// Computes the shard's status. If several apply, returns the worst.
     pub fn shard_status(&self, shard: &ShardRow) -> ShardStatus {
         self.shard_status_with(shard, || shard.in_sync.iter().filter(|node| self.is_alive(node)).count())
     }

@@ -1,4 +1,4 @@
-//! Defines the request and the response of `POST /v1/sync` (docs/reference/attach.md).
+//! Defines the request and the response of `POST /v1/sync` (docs/start/attach.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Applies the reports of data nodes (docs/reference/api.md, "What data nodes send").
+//! Applies the reports of data nodes (docs/reference/data-node-contract.md).
 //!
 //! Each report is accepted or rejected individually. A rejected report changes nothing.
 

@@ -1,4 +1,4 @@
-//! Tests the guarantees of docs/concepts/placement.md: moves compared with the lower bound, nodes within one copy of their share,
+//! Tests the guarantees of docs/internals/planner.md: moves compared with the lower bound, nodes within one copy of their share,
 //! which nodes are sources and targets, and the rules in every intermediate state.
 
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! A model of an attached server's process, which follows the four rules of docs/reference/attach.md, and of its storage.
+//! A model of an attached server's process, which follows the four rules of docs/start/attach.md, and of its storage.
 
 use std::collections::BTreeSet;
 
