@@ -36,7 +36,9 @@ async fn a_skewed_load_is_shown_and_spread() {
     let hot = wait_for("the hot node", DEADLINE, async || {
         let hot = hotspots(&served).await;
         let is_known = hottest(&hot).abs_diff(2_222) <= 30 && hot["shards"].as_array().unwrap().len() == 2;
-        if is_known { Ok(hot) } else { Err(hot.to_string()) }
+        // Below 50 requests per second, the load is too light for a split to be advised.
+        let is_heavy = hot["shards"][0]["load"].as_f64().is_some_and(|load| load >= 50.0);
+        if is_known && is_heavy { Ok(hot) } else { Err(hot.to_string()) }
     })
     .await;
     assert_eq!(hot["nodes"][0]["id"], "d1");

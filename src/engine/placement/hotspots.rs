@@ -2,6 +2,8 @@
 //! about them.
 //!
 //! The prediction comes from the plan that load balancing would make now, so it can't contradict the real moves.
+//! A light load can be as uneven as a heavy one. The advice then still names what the coordinator will do, but asks nothing of the
+//! operator.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +26,12 @@ use crate::engine::metadata::{Metadata, MigrationRow};
 
 /// Maximum number of shards reported, and of nodes.
 const MAX_REPORTED: usize = 1_000;
+
+/// A load below this many microseconds of work per second, a tenth of a core, is light. src/ui/format.js has both limits too.
+const LIGHT_US: u64 = 100_000;
+
+/// The same limit in thousandths of a request per second. Their cost is unknown, so this assumes a slow 2 ms for each.
+const LIGHT_REQUESTS: u64 = 50_000;
 
 /// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
@@ -126,6 +134,10 @@ impl View<'_> {
         LoadUnit::of(self.metadata, self.leader_view) == LoadUnit::Time
     }
 
+    fn is_light(&self, load: u64) -> bool {
+        load < if self.is_time() { LIGHT_US } else { LIGHT_REQUESTS }
+    }
+
     fn shards(&self, requests: &Loads) -> Vec<HotShardDetails> {
         let (hot_factor, is_time) = (self.metadata.policy().hot_factor.0, self.is_time());
         let specs = &self.built.problem.shards;
@@ -192,7 +204,7 @@ impl View<'_> {
         if let Some(split) = self.metadata.split_of(id) {
             return format!("it is splitting off shard {}, because {}", split.into, split.reason);
         }
-        if self.is_more_than_a_node(place) {
+        if self.needs_split(place) {
             return format!("this shard alone {}", self.overload_advice(id));
         }
         let waits = &self.waits;
@@ -225,7 +237,7 @@ impl View<'_> {
         if self.resting.contains(&place) {
             return format!("it moved less than {} s ago, and is in its cool-down", COOL_DOWN_MS / 1_000);
         }
-        format!("{name} carries {carries} times its share, and {}", self.no_move)
+        format!("{name} carries {carries} times its share, and {}", self.why_no_move(primary))
     }
 
     fn of_node(&self, node: NodeIndex) -> String {
@@ -241,14 +253,19 @@ impl View<'_> {
         let specs = self.built.problem.shards.iter().enumerate();
         let led = specs.filter(|(_, spec)| spec.copies.first().is_some_and(|copy| copy.node == node));
         let hottest = led.map(|(place, _)| place).max_by_key(|place| self.loads.of_copy(*place, true));
-        match hottest.filter(|place| self.is_more_than_a_node(*place)) {
+        match hottest.filter(|place| self.needs_split(*place)) {
             Some(place) => format!(
                 "shard {} alone {}",
                 self.built.shards[place],
                 self.overload_advice(self.built.shards[place])
             ),
-            None => self.no_move.to_owned(),
+            None => self.why_no_move(node).to_owned(),
         }
+    }
+
+    fn why_no_move(&self, node: NodeIndex) -> &'static str {
+        let load = self.nodes.use_of(node, Resource::Load).map_or(0, |(used, _)| used);
+        if self.is_light(load) { TOO_LIGHT } else { self.no_move }
     }
 
     /// Describes a shard that no move can relieve, as a phrase without a subject.
@@ -303,9 +320,16 @@ impl View<'_> {
         })
     }
 
-    /// Returns whether the load of the shard's primary alone exceeds the share of the biggest node.
-    fn is_more_than_a_node(&self, place: usize) -> bool {
-        self.loads.of_copy(place, true) > self.largest_share()
+    /// Returns whether the load of the shard's primary alone exceeds the share of the biggest node. A light load counts only if
+    /// `split_hot` acts on it.
+    fn needs_split(&self, place: usize) -> bool {
+        let (id, load) = (self.built.shards[place], self.loads.of_copy(place, true));
+        let is_automatic = || {
+            self.metadata.attached_storage().is_none()
+                && self.metadata.split_policy_of(id).hot
+                && !self.has_kept_its_load(id)
+        };
+        load > self.largest_share() && (!self.is_light(load) || is_automatic())
     }
 
     fn largest_share(&self) -> u64 {
@@ -316,6 +340,8 @@ impl View<'_> {
 
 const NO_MOVE: &str = "no move that respects racks, memory, disk space and copy counts is worth its cost now: add a node, \
     or raise the capacity of nodes that can handle more load";
+
+const TOO_LIGHT: &str = "its load is too light to matter: nothing needs to be done";
 
 fn in_flight(row: &MigrationRow) -> String {
     let name = |node: &Option<NodeId>| node.as_ref().map_or_else(String::new, ToString::to_string);

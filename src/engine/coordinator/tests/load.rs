@@ -258,3 +258,21 @@ fn disabled_balancing_reports_hot_nodes_and_moves_nothing() {
     assert!(hot.shards.iter().all(|shard| shard.factor.0 >= 3_000) && !hot.shards.is_empty(), "{hot:?}");
     assert!(hot.shards.is_sorted_by(|one, other| one.load >= other.load));
 }
+
+#[test]
+fn light_load_gets_no_advice_to_split_or_to_add_a_node() {
+    let advice_at = |reads_per_s: u64| {
+        let mut world = settled();
+        world.load.insert(ShardId(0), (reads_per_s * 1_000, 0));
+        world.run_ms(LONG_MS);
+        let hot = hotspots(&world.metadata, &world.leader_view, world.now());
+        assert_eq!((hot.shards.len(), hot.nodes.len()), (1, 1), "{hot:?}");
+        [hot.shards[0].advice.clone(), hot.nodes[0].advice.clone()]
+    };
+    for advice in advice_at(20) {
+        assert!(advice.ends_with("too light to matter: nothing needs to be done"), "{advice}");
+    }
+    for advice in advice_at(2_000) {
+        assert!(advice.contains("split it with `shards split 0`"), "{advice}");
+    }
+}
