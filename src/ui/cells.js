@@ -1,8 +1,10 @@
 // A node's copies as cells. The fill shows the copy's role, and a mark shows the shard's state, so neither needs colour.
+// If the cluster has collections, the cells of each follow its name.
 
 /** @import {Model} from "./model.js" */
 /** @import {DataNode} from "./types.js" */
 import { h } from "./dom.js";
+import { collectionName } from "./model.js";
 
 /** @type {Record<string, string>} */
 const ROLES = { primary: "primary", replica: "replica", filling: "receiving data", lost: "down or out of sync" };
@@ -28,24 +30,29 @@ function shardsOf(model, node) {
 
 /**
  * Shows at most `limit` cells, preferring the worst states. Tab reaches the first, and the arrow keys the others.
- * @param {Model} model @param {DataNode} node @param {number} limit @param {number | null} found A shard to highlight.
+ * @param {Model} model @param {DataNode} node @param {number} limit @param {Set<number>} found The shards to highlight.
  */
-export function cellsView(model, node, limit, found = null) {
+export function cellsView(model, node, limit, found = new Set()) {
   const cells = shardsOf(model, node).map((id) => {
     const state = model.shardState(id);
-    return { id, state, rank: id === found ? -1 : WORST_FIRST.indexOf(state) };
+    return { id, state, rank: found.has(id) ? -1 : WORST_FIRST.indexOf(state) };
   });
   if (cells.length > limit) cells.sort((a, b) => a.rank - b.rank);
-  const digits = String(model.shards.length - 1).length;
-  return h("div", { class: `cells digits-${digits}`, role: "group", "aria-label": `Shards on ${node.id}` },
-    cells.slice(0, limit).map(({ id, state }, index) => {
-      const role = roleOf(model, node, id);
-      const label = `shard ${id}${model.ofCollection(id)}, ${state}; this copy: ${ROLES[role]}`;
-      return h("a", {
-        key: id, href: `#shard=${id}`, class: `cell ${role} ${state}${id === found ? " found" : ""}`,
-        title: label, "aria-label": label, tabindex: index === 0 ? 0 : -1,
-      }, String(id));
-    }));
+  /** @param {(typeof cells)[number]} cell */
+  const view = ({ id, state }) => {
+    const role = roleOf(model, node, id);
+    const label = `shard ${id}${model.ofCollection(id)}, ${state}; this copy: ${ROLES[role]}`;
+    return h("a", {
+      key: id, href: `#shard=${id}`, class: `cell ${role} ${state}${found.has(id) ? " found" : ""}`,
+      title: label, "aria-label": label, tabindex: id === cells[0].id ? 0 : -1,
+    }, String(id));
+  };
+  const shown = cells.slice(0, limit);
+  const layout = model.hasCollections ? "grouped" : `digits-${String(model.shards.length - 1).length}`;
+  return h("div", { class: `cells ${layout}`, role: "group", "aria-label": `Shards on ${node.id}` }, model.hasCollections
+    ? [...Map.groupBy(shown, ({ id }) => model.collectionOfShard(id))].map(([record, held]) =>
+      h("div", { key: record?.id ?? 0, class: "collection" }, record && h("span", { title: record.name }, collectionName(record)), held.map(view)))
+    : shown.map(view));
 }
 
 export function legend() {
@@ -59,12 +66,18 @@ export function legend() {
 /** Moves the focus within a grid of cells or nodes. @param {KeyboardEvent} event */
 export function moveFocus(event) {
   const from = event.target;
-  if (!(from instanceof HTMLElement) || !from.parentElement?.matches(".cells, .chips")) return;
-  const all = [...from.parentElement.querySelectorAll("a")];
-  const at = all.findIndex((link) => link === from);
-  const columns = all.filter((link) => link.offsetTop === all[0].offsetTop).length;
-  const to = { ArrowLeft: at - 1, ArrowRight: at + 1, ArrowUp: at - columns, ArrowDown: at + columns, Home: 0, End: all.length - 1 }[event.key];
-  if (to === undefined) return;
+  if (!(from instanceof HTMLAnchorElement)) return;
+  const all = [...(from.closest(".cells, .chips")?.querySelectorAll("a") ?? [])];
+  const at = all.indexOf(from);
+  /** The nearest link in the next row. @param {1 | -1} direction */
+  const across = (direction) => {
+    const down = (/** @type {HTMLElement} */ link) => direction * (link.offsetTop - from.offsetTop);
+    const aside = (/** @type {HTMLElement} */ link) => Math.abs(link.offsetLeft - from.offsetLeft);
+    return all.filter((link) => down(link) > from.offsetHeight / 2).sort((a, b) => down(a) - down(b) || aside(a) - aside(b))[0];
+  };
+  const targets = { ArrowLeft: all[at - 1], ArrowRight: all[at + 1], ArrowUp: across(-1), ArrowDown: across(1), Home: all[0], End: all.at(-1) };
+  const target = Object.entries(targets).find(([key]) => key === event.key);
+  if (at < 0 || !target) return;
   event.preventDefault();
-  all[to]?.focus();
+  target[1]?.focus();
 }

@@ -1,14 +1,20 @@
-// The table of collections. The watch keeps their records current, and a poll adds their vectors, health and last backup.
+// The collections: a table with one line for each, and the panel of one.
+// The watch keeps their records current, and a poll adds their vectors, health and last backup.
 
 /** @import {Model} from "./model.js" */
+/** @import {Tone} from "./parts.js" */
 /** @import {CollectionRecord} from "./types.js" */
 import { h } from "./dom.js";
 import { ago, count, number, time, UNKNOWN } from "./format.js";
+import { finding } from "./health.js";
 import { byName } from "./model.js";
-import { badge, heading, table } from "./parts.js";
+import { badge, collectionLink, command, facts, heading, nodeLink, shardLink, table } from "./parts.js";
 
-const WORST_FIRST = /** @type {const} */ (["unavailable", "unassigned", "degraded"]);
-const ROW_ORDER = ["unavailable", "creating", "degraded", UNKNOWN, "healthy", "dropped"];
+const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "active"];
+/** In the order of the rows. @type {Record<string, Tone>} */
+const TONES = { unavailable: "bad", error: "bad", degraded: "warn", creating: "note", unknown: "idle", healthy: "idle", dropped: "idle" };
+const ROW_ORDER = Object.keys(TONES);
+const LISTED_SHARDS = 50;
 
 /** @param {CollectionRecord} record */
 function rules({ placement }) {
@@ -22,72 +28,94 @@ function polledHealth(model, record) {
   return polled?.state === record.state ? polled.health : null;
 }
 
-/** The watch shows a down node before the next poll does. @param {Model} model @param {CollectionRecord} record @param {number[]} shards */
-function status(model, record, shards) {
-  if (record.state !== "active") return record.state;
-  const polled = polledHealth(model, record)?.status ?? UNKNOWN;
-  const seen = new Set([polled, ...shards.map((id) => model.shardState(id))]);
-  if (seen.has("unavailable") || seen.has("unassigned")) return "unavailable";
-  return seen.has("degraded") ? "degraded" : polled;
+/**
+ * A collection's condition in one word, and its cause in one phrase. The watch shows a down node before the next poll does.
+ * @param {Model} model @param {CollectionRecord} record @param {number[]} shards
+ */
+function condition(model, record, shards) {
+  if (record.state === "dropped") return { status: "dropped", cause: record.purge_at ? `purged at ${time(record.purge_at, model.now)}` : "no deadline" };
+  const error = model.polled.get(record.id)?.error;
+  if (record.state !== "active") return { status: error ? "error" : record.state, cause: error };
+  const health = polledHealth(model, record);
+  const states = shards.map((id) => model.shardState(id).replace("unassigned", "unavailable"));
+  for (const status of ["unavailable", "degraded"]) {
+    const affected = states.filter((state) => state === status).length;
+    if (affected > 0) return { status, cause: error ?? `${number(affected)} of ${count(shards.length, "shard")}` };
+    if (health?.status === status) return { status, cause: error ?? health.reasons[0]?.detail };
+  }
+  return { status: error ? "error" : (health?.status ?? "unknown"), cause: error };
 }
 
-/** @param {Model} model @param {CollectionRecord} record @param {string} current */
-function health(model, record, current) {
-  if (record.state !== "active") return null;
-  const tone = current === "unavailable" ? "bad" : current === "degraded" ? "warn" : "idle";
+/** @param {Model} model @param {string} status */
+const statusBadge = (model, status) => badge(TONES[status] ?? "note", model.live || status === "unknown" ? status : `was ${status}`);
+
+/** @param {Model} model @param {CollectionRecord[]} found The matches of the search. If there are any, the table has only those. */
+export function collectionsView(model, found) {
+  if (!model.hasCollections) return null;
+  const shardsOf = model.shardsByCollection();
+  const all = model.listedCollections().map((record) => {
+    const shards = shardsOf.get(record.id) ?? [];
+    return { record, shards, polled: model.polled.get(record.id), ...condition(model, record, shards) };
+  });
+  all.sort((a, b) => ROW_ORDER.indexOf(a.status) - ROW_ORDER.indexOf(b.status) || byName(a.record.name, b.record.name));
+  const wanted = new Set(found);
+  const rows = all.filter(({ record }) => found.length === 0 || wanted.has(record));
+  /** @type {[string, (row: (typeof all)[number]) => import("./dom.js").Content][]} */
+  const columns = [
+    ["Name", ({ record }) => collectionLink(record)],
+    ["Health", ({ status, cause }) => [statusBadge(model, status), cause && h("span", { class: "muted", title: cause }, ` · ${cause}`)]],
+    ["Aliases", ({ record }) => record.aliases.join(", ")],
+    ["Shards", ({ shards }) => number(shards.length)],
+    ["Copies each", ({ record }) => number(record.replication_factor)],
+    ["Vectors", ({ polled }) => polled?.vectors != null && number(polled.vectors)],
+    ["Last backup", ({ polled }) => polled?.last_backup_at && ago(polled.last_backup_at, model.now)],
+  ];
+  const filled = columns.filter(([, cell]) => rows.some(cell));
+  const counts = [...Map.groupBy(all, ({ status }) => status)].map(([status, held]) => `${number(held.length)} ${status}`).join(" · ");
   return [
-    current === UNKNOWN ? UNKNOWN : badge(tone, model.live ? current : `was ${current}`),
-    polledHealth(model, record)?.reasons.map(({ detail }) => h("div", "muted small", detail)),
+    heading("Collections", found.length > 0 ? `${number(rows.length)} of ${number(all.length)} found by the search` : `${model.live ? "" : "last known: "}${counts}`),
+    h("div", { class: "panel scroll", tabindex: 0, role: "group", "aria-label": "All collections" },
+      table(filled.map(([name]) => name), rows.map((row) => [row.record.id, ...filled.map(([, cell]) => cell(row) || UNKNOWN)]))),
   ];
 }
 
-/** An active collection shows the state of its worst shards. @param {Model} model @param {CollectionRecord} record @param {number[]} shards */
-function state(model, record, shards) {
-  if (record.state === "dropped") {
-    return [badge("idle", "dropped"),
-      h("div", "muted small", record.purge_at ? `purged at ${time(record.purge_at, model.now)}` : "no deadline")];
-  }
-  if (model.polled.get(record.id)?.error) return badge("bad", `${record.state}, with an error`);
-  if (record.state !== "active") return badge("note", record.state);
-  const byState = Map.groupBy(shards, (id) => model.shardState(id));
-  const worst = WORST_FIRST.find((name) => byState.has(name));
-  if (worst) return badge(worst === "degraded" ? "warn" : "bad", `${count(byState.get(worst)?.length ?? 0, "shard")} ${worst}`);
-  return badge("idle", model.live ? "active" : "was active");
+/** @param {Model} model @param {number} id */
+function shardRow(model, id) {
+  const { primary, replicas } = model.shards[id];
+  const state = model.shardState(id);
+  /** @param {string} node */
+  const holder = (node) => h("span", { key: node }, nodeLink(node), node === primary && " (primary)", model.nodes.get(node)?.status === "down" && " (down)");
+  return h("div", { key: id, class: "row line" }, h("b", "", shardLink(id)),
+    badge(TONES[state.replace("unassigned", "unavailable")] ?? "idle", state), [...(primary ? [primary] : []), ...replicas].map(holder));
 }
 
-/** @param {Model} model */
-export function collectionsView(model) {
-  if (!model.hasCollections) return null;
-  const shardsOf = Map.groupBy(model.collectionOf.keys(), (shard) => model.collectionOf.get(shard));
-  const records = [...model.collections.values()].filter(({ id }) => id !== 0);
-  // The map has no record of `default` until it gets an alias or a rule. It has no shards if no data node holds it.
-  const polledDefault = model.polled.get(0);
-  if (polledDefault?.shards) {
-    records.push(model.collections.get(0) ?? polledDefault);
-    shardsOf.set(0, Object.keys(model.shards).map(Number).filter((shard) => !model.collectionOf.has(shard)));
-  }
-  const rows = records.map((record) => ({ record, current: status(model, record, shardsOf.get(record.id) ?? []) }));
-  rows.sort((a, b) => ROW_ORDER.indexOf(a.current) - ROW_ORDER.indexOf(b.current) || byName(a.record.name, b.record.name));
+/** @param {Model} model @param {CollectionRecord} record */
+export function collectionDetail(model, record) {
+  const shards = model.shardsByCollection().get(record.id) ?? [];
+  const { status, cause } = condition(model, record, shards);
+  const { vectors, error, warnings = [], last_backup_at } = model.polled.get(record.id) ?? {};
+  const byState = Map.groupBy(shards, (id) => model.shardState(id));
   return [
-    heading("Collections", count(records.length, "collection")),
-    h("div", { class: "panel scroll", tabindex: 0, role: "group", "aria-label": "All collections" },
-      table(["Name", "Aliases", "State", "Shards", "Factor", "Rules", "Vectors", "Health", "Last backup", "Error"], rows.map(({ record, current }) => {
-        const shards = shardsOf.get(record.id) ?? [];
-        const { vectors, error, last_backup_at } = model.polled.get(record.id) ?? {};
-        return [
-          record.id,
-          [h("b", "", record.name), h("span", "muted", ` @${record.id}`),
-            record.partition_separator && h("div", "muted small", `partitioned by “${record.partition_separator}”`)],
-          record.aliases.join(", "),
-          state(model, record, shards),
-          number(shards.length),
-          number(record.replication_factor),
-          rules(record).join("; "),
-          vectors == null ? UNKNOWN : number(vectors),
-          health(model, record, current),
-          last_backup_at ? ago(last_backup_at, model.now) : model.polled.has(record.id) ? "none" : UNKNOWN,
-          error,
-        ];
-      }))),
+    facts([
+      ["Health", [statusBadge(model, status), status === "dropped" && ` · ${cause}`]],
+      ["Id", `@${record.id}`],
+      ["Aliases", record.aliases.join(", ")],
+      ["Copies of each shard", number(record.replication_factor)],
+      ["Vectors", vectors != null && number(vectors)],
+      ["Last backup", last_backup_at ? ago(last_backup_at, model.now) : model.polled.has(record.id) && "none"],
+      ["Partitioned by", record.partition_separator && `“${record.partition_separator}”`],
+      ["Placement rules", rules(record).join("; ")],
+    ]),
+    error && h("p", "banner bad", error),
+    warnings.map((warning) => h("p", "banner warn", warning)),
+    polledHealth(model, record)?.reasons.map((reason) => finding(model, reason)),
+    h("h3", "", count(shards.length, "shard")),
+    h("div", "", WORST_FIRST.flatMap((state) => byState.get(state) ?? []).slice(0, LISTED_SHARDS).map((id) => shardRow(model, id))),
+    shards.length > LISTED_SHARDS && [
+      h("p", "muted", `These are the ${number(LISTED_SHARDS)} in the worst state. To list all:`),
+      command(`ruvector-cluster shards list --collection @${record.id}`),
+    ],
+    h("h3", "", "All settings"),
+    command(`ruvector-cluster collections show @${record.id}`),
   ];
 }

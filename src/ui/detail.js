@@ -1,9 +1,11 @@
-// The side panel. The URL's fragment (#shard=7, #node=d4) says what it shows, so that links to it can be shared.
+// The side panel. The URL's fragment (#shard=7, #node=d4, #collection=docs) says what it shows, so that links to it can be shared.
 
 /** @import {Model} from "./model.js" */
 /** @import {Explanation} from "./types.js" */
 import { failure, get } from "./api.js";
+import { collectionDetail } from "./collections.js";
 import { draw, element, h } from "./dom.js";
+import { collectionName } from "./model.js";
 import { nodeDetail } from "./node-detail.js";
 import { shardDetail } from "./shard-detail.js";
 
@@ -30,6 +32,15 @@ class Subject {
     const shard = fragment.get("shard") ?? "";
     this.shard = /^\d{1,10}$/.test(shard) ? Number(shard) : null;
     this.node = fragment.get("node") ?? "";
+    this.collection = fragment.get("collection") ?? "";
+  }
+
+  /** Empty if the fragment names nothing. @param {Model} model */
+  title(model) {
+    if (this.shard !== null) return `Shard ${this.shard}${model.ofCollection(this.shard)}`;
+    if (!this.collection) return this.node && `Node ${this.node}`;
+    const record = model.collectionNamed(this.collection);
+    return `Collection ${record ? collectionName(record) : this.collection}`;
   }
 
   /** @param {Model} model */
@@ -71,6 +82,10 @@ class Subject {
 
   /** @param {Model} model */
   view(model) {
+    if (this.shard === null && this.collection) {
+      const record = model.collectionNamed(this.collection);
+      return record ? collectionDetail(model, record) : [h("p", "", "The cluster has no such collection.")];
+    }
     if (this.shard === null) {
       const node = model.nodes.get(this.node);
       return node ? nodeDetail(model, node) : [h("p", "", "The cluster has no such data node.")];
@@ -91,9 +106,10 @@ export function drawDetail(model, onResponse) {
     subject = new Subject();
     draw("detail-body", null);
   }
-  if (hidden || (subject.shard === null && !subject.node)) return dialog.close();
+  const title = subject.title(model);
+  if (hidden || !title) return dialog.close();
   if (subject.isDue(model)) subject.read(model).then(onResponse);
-  draw("detail-title", subject.shard === null ? `Node ${subject.node}` : `Shard ${subject.shard}${model.ofCollection(subject.shard)}`);
+  draw("detail-title", title);
   draw("detail-body", [
     subject.error && h("p", "banner bad", `The request failed: ${subject.error}.`),
     !model.live && h("p", "banner warn", "This data is not confirmed by a leader, and may be out of date."),

@@ -21,6 +21,12 @@ export function bytes(n) {
 /** Microseconds of work per second. @param {number} us */
 export const work = (us) => `${us < 9_950 ? (us / 1_000).toFixed(1) : number(us / 1_000)} ms/s`;
 
+/**
+ * Whether a load is too light to matter, however uneven it is. The limits are those of src/engine/placement/hotspots.rs.
+ * @param {number} requestsPerS @param {number | null | undefined} timeUs Microseconds of work per second, if they are measured.
+ */
+export const isLight = (requestsPerS, timeUs) => (timeUs == null ? requestsPerS < 50 : timeUs < 100_000);
+
 /** @param {number} ms */
 export function duration(ms) {
   const seconds = Math.max(0, Math.round(ms / 1000));

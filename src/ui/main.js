@@ -14,7 +14,7 @@ import { bannerView, healthView, sourceView } from "./health.js";
 import { loadView } from "./load.js";
 import { Model } from "./model.js";
 import { movingView, splitsView } from "./moving.js";
-import { nodeCount, nodesView, searchTarget } from "./nodes.js";
+import { nodeCount, nodesView, search, searchTarget } from "./nodes.js";
 import { aimCommands, copy } from "./parts.js";
 import { resourcesView } from "./resources.js";
 import { signIn } from "./sign-in.js";
@@ -27,7 +27,7 @@ let model = new Model();
 let following = new AbortController();
 let timer = 0;
 let nextDrawAt = 0;
-const search = input("search");
+const searchBox = input("search");
 const signingIn = () => !element("sign-in").hidden;
 
 function redraw() {
@@ -48,10 +48,11 @@ function redraw() {
   draw("banner", !signingIn() && bannerView(model));
   draw("health", status && healthView(model, status));
   draw("control", status && controlView(model, status));
-  element("collections").hidden = !model.hasCollections;
-  draw("collections", collectionsView(model));
+  const found = search(model, searchBox.value.trim());
   draw("node-count", nodeCount(model));
-  draw("nodes", nodesView(model, search.value.trim()));
+  draw("nodes", nodesView(model, found));
+  element("collections").hidden = !model.hasCollections;
+  draw("collections", collectionsView(model, found.collections));
   draw("moving", status && movingView(model, status));
   element("splits").hidden = model.splitting.length === 0;
   draw("splits", splitsView(model));
@@ -94,11 +95,11 @@ document.addEventListener("keydown", (event) => {
   if (event.altKey || event.ctrlKey || event.metaKey) return;
   if (event.key !== "/" || event.target instanceof HTMLInputElement) return moveFocus(event);
   event.preventDefault();
-  search.focus();
+  searchBox.focus();
 });
-search.addEventListener("input", redraw);
-search.addEventListener("keydown", (event) => {
-  const target = event.key === "Enter" && searchTarget(model, search.value.trim());
+searchBox.addEventListener("input", redraw);
+searchBox.addEventListener("keydown", (event) => {
+  const target = event.key === "Enter" && searchTarget(model, searchBox.value.trim());
   if (!target) return;
   event.preventDefault();
   location.hash = target;

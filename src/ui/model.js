@@ -9,6 +9,9 @@ const collator = new Intl.Collator("en", { numeric: true });
 /** Puts d2 before d10. @param {string} a @param {string} b */
 export const byName = (a, b) => collator.compare(a, b);
 
+/** Another collection may have taken the name of a dropped one. @param {CollectionRecord} record */
+export const collectionName = ({ name, state }) => (state === "dropped" ? `${name} (dropped)` : name);
+
 /** @param {Shard} shard */
 const holders = (shard) => [...(shard.primary ? [shard.primary] : []), ...shard.replicas, ...(shard.learners ?? [])];
 
@@ -169,10 +172,38 @@ export class Model {
     return this.collections.get(this.collectionOf.get(id) ?? -1);
   }
 
-  /** Returns " of docs" for a shard of a named collection, to follow the shard's number. @param {number} id */
+  /** The map has no record of `default` until it gets an alias or a rule. It has no shards if no data node holds it. */
+  get #default() {
+    const polled = this.polled.get(0);
+    return this.hasCollections && polled?.shards ? (this.collections.get(0) ?? polled) : undefined;
+  }
+
+  /** The collections that the page shows. There are none while `default` is the only one. */
+  listedCollections() {
+    const named = [...this.collections.values()].filter(({ id }) => id !== 0);
+    return this.#default ? [this.#default, ...named] : named;
+  }
+
+  /** Finds a collection by its name, an alias or "@id", as the API does. @param {string} name */
+  collectionNamed(name) {
+    return this.listedCollections().find((record) =>
+      name === `@${record.id}` || (record.state !== "dropped" && (record.name === name || record.aliases.includes(name))));
+  }
+
+  /** The ids of each collection's shards. */
+  shardsByCollection() {
+    return Map.groupBy(Object.keys(this.shards).map(Number), (id) => this.collectionOf.get(id) ?? 0);
+  }
+
+  /** The listed collection that a shard belongs to. @param {number} id */
+  collectionOfShard(id) {
+    return this.#namedCollectionOf(id) ?? (this.shards[id] && this.#default);
+  }
+
+  /** Returns " of docs" for a shard of a listed collection, to follow the shard's number. @param {number} id */
   ofCollection(id) {
-    const record = this.#namedCollectionOf(id);
-    return record ? ` of ${record.name}${record.state === "dropped" ? " (dropped)" : ""}` : "";
+    const record = this.collectionOfShard(id);
+    return record ? ` of ${collectionName(record)}` : "";
   }
 
   /** A shard's state. It is computed here because a node's death changes it without a change of the row. @param {number} id */

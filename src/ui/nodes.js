@@ -9,10 +9,11 @@ import { h } from "./dom.js";
 import { bytes, count, number, words } from "./format.js";
 import { byName } from "./model.js";
 import { drainProgress, startProgress } from "./moving.js";
-import { badge, empty, nodeHref, nodeLink, shardLink } from "./parts.js";
+import { badge, collectionHref, collectionLink, empty, nodeHref, nodeLink, shardLink } from "./parts.js";
 
 const MAX_CARDS = 48;
 const TROUBLED_CARDS = 8;
+const LINKED_COLLECTIONS = 8;
 const WORST_FIRST = ["bad", "warn", "note", "good"];
 
 /** @param {Model} model @param {DataNode} node @returns {{tone: Tone, text: string}} */
@@ -39,29 +40,54 @@ function shardOf(model, query) {
   return model.shards[id] ? id : null;
 }
 
-/** @param {Model} model @param {string} query */
-function matching(model, query) {
-  const nodes = model.sortedNodes();
+/** What a search finds. `nodes` match it themselves, and `shown` adds those that hold its shards. @param {Model} model @param {string} query */
+export function search(model, query) {
+  const all = model.sortedNodes();
   const shard = shardOf(model, query);
-  if (!query) return nodes;
-  if (shard !== null) return nodes.filter((node) => node.id === query || model.held.get(node.id)?.has(shard));
-  return nodes.filter((node) => {
+  // A shard's number is part of too many names, so it has to be a whole one.
+  const matches = (/** @type {string | null} */ text) => (shard === null ? text?.toLowerCase().includes(query.toLowerCase()) : text === query);
+  const nodes = !query ? all : all.filter((node) => {
     const labels = Object.entries(node.labels ?? {}).map(([name, value]) => `${name}=${value}`);
-    const texts = [node.id, node.addr, node.zone, node.rack, nodeState(model, node).text, ...labels];
-    return texts.some((text) => text?.toLowerCase().includes(query.toLowerCase()));
+    // A state matches from the start of a word, so that the alias "live" does not find all that are alive.
+    const hasState = ` ${nodeState(model, node).text}`.includes(` ${query.toLowerCase()}`);
+    return hasState || [node.id, node.addr, node.zone, node.rack, ...labels].some(matches);
   });
+  const collections = !query ? [] : model.listedCollections()
+    .filter(({ id, name, aliases }) => query === `@${id}` || [name, ...aliases].some(matches))
+    .sort((a, b) => byName(a.name, b.name));
+  const shardsOf = collections.length > 0 ? model.shardsByCollection() : null;
+  const shards = new Set(shard === null ? collections.flatMap(({ id }) => shardsOf?.get(id) ?? []) : [shard]);
+  const holds = (/** @type {DataNode} */ node) => [...(model.held.get(node.id) ?? [])].some((id) => shards.has(id));
+  return { query, shard, collections, shards, nodes, shown: query ? all.filter((node) => nodes.includes(node) || (shards.size > 0 && holds(node))) : all };
 }
 
 /** What Enter in the search box opens, if the search has one result. @param {Model} model @param {string} query */
 export function searchTarget(model, query) {
   if (model.nodes.has(query)) return nodeHref(query);
-  const shard = shardOf(model, query);
+  const { shard, nodes, collections } = search(model, query);
   if (shard !== null) return `#shard=${shard}`;
-  const nodes = matching(model, query);
-  return nodes.length === 1 ? nodeHref(nodes[0].id) : null;
+  const named = model.collectionNamed(query);
+  const targets = named ? [collectionHref(named)] : [...nodes.map(({ id }) => nodeHref(id)), ...collections.map(collectionHref)];
+  return targets.length === 1 ? targets[0] : null;
 }
 
-/** @param {Model} model @param {DataNode} node @param {number | null} found */
+/** @param {Model} model @param {ReturnType<typeof search>} found */
+function resultText(model, { query, shard, nodes, collections }) {
+  if (shard !== null) return [shardLink(shard), `${model.ofCollection(shard)} is ${model.shardState(shard)}. Press Enter for its explanation.`];
+  if (collections.length === 0) {
+    return nodes.length === 0 && model.hasCollections ? `No node or collection matches “${query}”.` : `${count(nodes.length, "node matches", "nodes match")} “${query}”.`;
+  }
+  const isOne = collections.length === 1;
+  return [
+    nodes.length > 0 && `${count(nodes.length, "node")} and `,
+    `${count(collections.length, "collection")} ${isOne && nodes.length === 0 ? "matches" : "match"} “${query}”: `,
+    ...collections.slice(0, LINKED_COLLECTIONS).flatMap((record, index) => [index > 0 && ", ", collectionLink(record)]),
+    collections.length > LINKED_COLLECTIONS && ` and ${number(collections.length - LINKED_COLLECTIONS)} more`,
+    `. ${isOne ? "Its" : "Their"} shards are highlighted.`,
+  ];
+}
+
+/** @param {Model} model @param {DataNode} node @param {Set<number>} [found] */
 function card(model, node, found) {
   const { tone, text } = nodeState(model, node);
   const copies = model.held.get(node.id)?.size ?? 0;
@@ -101,7 +127,8 @@ function grouped(nodes, level) {
 function zonesView(nodes, rackView) {
   const zones = grouped(nodes, "zone");
   const hasRacks = nodes.some((node) => node.rack);
-  return zones.map(([zone, members]) => h("div", { key: zone, class: "panel zone" },
+  const columns = Math.min(4, Math.max(2, ...zones.map(([, members]) => members.length)));
+  return zones.map(([zone, members]) => h("div", { key: zone, class: `panel zone span-${columns}` },
     (zone || zones.length > 1) && h("h3", "", zone ? `Zone ${zone}` : "No zone", h("span", "muted", count(members.length, "node"))),
     h("div", "racks", grouped(members, "rack").map(([rack, held]) =>
       h("div", { key: rack, class: `rack span-${Math.min(held.length, 4)}` },
@@ -114,7 +141,7 @@ function troubledView(model, nodes) {
   const troubled = WORST_FIRST.flatMap((tone) => byTone.get(tone) ?? []);
   return troubled.length > 0 && h("div", "panel zone troubled",
     h("h3", "", "Need attention", h("span", "muted", count(troubled.length, "node"))),
-    h("div", "cards", troubled.slice(0, TROUBLED_CARDS).map((node) => card(model, node, null))),
+    h("div", "cards", troubled.slice(0, TROUBLED_CARDS).map((node) => card(model, node))),
     chips(model, troubled.slice(TROUBLED_CARDS)));
 }
 
@@ -125,18 +152,15 @@ export function nodeCount(model) {
   return `${model.live || counts.length === 0 ? "" : "last known: "}${counts.join(" · ")}`;
 }
 
-/** @param {Model} model @param {string} query */
-export function nodesView(model, query) {
+/** @param {Model} model @param {ReturnType<typeof search>} found */
+export function nodesView(model, found) {
   if (model.shardCount === 0 && model.status?.cluster_id) return h("div", "panel", empty("Loading the shard map…"));
   if (model.nodes.size === 0) return h("div", "panel", empty("No data node has registered yet."));
-  const nodes = matching(model, query);
-  const shard = shardOf(model, query);
-  const result = query && h("p", { class: "result", role: "status" }, shard === null
-    ? `${count(nodes.length, "node matches", "nodes match")} “${query}”.`
-    : [shardLink(shard), `${model.ofCollection(shard)} is ${model.shardState(shard)}. Press Enter for its explanation.`]);
+  const nodes = found.shown;
+  const result = found.query && h("p", { class: "result", role: "status" }, resultText(model, found));
   if (nodes.length > MAX_CARDS) {
     const troubled = troubledView(model, nodes);
     return [result, troubled, troubled && legend(), h("div", "panel many", zonesView(nodes, (rack) => chips(model, rack)))];
   }
-  return [result, zonesView(nodes, (rack) => h("div", "cards", rack.map((node) => card(model, node, shard)))), nodes.length > 0 && legend()];
+  return [result, zonesView(nodes, (rack) => h("div", "cards", rack.map((node) => card(model, node, found.shards)))), nodes.length > 0 && legend()];
 }

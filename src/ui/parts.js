@@ -1,6 +1,7 @@
 // The small views that several sections share.
 
 /** @import {Content, View} from "./dom.js" */
+/** @import {CollectionRecord} from "./types.js" */
 import { h } from "./dom.js";
 
 /** Each tone has its own colour and its own sign. @typedef {"good" | "note" | "warn" | "bad" | "idle"} Tone */
@@ -17,6 +18,12 @@ export const nodeLink = (id) => h("a", { key: id, href: nodeHref(id) }, id);
 /** @param {number} id */
 export const shardLink = (id) => h("a", { href: `#shard=${id}` }, `shard ${id}`);
 
+/** @param {CollectionRecord} record */
+export const collectionHref = (record) => `#collection=@${record.id}`;
+
+/** @param {CollectionRecord} record */
+export const collectionLink = (record) => h("a", { key: record.id, href: collectionHref(record), title: record.name }, record.name);
+
 /** @param {string} title @param {Content} summary */
 export const heading = (title, summary) => h("header", "", h("h2", "", title), h("span", "muted", summary));
 
@@ -32,7 +39,7 @@ export const bar = (value, max, label) => h("progress", { max: max || 1, value, 
 /** Cells carry their column's name, which narrow screens show. @param {string[]} names @param {[string | number, ...Content[]][]} rows Key, then cells. */
 export function table(names, rows) {
   return h("table", "",
-    h("thead", "", h("tr", "", names.map((name) => h("th", { scope: "col" }, name)))),
+    h("thead", "", h("tr", "", names.map((name) => h("th", { scope: "col", "data-name": name }, name)))),
     h("tbody", "", rows.map(([key, ...cells]) =>
       h("tr", { key }, cells.map((cell, column) => h("td", { "data-name": names[column] }, cell))))));
 }

@@ -4,7 +4,7 @@
 /** @import {NodeResources, ResourceUse} from "./types.js" */
 import { failure } from "./api.js";
 import { h } from "./dom.js";
-import { bytes, count, duration, number, UNKNOWN, work } from "./format.js";
+import { bytes, count, duration, isLight, number, UNKNOWN, work } from "./format.js";
 import { byName } from "./model.js";
 import { badge, empty, facts, heading, nodeLink, table } from "./parts.js";
 
@@ -15,8 +15,14 @@ const FRESH_MS = 15_000;
 const KINDS = /** @type {const} */ (["memory", "disk", "load"]);
 const NAMES = ["Memory", "Disk", "Load"];
 
-/** The highest ratio of a resource to its limit, now or after the plan. @param {NodeResources} node */
-const pressure = (node) => Math.max(...KINDS.map((kind) => node[kind]).map((use) => (use ? Math.max(use.used, use.planned) / (use.limit || 1) : 0)));
+/** A light load may be many times its share, but is no problem. @param {Model} model @param {ResourceUse | null} load */
+const hasLightLoad = (model, load) => load && isLight(load.used / 1_000, model.resources?.load_is_time ? load.used : null);
+
+/** The highest ratio of a resource to its limit, now or after the plan. @param {Model} model @param {NodeResources} node */
+function pressure(model, { memory, disk, load }) {
+  const uses = [memory, disk, hasLightLoad(model, load) ? null : load];
+  return Math.max(...uses.map((use) => (use ? Math.max(use.used, use.planned) / (use.limit || 1) : 0)));
+}
 
 /** A bar, and the same as text. @param {ResourceUse} use @param {string} whole What 100% is. @param {number} end The value at the bar's end. */
 function gauge({ used, planned, total, limit }, whole, end) {
@@ -24,6 +30,8 @@ function gauge({ used, planned, total, limit }, whole, end) {
   const percent = (value) => `${number(Math.floor((100 * value) / (total || 1)))}%`;
   /** @param {number} value */
   const at = (value) => `${Math.min(100, (100 * value) / (end || 1)).toFixed(1)}%`;
+  // The limit is a fraction of the total, rounded down to a whole unit.
+  const limitText = `${number((100 * limit) / (total || 1))}%`;
   const isOver = used > 0 && used >= limit;
   const changes = percent(planned) !== percent(used);
   return [
@@ -33,19 +41,20 @@ function gauge({ used, planned, total, limit }, whole, end) {
     }),
     h("div", "line spread small",
       h("span", "", `${percent(used)} of ${whole}`, changes && h("b", "", `, ${percent(planned)} planned`)),
-      isOver ? badge("warn", `over the limit of ${percent(limit)}`) : h("span", "muted", `limit ${percent(limit)}`)),
+      isOver ? badge("warn", `over the limit of ${limitText}`) : h("span", "muted", `limit ${limitText}`)),
   ];
 }
 
 /** One entry for each of `NAMES`; null if the leader has no figure. @param {Model} model @param {NodeResources} node */
 function gauges(model, { memory, disk, load }) {
-  /** @param {number} total */
-  const share = (total) => (model.resources?.load_is_time ? work(total) : `${number(total / 1_000)} requests/s`);
+  /** @param {number} value */
+  const amount = (value) => (model.resources?.load_is_time ? work(value) : `${number(value / 1_000)} requests/s`);
   return [
     memory && gauge(memory, bytes(memory.total), memory.total),
     disk && gauge(disk, bytes(disk.total), disk.total),
     // Load has no maximum, so its bar ends at twice the limit.
-    load && gauge(load, `its share (${share(load.total)})`, 2 * load.limit),
+    load && (hasLightLoad(model, load) ? h("span", "muted small", `light (${amount(load.used)})`)
+      : gauge(load, `its share (${amount(load.total)})`, 2 * load.limit)),
   ];
 }
 
@@ -66,11 +75,13 @@ export function resourcesView(model) {
   if (!resources) return only(problem || "Waiting for the leader's figures…");
   const nodes = resources.nodes
     .filter((node) => (model.nodes.get(node.id)?.status ?? "down") !== "down" && KINDS.some((kind) => node[kind]))
-    .map((node) => ({ node, pressure: pressure(node) }));
+    .map((node) => ({ node, pressure: pressure(model, node) }));
   if (nodes.length === 0) return only("No live data node reports memory, disk or load.");
   // A short table keeps the order of the ids, so that its rows don't jump.
   if (nodes.length > ROWS) nodes.sort((a, b) => b.pressure - a.pressure);
   else nodes.sort((a, b) => byName(a.node.id, b.node.id));
+  /** Leaves out the resources that no node reports. @template T @param {T[]} cells */
+  const reported = (cells) => cells.filter((_, index) => nodes.some(({ node }) => node[KINDS[index]]));
   const ageMs = Date.now() - model.resourcesAt;
   return [
     heading("Resources", [
@@ -78,8 +89,8 @@ export function resourcesView(model) {
       ageMs > FRESH_MS && `, ${duration(ageMs)} ago`,
     ]),
     h("div", "panel",
-      table(["Node", ...NAMES], nodes.slice(0, ROWS).map(({ node }) => [
-        node.id, nodeLink(node.id), ...gauges(model, node).map((view) => view ?? UNKNOWN),
+      table(["Node", ...reported(NAMES)], nodes.slice(0, ROWS).map(({ node }) => [
+        node.id, nodeLink(node.id), ...reported(gauges(model, node)).map((view) => view ?? UNKNOWN),
       ])),
       nodes.length > ROWS && h("p", "row muted", `These ${ROWS} of ${number(nodes.length)} nodes are the fullest. Open any other node to see its figures.`),
       problem && h("p", "row muted", problem)),

@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { count, number, option } from "./format.js";
 import { byName } from "./model.js";
 import { moveText } from "./moving.js";
-import { badge, command, nodeLink } from "./parts.js";
+import { badge, collectionLink, command, nodeLink } from "./parts.js";
 
 const ROWS = 20;
 
@@ -37,9 +37,11 @@ function otherNodes({ shard, nodes, copies }, query) {
 /** @param {Model} model @param {Explanation} explanation @param {number | null} vectors @param {string} query The node that is asked about. */
 export function shardDetail(model, explanation, vectors, query) {
   const { shard, epoch, revision, next, waits } = explanation;
+  const collection = model.collectionOfShard(shard);
   return [
     h("p", "lead", explanation.summary),
-    h("p", "muted small", `Epoch ${epoch}, as of revision ${number(revision)}`, vectors !== null && ` · ${count(vectors, "vector")}`),
+    h("p", "muted small", collection && ["Collection ", collectionLink(collection), " · "],
+      `Epoch ${epoch}, as of revision ${number(revision)}`, vectors !== null && ` · ${count(vectors, "vector")}`),
     command(`ruvector-cluster shards explain ${shard}`),
     h("h3", "", "Copies"),
     h("div", "copies", explanation.copies.map((copy) => copyRow(model, copy))),

@@ -35,7 +35,7 @@
  *   partition_separator?: string}} CollectionRecord
  *
  * @typedef {CollectionRecord & {shards: number, vectors: number | null, error: string | null, last_backup_at?: string,
- *   health?: {status: string, reasons: Reason[]} | null}} Collection
+ *   warnings?: string[], health?: {status: string, reasons: Reason[]} | null}} Collection
  *
  * @typedef {{shards: Shard[], split_off?: (Shard & {id: number})[]}} MapShards
  *

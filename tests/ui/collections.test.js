@@ -38,7 +38,11 @@ test("the page follows a collection from its creation to its purge", async (t) =
 
   const placement = { require: { disk: [MARKUP] } };
   const { id } = await cluster.ask("POST", "collections", { name: "docs", num_shards: 2, replication_factor: 1, placement });
-  await shows(page, "#collections", /1 collection .*docs @16 creating 2 1 require disk=<img src=x /);
+  await shows(page, "#collections", /1 creating .*docs creating 2 1/);
+  await page.locator("#collections").getByRole("link", { name: "docs" }).click();
+  await shows(page, "dialog", /^Collection docs .*@16 .*require disk=<img src=x /);
+  assert.equal(await page.locator("dialog img").count(), 0);
+  await page.keyboard.press("Escape");
   await until(async () => {
     await play();
     return (await cluster.ask("GET", "collections/docs")).state === "active";
@@ -48,7 +52,7 @@ test("the page follows a collection from its creation to its purge", async (t) =
   // The first page learns of the collection from its watch, and the second from the map.
   for (const open of [() => page, () => openPage(t, `${cluster.url()}/ui/`)]) {
     const current = await open();
-    await shows(current, "#collections", /docs @16 latest active 2 1 .* 10/);
+    await shows(current, "#collections", /docs healthy latest 2 1 10/);
     // One copy is enough for this collection, although the cluster's factor is 3.
     await current.getByLabel("shard 17 of docs, active;").click();
     await shows(current, "dialog", /^Shard 17 of docs/);
@@ -56,13 +60,13 @@ test("the page follows a collection from its creation to its purge", async (t) =
   }
 
   await play({ errors: [{ id, detail: MARKUP }] });
-  await shows(page, "#collections", /active, with an error .* d1: <img src=x /);
+  await shows(page, "#collections", /docs (error|degraded|unavailable) · d1: <img src=x /);
   assert.equal(await page.locator("main img").count(), 0);
   await readsWell(page, "collections");
 
   await cluster.ask("POST", "aliases", { changes: [{ alias: "latest", from: "docs" }] });
   await cluster.ask("DELETE", "collections/docs");
-  await shows(page, "#collections", /docs @16 dropped purged at /);
+  await shows(page, "#collections", /docs dropped · purged at /);
   await cluster.ask("DELETE", `collections/@${id}?grace_ms=0`);
   await until(async () => {
     await play();
@@ -79,9 +83,9 @@ test("a collection whose index fails is unavailable, and comes first", async (t)
     await play();
     return (await cluster.ask("GET", "collections")).collections.every(({ state }) => state !== "creating");
   });
-  await shows(page, "#collections", /apples .* healthy .*orders .* healthy/);
+  await shows(page, "#collections", /apples healthy .*orders healthy/);
   await play({}, { failing: [{ shard: id, cause: "index", detail: MARKUP }] });
-  await shows(page, "#collections", /orders .* unavailable .*<img src=x .*apples .* healthy/);
+  await shows(page, "#collections", /orders unavailable .*<img src=x .*apples healthy/);
   assert.equal(await page.locator("main img").count(), 0);
 });
 
@@ -101,6 +105,8 @@ test("the page shows a partitioned collection from its watch and from the map", 
   await shows(page, "#collections", /apples/);
   await cluster.ask("POST", "collections", { name: "tenants", num_shards: 3, replication_factor: 1, partition_separator: "<" });
   for (const current of [page, await openPage(t, `${cluster.url()}/ui/`)]) {
-    await shows(current, "#collections", /tenants @\d+ partitioned by “<” creating 3 1/);
+    await shows(current, "#collections", /tenants creating 3 1/);
+    await current.locator("#collections").getByRole("link", { name: "tenants" }).click();
+    await shows(current, "dialog", /Partitioned by “<”/);
   }
 });

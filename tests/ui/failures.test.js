@@ -9,7 +9,7 @@ import { until } from "./support/wait.js";
 
 const cluster = new Cluster();
 before(async () => {
-  await cluster.startControls(3, { shards: process.env.UI_SHOTS ? 64 : 16, options: ["--failure-timeout", "10s"] });
+  await cluster.startControls(3, { shards: 16, options: ["--failure-timeout", "10s"] });
   await cluster.startData(12, (index) => ["--zone", `eu-${"abc"[index >> 2]}`, "--rack", `r${(index >> 1) + 1}`]);
   await cluster.setPolicy({ down_grace_ms: 3_600_000 });
 });

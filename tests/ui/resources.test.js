@@ -31,7 +31,7 @@ test("the table has the fullest nodes, and a node's panel has any other", async 
   const page = await openPage(t, `${cluster.url()}/ui/`, (page) => page.on("request", (request) => {
     requests += Number(request.url().endsWith("/v1/resources"));
   }));
-  await shows(page, "#resources", /Load d14 70% of 20 GB limit 90% .* d3 15% of 20 GB limit 90% – – These 12 of 14 nodes/);
+  await shows(page, "#resources", /Node Memory d14 70% of 20 GB limit 90% .* d3 15% of 20 GB limit 90% These 12 of 14 nodes/);
   await page.locator(`${card("d1")} b a`).click();
   await shows(page, "dialog", /Resources Memory 5% of 20 GB limit 90%/);
   assert(requests <= 1 + (Date.now() - began) / 10_000, `${requests} requests`);
@@ -39,7 +39,7 @@ test("the table has the fullest nodes, and a node's panel has any other", async 
 
 test("bars and text show the limit and the planned use", async (t) => {
   const memory = (used, planned) => ({ used: used * GB, planned: planned * GB, total: 20 * GB, limit: 18 * GB });
-  const disk = { used: 30 * GB, planned: 30 * GB, total: 100 * GB, limit: 90 * GB };
+  const disk = { used: 30 * GB, planned: 30 * GB, total: 100 * GB, limit: 90 * GB - 1 };
   const load = { used: 300_000, planned: 200_000, total: 200_000, limit: 250_000 };
   const nodes = [{ id: "d1", memory: memory(19, 15), disk, load }, { id: "d2", memory: memory(8, 12), disk, load: null }];
   const page = await openWith(t, { json: { base_revision: 1, moves: 3, load_is_time: true, nodes } });
@@ -51,6 +51,31 @@ test("bars and text show the limit and the planned use", async (t) => {
     ["::before", "::after"].map((mark) => Math.round((100 * parseFloat(window.getComputedStyle(bar, mark).left)) / bar.clientWidth)));
   assert.deepEqual(marks, [90, 75]);
   await readsWell(page, "resources");
+});
+
+test("a light load is over no limit", async (t) => {
+  const load = { used: 270, planned: 270, total: 45, limit: 56 };
+  const page = await openWith(t, { json: { base_revision: 1, moves: 0, load_is_time: true, nodes: [{ id: "d1", memory: null, disk: null, load }] } });
+  await shows(page, row("d1"), /^d1 light \(0.3 ms\/s\)$/);
+});
+
+test("a hotspot is shown only while its load is heavy and requests arrive", async (t) => {
+  const heat = { factor: 4, advice: "add a node" };
+  const json = { shards: [], nodes: [{ id: "d1", load: 3, time_us_per_s: 270, ...heat }, { id: "d2", load: 3, time_us_per_s: 900_000, ...heat }] };
+  let reads = 3;
+  const page = await openPage(t, `${cluster.url()}/ui/`, async (page) => {
+    await page.route("**/v1/hotspots", (route) => route.fulfill({ json }));
+    await page.route("**/v1/nodes?*", async (route) => {
+      const list = await cluster.ask("GET", "nodes");
+      await route.fulfill({ json: { ...list, nodes: list.nodes.map((node) => ({ ...node, reads_per_s: reads })) } });
+    });
+  });
+  await shows(page, "#load", /d2 4.0 × the mean .*add a node/);
+  assert.doesNotMatch(await page.locator("#load").innerText(), /d1\s+4.0/);
+  reads = 0.2;
+  await shows(page, "#load", /d1 < 1 0/);
+  reads = 0;
+  await shows(page, "#load", /^Load No node reports reads or writes right now.$/);
 });
 
 test("a leader without the route affects only this section", async (t) => {
