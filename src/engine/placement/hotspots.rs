@@ -14,12 +14,12 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::build::{Built, Source, place_of};
+use super::goal::Recent;
 use super::layout::Layout;
 use super::loads::{COOL_DOWN_MS, LoadUnit};
 use super::objective::{Loads, Objective, Resource};
 use super::plan::{LoadMoves, PlanOptions, Purpose, Solved};
 use super::problem::{Action, NodeIndex, Step};
-use super::solve::Recent;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::SUSTAINED_MS;
 use crate::engine::metadata::{Metadata, MigrationRow};

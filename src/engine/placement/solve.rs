@@ -18,7 +18,6 @@ use super::bound::lower_bound;
 use super::cancel;
 use super::chain;
 use super::forced::{self, Unplaced};
-pub(super) use super::goal::Recent;
 use super::goal::{Goal, Stage};
 use super::hashed::{self, Orders};
 use super::layout::{Layout, Scope, Unit};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::ValueEnum;
 use reqwest::Method;
 use ruvector_cluster_witness::registers::POLICY_PATH;
 use ruvector_cluster_witness::{ApiRequest, ApiResponse, HistoryRecorder};
