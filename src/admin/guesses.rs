@@ -36,6 +36,18 @@ const PHRASES: [(&[&str], &[&str]); 11] = [
 /// Returns `args` with the command's own names first, and the options behind them.
 pub(super) fn resolve(grammar: &Command, args: &[OsString]) -> Vec<OsString> {
     let (mut words, options) = split(args.get(1..).unwrap_or_default());
+    // In `--wait nodes drain d1`, the switch would take `nodes` for its value.
+    let takes_noun = |pair: &[OsString]| {
+        let option = word(pair, 0);
+        option.starts_with('-')
+            && option != "--json"
+            && !is_shared(option)
+            && noun(grammar, word(pair, 1)).is_some()
+    };
+    if args.windows(2).take_while(|pair| pair.first() != words.first()).any(takes_noun) {
+        return args.to_vec();
+    }
+    let wants_help = options.iter().any(|option| option == "-h" || option == "--help");
     // `get nodes` is `nodes get`. `route` would take the verb for a key.
     let second = noun(grammar, word(&words, 1)).filter(|command| !has_operands(command));
     let first = word(&words, 0);
@@ -47,9 +59,9 @@ pub(super) fn resolve(grammar: &Command, args: &[OsString]) -> Vec<OsString> {
     }
     let begins = |phrase: &[&str]| phrase.iter().enumerate().all(|(at, part)| word(&words, at) == *part);
     if let Some((phrase, meant)) = PHRASES.iter().find(|(phrase, _)| begins(phrase)) {
-        words = meant.iter().map(OsString::from).chain(words.split_off(phrase.len())).collect();
+        let meant = meant.iter().filter(|part| !(wants_help && part.starts_with('-')));
+        words = meant.map(OsString::from).chain(words.split_off(phrase.len())).collect();
     }
-    let wants_help = options.iter().any(|option| option == "-h" || option == "--help");
     let (mut found, mut at) = (grammar.find_subcommand(word(&words, 0)), 1);
     while let Some(command) = found.filter(|command| !has_operands(command)) {
         if at == words.len() && !wants_help {
@@ -178,6 +190,10 @@ mod tests {
             ("move-leader n2", "leader transfer --to n2"),
             ("--endpoints=a:1 -w json member list", "members list --endpoints=a:1 -w json"),
             ("--json nodes --seeds a:1 ls", "nodes list --output=json --seeds a:1"),
+            (
+                "--url a:1 -o json nodes list --url b:1 -o wide",
+                "nodes list --url a:1 -o json --url b:1 -o wide",
+            ),
             ("health --wait --json", "health --wait --output=json"),
             ("--timeout 5s health --wait", "health --timeout 5s --wait"),
         ] {
@@ -206,6 +222,7 @@ mod tests {
             "rebalance pause status",
             "security rotate status",
             "cordon d1",
+            "--wait nodes drain d1",
         ] {
             assert_eq!(resolved(line), line);
         }

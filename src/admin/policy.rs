@@ -13,22 +13,30 @@ use super::output::word;
 use crate::engine::metadata::Metadata;
 use crate::engine::text::reword_stored;
 
+const PATH: &str = "/v1/rebalance/policy";
+
 /// The policy's JSON before and after a change.
 pub(super) struct Change {
     pub(super) old: Value,
     pub(super) new: Value,
-    revision: Revision,
+    /// `None` if no field was given.
+    revision: Option<Revision>,
 }
 
 impl Change {
     /// Fetches the policy, and sets `fields` in a copy.
     pub(super) async fn plan(cluster: &Connected, fields: Vec<(String, Value)>) -> Result<Self, Failure> {
+        if fields.is_empty() {
+            // This needs no ETag, which some proxies remove.
+            let policy = json!(cluster.get::<RebalancePolicy>(PATH).await?.1);
+            return Ok(Self { old: policy.clone(), new: policy, revision: None });
+        }
         let (policy, revision) = cluster.control.policy().await?;
         let (old, mut new) = (json!(policy), json!(policy));
         for (key, value) in fields {
             new[key] = value;
         }
-        Ok(Self { old, new, revision })
+        Ok(Self { old, new, revision: Some(revision) })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -45,12 +53,13 @@ impl Change {
 
     /// Fails if someone else has changed the policy since [`Change::plan`].
     pub(super) async fn write(&self, cluster: &Connected) -> Result<(), Failure> {
+        let Some(revision) = self.revision else { return Ok(()) };
         if self.is_empty() {
             cluster.skip_write();
             return Ok(());
         }
-        let call = Call::write(Method::PUT, "/v1/rebalance/policy", &typed::<RebalancePolicy>(&self.new)?)?;
-        cluster.send(call.if_match(self.revision)).await.map(drop)
+        let call = Call::write(Method::PUT, PATH, &typed::<RebalancePolicy>(&self.new)?)?;
+        cluster.send(call.if_match(revision)).await.map(drop)
     }
 }
 

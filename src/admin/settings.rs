@@ -110,7 +110,8 @@ impl Verb {
             Self::Set(change) => change.run(target, &cluster).await,
             Self::Show { keys } => {
                 let (json, _) = cluster.get::<RuntimeSettings>(PATH).await?;
-                let shown = print(target, &json, &json!(cluster.control.policy().await?.0), &keys)?;
+                let fields = policy::Change::plan(&cluster, Vec::new()).await?.old;
+                let shown = print(target, &json, &fields, &keys)?;
                 change::note_differences(&Catalog::fetch(&cluster).await?, &shown);
                 Ok(())
             }

@@ -20,26 +20,32 @@ const DEFAULT_URL: &str = "127.0.0.1:7000";
 /// The timeout of one attempt. It allows for a large plan, or for a node to find that it has no leader.
 const ATTEMPT_TIMEOUT_MS: u64 = 8_000;
 
+// A wrapper may put an option before the command, and its user another behind it. So the last one counts.
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection and output options")]
 pub(super) struct Target {
     /// An access file with the cluster's addresses, CA and a token; RUVECTOR_CLUSTER_TOKEN overrides the token
     /// [default: ~/.config/ruvector-cluster/access.json]
     #[arg(long, global = true, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
+    #[arg(overrides_with = "access")]
     access: Option<PathBuf>,
     /// The control nodes' addresses [default: those in the access file, or else 127.0.0.1:7000]
     #[arg(long, global = true, value_name = "HOST:PORT,...", env = "RUVECTOR_CLUSTER_URL")]
     #[arg(aliases = ["seeds", "coordinators", "endpoints"])]
+    #[arg(overrides_with = "url")]
     url: Option<String>,
     /// Authenticate as a control node, without a token, using the `control` directory that `security init` created
     #[arg(long, global = true, value_name = "DIR")]
+    #[arg(overrides_with = "security_dir")]
     security_dir: Option<PathBuf>,
     /// The output format; --json is short for -o json
     #[arg(short, long, global = true, value_enum, default_value_t = Mode::Table, value_name = "MODE")]
     #[arg(aliases = ["format", "write-out"], short_alias = 'w')]
+    #[arg(overrides_with = "output")]
     pub(super) output: Mode,
     /// Retry a change whose outcome was unknown; with the same key it takes effect only once
     #[arg(long, global = true, value_name = "KEY")]
+    #[arg(overrides_with = "idempotency_key")]
     idempotency_key: Option<String>,
 }
 
