@@ -91,6 +91,7 @@ class Real(Scripted):
         self.assertRaisesRegex(CollectionFailed, "dimensions", self.admin.create_collection, "bad", {"dimensions": 0})
         self.assertEqual(self.admin.drop_collection("bad", grace_ms=0).state, "dropped")
         self.assertRaises(NotFound, self.user.drop_collection, "bad")
+        self.assertRaises(NotFound, self.admin.drop_collection, "bad")
         self.admin.create_collection("bad", {"dimensions": 1}, num_shards=1)
 
     def test_corrected_call_succeeds_after_a_mistyped_config(self) -> None:

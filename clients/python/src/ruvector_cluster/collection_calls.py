@@ -10,6 +10,7 @@ import json
 from collections import deque
 from dataclasses import dataclass, replace
 from datetime import datetime
+from contextlib import suppress
 from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, Optional, Sequence, Union
 
 from .errors import ClusterError, CollectionFailed, ConfigError, Conflict, NotFound, WaitExpired
@@ -106,6 +107,7 @@ class CollectionCalls(Reads, Writes):
             if not exist_ok or taken.code != "conflict":
                 raise
             created, is_own = self._existing(name, body, taken), False
+        self._forget_purged(created.name)
         if not wait_ms:
             return created
         created = self._wait(created, lambda one: one.state != "creating" or one.error is not None, wait_ms, after_ms(wait_ms))
@@ -134,6 +136,15 @@ class CollectionCalls(Reads, Writes):
             return f"the new collection {failed.reference} may still exist, since removing it failed ({error})"
         self._purged.append(purged)
         return "the new collection was removed, so its name is free again"
+
+    def _forget_purged(self, name: str) -> Optional[Collection]:
+        """Returns the collection of that name or reference that `_purge` has removed, but only once."""
+        for purged in self._purged.copy():
+            if name in (purged.name, purged.reference):
+                with suppress(ValueError):
+                    self._purged.remove(purged)
+                    return purged
+        return None
 
     def patch_collection(
         self,
@@ -177,9 +188,8 @@ class CollectionCalls(Reads, Writes):
             dropped = self._write("DELETE", collection_path(name), {}, idempotency_key, if_revision, query).read(Collection)
         except NotFound:
             # Programs that were written against earlier releases drop a collection after CollectionFailed.
-            for purged in reversed(self._purged.copy()):
-                if name in (purged.name, purged.reference):
-                    return purged
+            if purged := self._forget_purged(name):
+                return purged
             raise
         if not wait_ms:
             return dropped
