@@ -94,7 +94,25 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("unstable", &["engine", "proposer"]),
 ];
 
-/// The same for src/engine.
+/// The modules of the engine that each part of the shell may name.
+const INTO_ENGINE: &[(&str, &[&str])] = &[
+    ("driver", &["coordinator", "leader_view", "load", "metadata"]),
+    ("state_machine", &["metadata"]),
+    ("backup", &["metadata"]),
+    ("config", &["metadata"]),
+    ("proposer", &["metadata"]),
+    ("security", &["metadata"]),
+    ("restore", &["metadata", "text"]),
+    ("gossip", &["leader_view"]),
+    ("admin", &["health", "metadata", "text"]),
+    ("api", &["admission", "coordinator", "health", "leader_view", "metadata", "placement", "text"]),
+    ("server", &["coordinator", "metadata", "text"]),
+    ("cluster", &["metadata"]),
+    ("compat", &["coordinator", "leader_view", "liveness", "load", "metadata"]),
+    ("unstable", &["coordinator", "leader_view", "metadata", "placement", "text"]),
+];
+
+/// The arrows between the modules of src/engine.
 const ENGINE_ARROWS: &[(&str, &[&str])] = &[
     ("text", &[]),
     ("load", &[]),
@@ -377,6 +395,20 @@ fn check_engine_arrows(source: &Source) -> Vec<String> {
         .collect()
 }
 
+/// The shell names the engine's modules only along [`INTO_ENGINE`].
+fn check_arrows_into_engine(source: &Source) -> Vec<String> {
+    let module = top_module(&source.path);
+    let listed = INTO_ENGINE.iter().find(|(name, _)| source.path.starts_with("src/") && *name == module);
+    let Some((_, allowed)) = listed else { return Vec::new() };
+    let named = paths_from(&without_tests(&code_of(&source.text)), "engine", 0).into_iter();
+    named
+        .filter(|(other, _)| !allowed.contains(&other.as_str()))
+        .map(|(other, line)| {
+            format!("{}:{line}: an arrow {module} -> engine::{other} is not drawn", source.path)
+        })
+        .collect()
+}
+
 /// See [`BEHIND_DISK`].
 fn check_file_interface(source: &Source) -> Vec<String> {
     let path = &source.path;
@@ -565,6 +597,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_seams,
     check_arrows,
     check_engine_arrows,
+    check_arrows_into_engine,
     check_file_interface,
     check_file_length,
     check_function_length,
@@ -1202,6 +1235,8 @@ fn arrows_that_are_not_drawn_are_refused() {
     assert_refused(check_engine_arrows, "src/engine/placement.rs", "use super::coordinator::Soft;");
     assert_refused(check_engine_arrows, "src/engine/placement/quota.rs", "use super::super::health;");
     assert_refused(check_engine_arrows, "src/engine/load.rs", "use crate::{engine::text::quoted};");
+    assert_refused(check_arrows_into_engine, "src/config.rs", "use crate::engine::placement::plan;");
+    assert_accepted(check_arrows_into_engine, "src/config.rs", "use crate::engine::metadata::Settings;");
     assert_refused(check_engine_arrows, "src/engine/surprise.rs", "fn f() {}");
     assert_accepted(
         check_engine_arrows,
