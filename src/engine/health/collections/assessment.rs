@@ -201,7 +201,7 @@ impl<'a> Assessor<'a> {
         }
         let (status, code, what) = problem.describe();
         let ids = some(shards.iter().map(|shard| shard.id));
-        let mut detail = format!("{} of {} {what} ({ids})", counted(shards.len(), "shard"), row.name);
+        let mut detail = format!("{} of {} ({ids}) {what}", counted(shards.len(), "shard"), row.name);
         if !obstacles.is_empty() {
             let causes = obstacles.iter().map(|(node, obstacle)| self.describe(node, *obstacle));
             detail += &format!(": {}", some(causes));
