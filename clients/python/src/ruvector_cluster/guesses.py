@@ -9,13 +9,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _by_guess(advice: Mapping[str, str]) -> dict[str, str]:
-    return {guess: right for guesses, right in advice.items() for guess in guesses.split()}
+    return {guess: right for guesses, right in advice.items() for guess in guesses.split("|")}
 
 
 VECTORS_CALLS = _by_guess({
-    "add upsert insert upload_points": "put_many(points)",
-    "query query_points": "search(vector, k)",
-    "retrieve fetch": "get_many(ids)",
+    "add|upsert|insert|upload_points": "put_many(points)",
+    "query|query_points": "search(vector, k)",
+    "retrieve|fetch": "get_many(ids)",
     "peek": "scroll()",
     "set_payload": "update(ids, set=...)",
 })
@@ -29,29 +29,29 @@ COLLECTION_CALLS = {
 }
 CLIENT_CALLS = COLLECTION_CALLS | _by_guess({
     "get_collection": "vectors_in(name) for its points, or collection(name) for its state",
-    "get_collections list_collections": "collections()",
+    "get_collections|list_collections": "collections()",
     "get_or_create_collection": "create_collection(name, dimensions=..., exist_ok=True), and then vectors_in(name)",
-    "collection_exists has_collection": "collection(name), which raises NotFound",
+    "collection_exists|has_collection": "collection(name), which raises NotFound",
     "delete_collection": "drop_collection(name)",
     "recreate_collection": "drop_collection(name), and then create_collection(name, dimensions=...)",
     "update_collection": "patch_collection(name, ...)",
-    "heartbeat ping": "health()",
+    "heartbeat|ping": "health()",
 })
 
-CLIENT_ARGUMENTS = _by_guess({"url host port location": 'seeds="HOST:PORT"', "api_key token": "access=FILE"})
+CLIENT_ARGUMENTS = _by_guess({"url|host|port|location": 'seeds="HOST:PORT"', "api_key|token": "access=FILE"})
 CREATE_ARGUMENTS = _by_guess({
     "collection_name": "name",
     "vectors_config": "dimensions and metric",
-    "size dim dimension": "dimensions",
-    "distance space": "metric",
-    "shards shard_number": "num_shards",
-    "get_or_create if_not_exists": "exist_ok",
+    "size|dim|dimension": "dimensions",
+    "distance|space": "metric",
+    "shards|shard_number": "num_shards",
+    "get_or_create|if_not_exists": "exist_ok",
 })
 SEARCH_ARGUMENTS = _by_guess({
-    "query query_vector query_embeddings": "vector",
-    "limit top_k n_results": "k",
-    "where query_filter": "filter",
-    "with_payload include_metadata": "with_metadata",
+    "query|query_vector|query_embeddings": "vector",
+    "limit|top_k|n_results": "k",
+    "where|query_filter": "filter",
+    "with_payload|include_metadata": "with_metadata",
     "with_vectors": "with_vector",
 })
 
