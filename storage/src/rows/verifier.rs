@@ -16,7 +16,7 @@ use rustix::process::Signal;
 
 use super::RowsError;
 use super::folder::Folder;
-use super::tree::{INTERRUPTED, Tree};
+use super::tree::{INTERRUPTED, Tree, failed_io};
 
 const DIR_VARIABLE: &str = "RUVECTOR_CLUSTER_INTERNAL_VERIFY";
 const INTACT: &str = "intact";
@@ -143,6 +143,10 @@ fn check(dir: &Path) -> Result<&'static str, RowsError> {
     if !has_intact_settings(dir) {
         return Ok("the file conf is damaged");
     }
+    // sled's recovery changes damaged files, and may leave them in a state that its next open refuses. That open is the node's, so
+    // only the recovered files are verified.
+    drop(Tree::open(dir)?);
+    Folder::new(dir.to_owned()).wait_closed().map_err(|error| failed_io(dir, error))?;
     Ok(match Tree::open(dir)?.read_valid(dir)? {
         Ok(_) => INTACT,
         Err(None | Some(INTERRUPTED)) => INCOMPLETE,

@@ -117,6 +117,32 @@ async fn seal_without_a_verifier_never_covers_earlier_damage() {
     assert_eq!(start(&store(dir.path(), &Trust::Sealed, "boot")).await, Some(image(1, &[("a", "1")])));
 }
 
+/// sled's recovery stops at the damaged blob, inside a batch. Its next open stops before that batch, and calls the gap corruption.
+#[tokio::test]
+async fn files_that_open_only_once_are_not_trusted() {
+    let (trust, dir) = (Trust::Verified(verifier()), tempfile::tempdir().unwrap());
+    store_one_row(store(dir.path(), &trust, "boot"), End::Killed).await;
+    let folder = Folder::new(dir.path().join("rows"));
+    folder.wait_closed().unwrap();
+    let db = ::sled::Config::new().path(&folder.path).flush_every_ms(None).open().unwrap();
+    let mut large = ::sled::Batch::default();
+    large.insert("large", vec![1; 200 << 10]);
+    db.open_tree("large").unwrap().apply_batch(large).unwrap();
+    let blobs: Vec<_> =
+        files(dir.path()).into_iter().filter(|file| file.parent() != Some(&folder.path)).collect();
+    // Later segments must record that the batch is stable.
+    for n in 0..40 {
+        db.open_tree(format!("filler{n}")).unwrap().insert("key", vec![1; 40 << 10]).unwrap();
+        db.flush().unwrap();
+    }
+    drop(db);
+    folder.wait_closed().unwrap();
+    let [blob] = &blobs[..] else { panic!("expected one blob: {blobs:?}") };
+    fs::write(blob, "damaged").unwrap();
+
+    assert_eq!(store(dir.path(), &trust, "boot").doubt().await, Some("its files failed verification"));
+}
+
 fn files(dir: &Path) -> Vec<PathBuf> {
     Folder::new(dir.join("rows")).files().unwrap()
 }
