@@ -120,7 +120,7 @@ impl Kind {
         matches!(self, Self::MemberAdded | Self::MemberRemoved | Self::MemberReplaced)
     }
 
-    /// Whether this is a long outage of all control nodes. [`Faults::run_outage`] runs those, without a second fault.
+    /// Whether this is a long outage of all control nodes. `Faults::run_outage` runs those, without a second fault.
     pub(crate) fn is_outage(self) -> bool {
         matches!(
             self,
@@ -132,7 +132,7 @@ impl Kind {
         )
     }
 
-    /// Whether this breaks links between data nodes. [`Faults::run_lasting`] runs those, without a second fault.
+    /// Whether this breaks links between data nodes. `Faults::run_lasting` runs those, without a second fault.
     pub(crate) fn is_lasting(self) -> bool {
         matches!(
             self,
@@ -140,7 +140,7 @@ impl Kind {
         )
     }
 
-    /// Whether this stalls the disks of data nodes. [`Faults::run_stall`] runs those, without a second fault.
+    /// Whether this stalls the disks of data nodes. `Faults::run_stall` runs those, without a second fault.
     pub(crate) fn is_stall(self) -> bool {
         matches!(self, Self::DiskHang | Self::DisksSlow)
     }
