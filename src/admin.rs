@@ -140,6 +140,9 @@ fn with_exit_codes(command: Command) -> Command {
 /// the process.
 pub fn run(grammar: Command, args: &[OsString]) -> Option<Result<(), Failure>> {
     let args = guesses::resolve(&grammar, args);
+    if let Some(refusal) = guesses::refusal(&args) {
+        return Some(Err(Failure::new(failure::Exit::Usage, refusal)));
+    }
     let name = args.get(1)?.to_str()?;
     let is_save = name == "snapshot" && args.get(2).is_some_and(|verb| verb == "save");
     if !is_save && !Group::has_subcommand(name) {

@@ -19,12 +19,13 @@ const SYNONYMS: [(&[&str], &[&str]); 3] = [
     (&["update"], &["set"]),
 ];
 /// Commands that belong to another noun than one expects.
-const PHRASES: [(&[&str], &[&str]); 11] = [
+const PHRASES: [(&[&str], &[&str]); 12] = [
     (&["shards", "move"], &["migrations", "start"]),
     (&["shards", "migrate"], &["migrations", "start"]),
     (&["drain"], &["nodes", "drain"]),
     (&["undrain"], &["nodes", "undrain"]),
     (&["policy"], &["rebalance", "policy"]),
+    (&["rebalance", "status"], &["status"]),
     (&["cluster", "status"], &["status"]),
     (&["cluster", "health"], &["health"]),
     (&["cluster-info"], &["status"]),
@@ -32,6 +33,23 @@ const PHRASES: [(&[&str], &[&str]); 11] = [
     (&["endpoint", "status"], &["members", "list"]),
     (&["move-leader"], &["leader", "transfer", "--to"]),
 ];
+/// Guesses that could mean several commands, or none. They get these errors, and nothing runs.
+const UNCLEAR: [(&[&str], &str); 5] = [
+    (&["backup"], "`snapshot save FILE` backs up the metadata, and `vector-node backup` the vectors"),
+    (&["restore"], "`snapshot restore FILE` restores the metadata, and `vector-node restore` the vectors"),
+    (&["members", "replace"], "start the new control node, and then run `members add NEW --replaces OLD`"),
+    (&["nodes", "cordon"], CORDON),
+    (&["cordon"], CORDON),
+];
+const CORDON: &str =
+    "`nodes maintenance` takes a data node out of service for a while, and `nodes drain` for good";
+
+/// Returns the error for a resolved command line that is an unclear guess.
+pub(super) fn refusal(args: &[OsString]) -> Option<String> {
+    let words = args.get(1..)?;
+    let (phrase, advice) = UNCLEAR.iter().find(|(phrase, _)| begins(words, phrase))?;
+    Some(format!("there is no command `{}`: {advice}", phrase.join(" ")))
+}
 
 /// Returns `args` with the command's own names first, and the options behind them.
 pub(super) fn resolve(grammar: &Command, args: &[OsString]) -> Vec<OsString> {
@@ -57,8 +75,7 @@ pub(super) fn resolve(grammar: &Command, args: &[OsString]) -> Vec<OsString> {
     if let Some(command) = noun(grammar, word(&words, 0)) {
         words[0] = command.get_name().into();
     }
-    let begins = |phrase: &[&str]| phrase.iter().enumerate().all(|(at, part)| word(&words, at) == *part);
-    if let Some((phrase, meant)) = PHRASES.iter().find(|(phrase, _)| begins(phrase)) {
+    if let Some((phrase, meant)) = PHRASES.iter().find(|(phrase, _)| begins(&words, phrase)) {
         let meant = meant.iter().filter(|part| !(wants_help && part.starts_with('-')));
         words = meant.map(OsString::from).chain(words.split_off(phrase.len())).collect();
     }
@@ -124,6 +141,10 @@ fn word(words: &[OsString], at: usize) -> &str {
     words.get(at).and_then(|word| word.to_str()).unwrap_or_default()
 }
 
+fn begins(words: &[OsString], phrase: &[&str]) -> bool {
+    phrase.iter().enumerate().all(|(at, part)| word(words, at) == *part)
+}
+
 fn has_operands(command: &Command) -> bool {
     command.get_positionals().next().is_some()
 }
@@ -186,6 +207,7 @@ mod tests {
             ("drain d1", "nodes drain d1"),
             ("shard move 7 --to d2", "migrations start 7 --to d2"),
             ("rebalance policy show", "rebalance policy"),
+            ("rebalance status", "status"),
             ("endpoint status", "members list"),
             ("move-leader n2", "leader transfer --to n2"),
             ("--endpoints=a:1 -w json member list", "members list --endpoints=a:1 -w json"),

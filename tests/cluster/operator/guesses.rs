@@ -15,6 +15,23 @@ fn each_program_prints_its_version() {
     }
 }
 
+#[test]
+fn unclear_guess_is_a_usage_error_that_names_the_commands() {
+    for (guess, advice) in [
+        ("backup file", "`vector-node backup`"),
+        ("restore file", "`snapshot restore FILE`"),
+        ("--json member replace n3 n4", "--replaces"),
+        ("cordon node d1", "`nodes maintenance`"),
+        ("cordon d1", "`nodes drain`"),
+    ] {
+        let output =
+            std::process::Command::new(program("ruvector-cluster")).args(guess.split(' ')).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{guess}: {error}");
+        assert!(error.contains(advice), "{guess}: {error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn guess_runs_the_command_with_its_confirmation() {
     let world = World::start(1, 3).await;
