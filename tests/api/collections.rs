@@ -171,6 +171,12 @@ async fn error_of_a_data_node_ends_the_wait_and_an_orphan_is_purged_only_on_requ
     let waiting = call(&api, "GET", "/v1/collections/docs?wait_ms=45000", None, 200);
     let (waited, _) = tokio::join!(waiting, heartbeat(&api, report.clone()));
     assert_eq!(waited.body["error"], "d1: too many dimensions");
+    let again = call(&api, "POST", "/v1/collections", Some(json!({"name": "docs"})), 409).await;
+    let detail = again.body["detail"].as_str().unwrap();
+    assert!(
+        detail.contains("too many dimensions") && detail.ends_with("DELETE /v1/collections/@2"),
+        "{detail}"
+    );
 
     call(&api, "DELETE", "/v1/collections/@3", None, 422).await;
     call(&api, "DELETE", "/v1/collections/@9?grace_ms=0", None, 409).await;

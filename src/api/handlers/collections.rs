@@ -127,8 +127,26 @@ pub(crate) async fn create(
 ) -> HandlerResult {
     check_known_fields(&write.ignored).map_err(HttpError::invalid)?;
     let (name, command) = (write.body.name.clone(), Op::Collection(plan_creation(write.body)?));
-    changed(&app, StatusCode::ACCEPTED, &name, app.propose_for(&write.caller, write.key, command).await?)
-        .await
+    match app.propose_for(&write.caller, write.key, command).await {
+        Ok(outcome) => changed(&app, StatusCode::ACCEPTED, &name, outcome).await,
+        Err(mut error) => {
+            if error.status() == StatusCode::CONFLICT {
+                error.detail.extend(failed_creation(&app, &name).await);
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Explains a conflict with a collection that its data nodes refused, which is what a corrected request meets.
+async fn failed_creation(app: &App, name: &str) -> Option<String> {
+    let state = app.published();
+    let Collection { record, error, .. } = one(app, &state, state.resolve_collection(name)?).await.ok()?;
+    let error = error.filter(|_| record.state == CollectionState::Creating)?;
+    Some(format!(
+        ", whose creation failed ({error}). To free the name: DELETE /v1/collections/@{}",
+        record.id
+    ))
 }
 
 /// `PATCH /v1/collections/{id}`.
