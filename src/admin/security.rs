@@ -33,7 +33,7 @@ pub(super) enum Verb {
     Status,
     /// Start rejecting callers that lack TLS or the required role
     Enforce {
-        /// Stop enforcing: log such callers, but serve them
+        /// Stop enforcing: serve callers that lack TLS or the required role, and log them
         #[arg(long)]
         off: bool,
         /// Enforce even if `security status` reports problems; a node that misses the change stays open until it reaches the leader

@@ -14,7 +14,7 @@ const BURST: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Pace {
-    /// How many pieces or files to transfer at once. The command's memory grows with this, and not with the data.
+    /// How many key ranges or files to transfer at once. The command's memory grows with this, and not with the data.
     #[arg(long, value_name = "N", default_value = "4", value_parser = parallel)]
     pub(crate) parallel: usize,
     /// The most bytes to transfer in a second, such as 50MB. By default, there is no limit.

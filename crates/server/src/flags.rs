@@ -52,7 +52,8 @@ macro_rules! node_options {
             /// The node's rack: a failure domain that contains nodes.
             #[arg(long)]
             pub rack: Option<String>,
-            /// The node's weight: its share of shard copies relative to other nodes.
+            /// The node's weight: its share of shard copies relative to other nodes. By default, a new node has 1,
+            /// and a known one keeps its weight.
             #[arg(long, value_parser = ruvector_cluster_protocol::ids::Thousandths::parse)]
             pub capacity: Option<ruvector_cluster_protocol::ids::Thousandths>,
             /// Gossip over UDP on the port of --listen. With gossip, the node finds the control nodes from any node's address, and the

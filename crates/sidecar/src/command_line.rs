@@ -119,7 +119,8 @@ pub(crate) struct AttachFlags {
     /// The node's rack: a failure domain that contains nodes.
     #[arg(long)]
     pub(crate) rack: Option<String>,
-    /// The node's weight: its share of shard copies relative to other nodes.
+    /// The node's weight: its share of shard copies relative to other nodes. By default, a new node has 1,
+    /// and a known one keeps its weight.
     #[arg(long, value_parser = Thousandths::parse)]
     pub(crate) capacity: Option<Thousandths>,
     /// A label of this node, such as disk=ssd. Placement rules select nodes by their labels. May be repeated.

@@ -106,6 +106,9 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
         Some(_) => format!(
             "Check that the servers {addresses} run and poll their sidecars, and that those reach the control nodes"
         ),
+        None if down.len() == 1 => {
+            format!("Check the network of {addresses}, or start or resume it if it has stopped")
+        }
         None => format!("Check the network of {addresses}, or start or resume them if they have stopped"),
     };
     let remove = |finding: Finding, advice: &str| match down.len() {

@@ -50,7 +50,7 @@ pub struct RebalancePolicy {
     /// If this fraction of the nodes fails at once, the cluster suspects a network partition.
     /// It counts those that went down within `mass_failure_hold_ms`, except retired ones. One failure never suffices.
     pub mass_failure_share: Thousandths,
-    /// How long the rebuilding of copies is delayed after such a mass failure.
+    /// How long the rebuilding of copies is delayed once `mass_failure_share` of the nodes have failed.
     pub mass_failure_hold_ms: u64,
     /// A shard is hot if its load is at least this multiple of the mean.
     /// `hotspots` lists such shards.

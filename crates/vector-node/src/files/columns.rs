@@ -50,7 +50,7 @@ pub(super) struct Columns {
     /// The column, field or array with the ids [default: id, _id or ids]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["id_prefix", "first_id"])]
     pub(super) id_column: Option<String>,
-    /// The one with the vectors. In CSV, a name such as 'dim_*' selects one column for each component [default: vector,
+    /// The column with the vectors. In CSV, a name such as 'dim_*' selects one column for each component [default: vector,
     /// embedding, vectors, embeddings or values]
     #[arg(long, value_name = "NAME")]
     pub(super) vector_column: Option<String>,
