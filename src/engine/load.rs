@@ -50,10 +50,10 @@ const BREAK_MS: u64 = LONG_MS;
 /// The longest time that one heartbeat accounts for, since a node's load during its silence is unknown.
 const MAX_SAMPLE_MS: u64 = SHORT_MS;
 
-/// The cost of a read. In docs/reference/performance.md, two cores serve 22,252 linearizable reads per second.
+/// The cost of a read. Two Xeon cores of 2.0 GHz serve about 22,000 linearizable reads per second (`scripts/bench.sh reads`).
 pub(crate) const READ_US: u64 = 90;
 
-/// The cost of a write to each copy. There, two cores apply 9,097 writes per second to three copies.
+/// The cost of a write to each copy. The same cores apply about 9,000 writes per second to three copies.
 const WRITE_US: u64 = 75;
 
 /// Returns the microseconds per second that requests take, if there are `rate` thousandths per second.
