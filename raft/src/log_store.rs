@@ -10,6 +10,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -30,12 +31,29 @@ pub(crate) struct LogStore {
     wal: Wal,
     vote_file: VoteFile,
     vote: SavedVote,
+    committed: SavedCommitted,
     /// `None` during recovery.
     timeouts: Option<Arc<Timeouts>>,
 }
 
 /// The persisted vote. Clones share it.
 pub(crate) type SavedVote = Arc<Mutex<Option<Vote>>>;
+
+/// The highest commit index that this process has saved or recovered. openraft saves it before it applies the entries. Clones
+/// share it.
+#[derive(Clone, Default)]
+pub(crate) struct SavedCommitted(Arc<AtomicU64>);
+
+impl SavedCommitted {
+    pub(crate) fn raise(&self, index: u64) {
+        self.0.fetch_max(index, Ordering::SeqCst);
+    }
+
+    /// Returns `None` for index 0 too, since a state machine has that index before its first entry.
+    pub(crate) fn get(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::SeqCst)).filter(|index| *index > 0)
+    }
+}
 
 impl LogStore {
     /// Creates the store from open files, and loads the vote.
@@ -44,7 +62,8 @@ impl LogStore {
     /// If the stored vote can't be decoded.
     pub(crate) async fn open(wal: Wal, vote_file: VoteFile) -> Result<Self, io::Error> {
         let vote = vote_file.load().await.map(|bytes| codec::decode("vote", &bytes)).transpose()?;
-        Ok(Self { wal, vote_file, vote: Arc::new(Mutex::new(vote)), timeouts: None })
+        let vote = Arc::new(Mutex::new(vote));
+        Ok(Self { wal, vote_file, vote, committed: SavedCommitted::default(), timeouts: None })
     }
 
     /// Makes the store notify `timeouts` while it blocks openraft.
@@ -59,6 +78,11 @@ impl LogStore {
     /// Returns a live handle to the persisted vote.
     pub(crate) fn saved_vote(&self) -> SavedVote {
         self.vote.clone()
+    }
+
+    /// Returns a live handle to the saved commit index.
+    pub(crate) fn saved_committed(&self) -> SavedCommitted {
+        self.committed.clone()
     }
 
     /// Returns the log id at `index`, if that entry is in the log or is the last purged one.
@@ -171,6 +195,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
             self.wal.save_committed(committed.index(), codec::encode("committed position", &committed)?);
+            self.committed.raise(committed.index());
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ use crate::bootstrap::promise::{BootstrapState, PromiseError};
 use crate::config::NodeConfig;
 use crate::error::FatalError;
 use crate::fitness::{Fitness, MemberFault, Report};
-use crate::log_store::SavedVote;
+use crate::log_store::{SavedCommitted, SavedVote};
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
 use crate::network::Links;
@@ -58,6 +58,7 @@ pub(crate) struct Core {
     pub(crate) raft_id: u64,
     pub(crate) raft: Raft,
     pub(crate) saved_vote: SavedVote,
+    pub(crate) saved_committed: SavedCommitted,
     pub(crate) links: Arc<Links>,
     pub(crate) bootstrap: BootstrapState,
     pub(crate) snapshots: SnapshotStore,

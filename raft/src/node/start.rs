@@ -109,10 +109,11 @@ impl Node {
             Links::new(transport, scope.clone(), &config.timing, identity.raft_id, identity.cluster_id);
         let (published_term, applied) = (recovered.machine.published_term(), recovered.machine.applied());
         let network = Network::new(links.clone());
-        let saved_vote = recovered.log.saved_vote();
+        let (saved_vote, saved_committed) = (recovered.log.saved_vote(), recovered.log.saved_committed());
         let log = recovered.log.reporting_to(links.timeouts.clone());
         let starting = Raft::new(identity.raft_id, raft_config, network, log, recovered.machine);
         let raft = scope.enter(starting).await.map_err(storage_failed("start the Raft core"))?;
+        saved_committed.raise(*applied.borrow());
         let (settings, diff) = (config.bootstrap_settings.clone(), config.settings_diff.clone());
         let (identity_file, promise) = (storage.identity.clone(), storage.promise.clone());
         let draft = u128::from(scope.next_random()) << 64 | u128::from(scope.next_random());
@@ -124,6 +125,7 @@ impl Node {
             raft_id: identity.raft_id,
             raft,
             saved_vote,
+            saved_committed,
             links,
             bootstrap: bootstrap.map_err(storage_failed("read the bootstrap promise"))?,
             snapshots: storage.snapshots.clone(),

@@ -49,6 +49,11 @@ impl Node {
         })
     }
 
+    /// Returns the highest commit index that the storage has seen. It gets each index before the state machine does.
+    fn stored_committed(&self) -> Option<u64> {
+        self.core.saved_committed.get().max(self.core.snapshots.latest().map(|snapshot| snapshot.index))
+    }
+
     /// Returns this node's Raft status.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -63,6 +68,10 @@ impl Node {
             openraft::ServerState::Learner => "learner",
             openraft::ServerState::Shutdown => "shutdown",
         };
+        // openraft publishes no metrics while it waits for the disk, but the state machine goes on. So the storage is asked too,
+        // after the applied index was read.
+        let applied = *self.core.applied.borrow();
+        let committed = index(metrics.local_committed).max(self.stored_committed());
         Status {
             state,
             term: metrics.current_term,
@@ -71,8 +80,8 @@ impl Node {
             .then_some(metrics.vote.leader_id().voted_for),
             durable: self.core.wal.durable_index(),
             last_log: metrics.last_log_index,
-            committed: index(metrics.local_committed),
-            applied: *self.core.applied.borrow(),
+            committed,
+            applied,
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),
             leader: self.core.leader(),

@@ -10,7 +10,7 @@ use ruvector_cluster_simulation::run::run;
 use ruvector_cluster_simulation::table::{self, Cell};
 
 /// Like [`REGRESSIONS`], for runs with splits or changes of the replication factor.
-const RESIZING_REGRESSIONS: &[u64] = &[41, 52, 64];
+const RESIZING_REGRESSIONS: &[u64] = &[41, 52, 64, 1_799_055_346_005];
 /// Runs with round trips of 50 and 200 ms between the control nodes.
 const SLOW_NETWORKS: &[u64] = &[107, 109];
 /// Runs that switch an alias. Most runs don't.

@@ -23,9 +23,6 @@ use ruvector_cluster_witness::HistoryRecorder;
 /// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The number of polls by which a node's reported commit index may lag behind its applied index.
-const MOMENT_LOOKS: u32 = 3;
-
 /// A decision may be committed up to this long after the state that it was based on.
 const DECIDED_WITHIN: Duration = Duration::from_secs(5);
 
@@ -36,8 +33,6 @@ const BY_OPERATOR: &str = "requested by an operator";
 pub struct Monitor {
     world: World,
     seen: BTreeMap<String, u64>,
-    /// By node: the number of consecutive polls in which its applied index was above its commit index.
-    ahead: BTreeMap<u64, u32>,
     primaries: BTreeMap<(ShardId, Epoch), NodeId>,
     replaced: ReplacedPrimaries,
     /// The ids of the restored clusters so far.
@@ -60,7 +55,6 @@ impl Monitor {
         Self {
             world,
             seen: BTreeMap::new(),
-            ahead: BTreeMap::new(),
             primaries: BTreeMap::new(),
             replaced: ReplacedPrimaries::default(),
             restores: BTreeSet::new(),
@@ -109,12 +103,7 @@ impl Monitor {
                 // A leader that has applied an entry of its own term knows every committed entry.
                 caught_up: live.node.leadership().borrow().mine.is_some(),
             };
-            // The core publishes its indices shortly after applying an entry, and not at all while it is blocked on a full disk.
-            let ahead = self.ahead.entry(raft_id).or_default();
-            *ahead = if standing.applied > standing.committed { *ahead + 1 } else { 0 };
-            if *ahead == 0 || (*ahead > MOMENT_LOOKS && !status.disk_full) {
-                recorder.node(raft_id, Seen::Standing(standing));
-            }
+            recorder.node(raft_id, Seen::Standing(standing));
             self.look_at_state(&node.name, raft_id, &state);
             self.look_at_rows(&node.name, &live);
         }
