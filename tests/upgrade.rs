@@ -3,15 +3,18 @@
 //!
 //! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
 
+mod attached;
 mod backups;
 mod clients;
 mod collections;
+mod downgrade;
 mod mixed;
 mod partitions;
 mod rolling;
 mod sidecar;
 mod splits;
 mod stored;
+mod stored_attached;
 mod stored_collections;
 mod stored_partitions;
 mod traffic;
@@ -21,8 +24,8 @@ use std::path::{Path, PathBuf};
 use ruvector_cluster_local::skip;
 
 /// Each release's commit and its command version, oldest first. scripts/test-upgrade.sh reads the commits from here.
-const RELEASES: [(&str, u32); 5] =
-    [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9), ("12ee7d1", 10)];
+const RELEASES: [(&str, u32); 6] =
+    [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9), ("12ee7d1", 10), ("4d09a5e", 11)];
 
 /// Returns a directory for each release, with `ruvector-cluster`, `vector-node`, and in `stored` what they wrote. Without
 /// them, reports the test as skipped and returns none.
@@ -80,4 +83,9 @@ fn has_collections(release: &Path) -> bool {
 /// Whether the release has partitioned collections. It then also has conditional writes, and `stored-partitions`.
 fn has_partitions(release: &Path) -> bool {
     command_version(release) >= 10
+}
+
+/// Whether the release has `ruvector-sidecar attach`. It then also has `stored-attached`.
+fn can_attach(release: &Path) -> bool {
+    command_version(release) >= 11
 }

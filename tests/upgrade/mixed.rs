@@ -1,8 +1,9 @@
 //! Data nodes of this build beside those of a release, and downgrades to it. The control node is the release's.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use serde_json::{Value, json};
 
@@ -176,11 +177,20 @@ async fn each_release_serves_or_refuses_a_directory_of_this_build_and_leaves_it_
     }
 }
 
+/// Returns the newest release, and the newest with an older command version if that is another one and in the sample.
+fn newest_releases() -> Vec<PathBuf> {
+    let all = super::releases();
+    let older = all.iter().rfind(|release| super::command_version(release) < COMMAND_VERSION);
+    let mut releases = super::sampled_releases();
+    releases.retain(|release| Some(release) == all.last() || Some(release) == older);
+    releases
+}
+
 /// Each build must notice what the other has written, and not trust files that it left behind earlier. The other two
 /// nodes stay on the release, so that the cluster keeps its command version.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_alternates_between_this_build_and_the_newest_release() {
-    if let Some(release) = super::sampled_releases().last() {
+async fn a_control_node_alternates_between_this_build_and_the_newest_releases() {
+    for release in newest_releases() {
         let mut cluster = ControlCluster::prepare(Options::default().shards(SHARDS));
         (0..cluster.len())
             .for_each(|node| cluster.spawn_program(&release.join("ruvector-cluster"), node, &[]));

@@ -21,6 +21,7 @@ async fn upgrade_control_nodes(cluster: &mut ControlCluster, traffic: &mut Traff
         wait_for("/readyz", DEADLINE, async || cluster.api(node).get_as::<Value>("/readyz").await).await;
         traffic.check(&format!("control node n{}", node + 1)).await;
     }
+    // A release with this command version has already recorded the event, when it bootstrapped the cluster.
     wait_for("the newest command version", DEADLINE, async || {
         let events: Value = cluster.any().get_as("/v1/events?kind=upgraded").await?;
         let newest = format!("version {COMMAND_VERSION}");
