@@ -13,3 +13,4 @@ include!("../api/443464f.api");
 include!("../api/296cfed.api");
 include!("../api/ed5a948.api");
 include!("../api/12ee7d1.api");
+include!("../api/4d09a5e.api");
