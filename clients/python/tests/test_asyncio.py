@@ -118,7 +118,7 @@ class Running(Scripted, unittest.IsolatedAsyncioTestCase):
         await until("no thread", lambda: all(thread.name != "ruvector-cluster-call" for thread in threading.enumerate()))
 
     async def test_fresh_map_needs_no_thread_and_stale_map_catches_up(self) -> None:
-        newer = Reply(200, {"revision": 9, "events": []}, {"X-Cluster-Revision": "9"})
+        newer = Reply(200, {"generation": 1, "revision": 9}, {"X-Cluster-Revision": "9"})
         client = self.on(self.in_turn(Reply(200, map_at(7)), newer))
         route = await client.route("k")
         with mock.patch.object(client, "_calls", None):

@@ -10,6 +10,7 @@ from typing import Any
 from ruvector_cluster import Conflict
 from support.clock import VirtualClock
 from support.scripted import HANG_UP, Asked, Reply, problem
+from test_following import changes_from, difference, targets
 from test_map import STREAM, change, events, map_at, shard
 from test_retry import Scripted
 
@@ -21,6 +22,7 @@ POLL = Reply(200, {"revision": 9, "events": [MOVED[2]]}, AT_9)
 class CatchingUp(Scripted):
     def setUp(self) -> None:
         self.replies: dict[str, Any] = {"map": Reply(200, map_at(7)), "pause": Reply(200, {"revision": 9}, AT_9), "watch": POLL}
+        self.replies["changes"] = difference(9, "d2")
         self.control = self.node(self.answer)
         VirtualClock(self)
         self.user = self.client(self.control.addr, max_map_age=600.0)
@@ -41,7 +43,19 @@ class CatchingUp(Scripted):
         self.user.pause()
         self.assertEqual(self.user.routes(["k"])[0].revision, 9)
         self.assertEqual(len(self.control.asked), 4)
-        self.assertIn("/v1/watch?from=7", self.control.asked[2].target)
+        self.assertEqual(self.control.asked[2].target, changes_from(7, 0))
+
+    def test_older_control_node_is_asked_for_events(self) -> None:
+        self.replies["changes"] = problem(404, "not_found")
+        self.user.pause()
+        self.assertEqual(self.primary(), "d2")
+        self.assertEqual(targets(self.control)[2:], [changes_from(7, 0), "/v1/watch?from=7&wait_ms=100&consistency=stale"])
+
+    def test_lagging_control_node_gets_a_short_wait(self) -> None:
+        self.replies["changes"] = difference(8)
+        self.user.pause()
+        self.assertEqual(self.primary(), "d2")
+        self.assertEqual(targets(self.control)[2:], [changes_from(7, 0), changes_from(8, 100), "/v1/map?consistency=linearizable"])
 
     def test_map_response_triggers_catch_up(self) -> None:
         self.user.map()
@@ -56,23 +70,25 @@ class CatchingUp(Scripted):
         self.replies["watch"] = Reply(200, events(MOVED), STREAM)
         with self.user.watch(7) as watch:
             next(watch)
-        self.replies["watch"] = POLL
         self.assertEqual(self.primary(), "d2")
 
     def test_without_the_changes_the_map_is_read_linearizably(self) -> None:
-        for poll in (problem(410, "compacted"), problem(429, "overloaded"), Reply(200, {"revision": 6, "events": []})):
+        refusals = [problem(410, "compacted"), problem(429, "overloaded")]
+        cases = [{"changes": reply} for reply in (*refusals, difference(6), difference(9, generation=2))]
+        cases += [{"changes": problem(404, "not_found"), "watch": poll} for poll in (*refusals, Reply(200, {"revision": 6, "events": []}))]
+        for replies in cases:
             self.setUp()
-            self.replies["watch"] = poll
+            self.replies.update(replies)
             self.user.pause()
             self.assertEqual(self.primary(), "d2")
             self.assertEqual(self.control.asked[-1].target, "/v1/map?consistency=linearizable")
 
     def test_cached_map_is_used_until_the_control_nodes_are_back(self) -> None:
         self.user.pause()
-        self.replies.update(watch=HANG_UP, map=HANG_UP)
+        self.replies.update(changes=HANG_UP, map=HANG_UP)
         self.assertEqual(self.primary(), "d1")
         self.assertTrue(self.user.freshness().last_error)
-        self.replies["watch"] = POLL
+        self.replies["changes"] = difference(9, "d2")
         self.assertEqual(self.primary(), "d1", "not every lookup asks again")
         self.user.pause()
         self.assertEqual(self.primary(), "d2")

@@ -172,7 +172,7 @@ class Following(unittest.TestCase):
         wait_for("a leader", lambda: self.client.cluster().leader)
 
     def revision_after(self, revision: int) -> int:
-        """Sends no request, so the revision must have come from the follower's watch."""
+        """Sends no request, so the revision must have come from the follower."""
         return wait_for("a change", lambda: max(0, (self.client.freshness().revision or 0) - revision)) + revision
 
     def test_parent_and_child_see_changes_after_fork(self) -> None:

@@ -62,6 +62,8 @@ class Call:
     deadline_s: Optional[float] = None
     #: Whether the response may be large. If so, the timeout doubles with each further attempt at the same control node.
     is_long: bool = False
+    #: Whether a success counts in `Revisions`. An update of the cached map doesn't, or lookups would fetch it too while it is decoded.
+    notes_revision: bool = True
 
     def request(self) -> Request:
         headers = {"Accept": "application/json", **self.headers}
@@ -164,7 +166,7 @@ class Caller:
         def attempt(origin: Origin, until: float) -> Union[Success, Refused, Elsewhere]:
             tries[origin] = tries.get(origin, -1) + 1
             times = 2 ** min(tries[origin], _MAX_DOUBLINGS) if call.is_long else 1
-            return self._attempt(origin, request, until, self.timeout_s * times + call.wait_s)
+            return self._attempt(origin, request, until, self.timeout_s * times + call.wait_s, notes_revision=call.notes_revision)
 
         return self.run(
             attempt,
@@ -254,7 +256,7 @@ class Caller:
         return met
 
     def _attempt(
-        self, origin: Origin, request: Request, until: float, within_s: float
+        self, origin: Origin, request: Request, until: float, within_s: float, *, notes_revision: bool = True
     ) -> Union[Success, Refused, Elsewhere]:
         until = min(until, time.monotonic() + within_s)
         try:
@@ -269,7 +271,7 @@ class Caller:
             # The server at this address might not be a control node.
             return Elsewhere(f"{answer.status} with a body that is not JSON", may_be_done=True)
         foreign = self.identity.judge(answer.headers, success.data)
-        if foreign is None:
+        if foreign is None and notes_revision:
             self.revisions.note_answer(answer.headers)
         return foreign or success
 

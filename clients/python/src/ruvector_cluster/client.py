@@ -145,7 +145,10 @@ class Client(CollectionCalls, AdvisesCalls):
         return self._router.refresh()
 
     def follow(self) -> None:
-        """Starts a background thread that watches the map, so that `route` sees a change within milliseconds without a request."""
+        """Starts a background thread that follows the map, so that `route` sees a change within milliseconds without a request.
+
+        In a burst of changes, the control node merges them, and may deliver them a few seconds late.
+        """
         self._router.follow()
 
     def freshness(self) -> Freshness:

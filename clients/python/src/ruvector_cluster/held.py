@@ -8,8 +8,9 @@ from __future__ import annotations
 import threading
 import time
 from dataclasses import dataclass, replace
-from typing import Callable, Iterable, Optional, Sequence
+from typing import Callable, Iterable, Optional, Sequence, Union
 
+from ._map_changes import ChangedShard, MapChanges
 from .changes import (
     Bookmark,
     Changes,
@@ -150,6 +151,26 @@ class HeldMap:
                 self._version = (self._version[0], event.revision)
             self._note_current()
 
+    def take_difference(self, changes: MapChanges) -> None:
+        """Applies a difference that starts at or before the cached revision, unless the cached map is newer."""
+        with self._lock:
+            if self._version is None or changes.generation != self._version[0] or changes.revision < self._version[1]:
+                return
+            spaces = self._spaces
+            self._nodes.update(changes.nodes)
+            for node in changes.removed_nodes:
+                self._nodes.pop(node, None)
+            for record in changes.collections:
+                self._put_record(record)
+            for collection in changes.removed_collections:
+                self._remove_collection(collection)
+            for shard in changes.shards:
+                self._put_shard(shard)
+            if self._spaces is not spaces:
+                self._names = by_name(self._spaces.values())
+            self._version = (changes.generation, changes.revision)
+            self._note_current()
+
     def _apply(self, event: Changes) -> None:
         spaces = self._spaces
         for change in event.changes:
@@ -169,7 +190,7 @@ class HeldMap:
         if self._spaces is not spaces:
             self._names = by_name(self._spaces.values())
 
-    def _put_shard(self, shard: Shard) -> None:
+    def _put_shard(self, shard: Union[Shard, ChangedShard]) -> None:
         if shard.id not in self._rows:
             if shard.from_ is None or shard.collection not in self._spaces:
                 return

@@ -64,6 +64,11 @@ class Known:
             if origin in self._origins:
                 self._preferred = origin
 
+    def prefer_next(self) -> None:
+        """Moves on from the preferred control node, which responds but lags."""
+        with self._lock:
+            self._preferred = _rotated(self._origins, self._origins.index(self._preferred) + 1)[0]
+
     def failed(self, origin: Origin) -> None:
         """Records a failed attempt. If `origin` was the known leader, the leader becomes unknown."""
         with self._lock:

@@ -1,4 +1,4 @@
-"""Keeps the cached map fresh: with a watch thread after `follow`, and otherwise with conditional requests once the map is too old.
+"""Keeps the cached map fresh: with a `Follower` thread after `follow`, and otherwise with conditional requests once the map is too old.
 
 These are stale reads. A stale map is better than none, and data nodes fence its users by epoch. `refresh` is linearizable, so a caller
 that was rejected for a stale epoch gets at least the epoch that the data node knows.
@@ -18,11 +18,11 @@ import math
 import threading
 import time
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from typing import Callable, Iterator, Optional
 
 from . import cancellation
-from .caller import Backoff, Call, Caller
+from ._following import Differences, Follower, Outcome
+from .caller import Call, Caller
 from .changes import read_poll
 from .decode import BadShape
 from .errors import ClientClosed, ClusterError, NoCollection, NotControlNode, Refused, Unavailable
@@ -31,9 +31,9 @@ from .held import Freshness, HeldMap
 from .model import Route, ShardMap
 from .model.collections import DEFAULT_COLLECTION
 from .partitions import not_partitioned
-from .watch import SILENCE_S, Watch
+from .watch import SILENCE_S
 
-#: A map that is further behind is reloaded in full, since one long poll returns at most this many revisions.
+#: Without differences, a map that is further behind is reloaded in full, since a watch's long poll returns at most this many revisions.
 _MAX_REVISIONS_BEHIND = 256
 
 #: How long a lagging control node may wait for the changes, in milliseconds. Followers lag by a round trip.
@@ -52,6 +52,7 @@ class Router:
     def __init__(self, caller: Caller, max_age_s: float) -> None:
         self.held = HeldMap()
         self._caller = caller
+        self._differences = Differences(caller, self.held)
         self._max_age_s = max_age_s
         self._reading = threading.Lock()
         self._tag: Optional[tuple[tuple[int, int], str]] = None
@@ -67,7 +68,7 @@ class Router:
         self._may_be_outdated = False
         self._next_early_reload_at = 0.0
         self._follower: Optional[Follower] = None
-        # A forked child has no watch thread. It starts its own on first use.
+        # A forked child has no follower. It starts its own on first use.
         self._lacks_follower = False
         self._starting = threading.Lock()
         register(self)
@@ -225,7 +226,10 @@ class Router:
     def _renew(self, deadline_s: Optional[float]) -> None:
         was_cut_off = self._is_cut_off()
         try:
-            self._read("stale", deadline_s)
+            if deadline_s is not None and self._is_polled():
+                self._overtake_poll(time.monotonic() + deadline_s)
+            else:
+                self._read("stale", deadline_s)
         except ClusterError as error:
             self._note_failure(error)
             if self.held.version() is None or not isinstance(error, (Unavailable, NotControlNode)):
@@ -237,6 +241,17 @@ class Router:
             if was_cut_off and self._is_behind():
                 # A lagging control node without a quorum has responded. Catching up would fail again.
                 self._failed_at_answers = self._caller.revisions.answers
+
+    def _overtake_poll(self, until: float) -> None:
+        """Fetches the changes that a control node may be holding back from the follower's long poll."""
+        with suppress(Refused, Unavailable):
+            if self._differences.read(0, _half_of_rest(until)) in (Outcome.APPLIED, Outcome.BEHIND):
+                return
+        self._read("stale", until - time.monotonic())
+
+    def _is_polled(self) -> bool:
+        follower = self._follower
+        return follower is not None and follower.is_polling
 
     def _note_failure(self, error: ClusterError) -> None:
         self._reload_error = None
@@ -250,7 +265,8 @@ class Router:
         if age_s is None:
             return False
         is_followed = self._follower is not None and self._follower.has_heard
-        if self._may_be_outdated and not is_followed and time.monotonic() >= self._next_early_reload_at:
+        is_watched = is_followed and not self._is_polled()
+        if self._may_be_outdated and not is_watched and time.monotonic() >= self._next_early_reload_at:
             return False
         limit_s = max(self._max_age_s, SILENCE_S) if is_followed else self._max_age_s
         return age_s <= limit_s or time.monotonic() < self._next_reload_at
@@ -285,16 +301,26 @@ class Router:
                     raise
 
     def _read_changes(self, wanted: int, until: float) -> None:
-        """Applies the changes up to `wanted`. Leaves the map unchanged if there are too many, or they are unavailable."""
+        """Applies the changes up to `wanted`. Leaves the map older if they are unavailable."""
+        changes_until = time.monotonic() + _half_of_rest(until)
+        with suppress(Refused, Unavailable, BadShape):
+            # Only a request that doesn't wait is never delayed. The second one gives a lagging control node time.
+            for wait_ms in (0, _LAG_MS):
+                outcome = self._differences.read(wait_ms, changes_until - time.monotonic())
+                if outcome is Outcome.NOT_OFFERED:
+                    self._read_events(wanted, changes_until)
+                if outcome in (Outcome.NOT_OFFERED, Outcome.NEEDS_MAP) or not self._lacks(wanted):
+                    return
+
+    def _read_events(self, wanted: int, until: float) -> None:
+        """Applies one long poll of the watch, unless that can't reach `wanted`. Raises BadShape, and as `Caller.call` does."""
         _, held = self.held.version() or (0, 0)
         if wanted - held > _MAX_REVISIONS_BEHIND:
             return
-        call = Call("GET", "/v1/watch", {"from": held, "wait_ms": _LAG_MS, "consistency": "stale"})
-        # Leave half of the time for a full reload, which a control node at its watch limit still serves.
-        with suppress(Refused, Unavailable, BadShape):
-            response = self._caller.call(replace(call, deadline_s=(until - time.monotonic()) / 2))
-            for event in read_poll(response.data):
-                self.held.take(event, response.url)
+        call = Call("GET", "/v1/watch", {"from": held, "wait_ms": _LAG_MS, "consistency": "stale"}, deadline_s=until - time.monotonic())
+        response = self._caller.call(call)
+        for event in read_poll(response.data):
+            self.held.take(event, response.url)
 
     def refresh(self) -> bool:
         """Reloads the map with a linearizable read, and returns whether it changed. Raises as `Caller.call` does."""
@@ -319,23 +345,28 @@ class Router:
         self._tag = ((whole.generation, whole.revision), response.etag) if response.etag else None
 
     def follow(self) -> None:
-        """Starts the watch thread, unless it is running."""
+        """Starts the follower, unless it is running."""
         notice_fork()
         with self._starting:
             if self._caller.closing.is_set():
                 raise ClientClosed("the client is closed")
             if self._follower is None:
-                self._follower = Follower(self._caller, self.held)
+                self._follower = Follower(self._caller, self.held, self._differences)
                 self._follower.start()
             self._lacks_follower = False
 
     def close(self) -> None:
-        """Ends the watch and the background reload, and waits for their threads."""
+        """Ends the follower and the background reload, and waits for their threads."""
         with self._starting:
             threads = (self._follower, self._reload)
         for thread in threads:
             if thread is not None:
                 thread.stop()
+
+
+def _half_of_rest(until: float) -> float:
+    """Returns the seconds for fetching changes. The other half is for a full reload, which a control node at its watch limit serves."""
+    return (until - time.monotonic()) / 2
 
 
 def no_collection(name: str) -> NoCollection:
@@ -357,46 +388,5 @@ class BackgroundReload(threading.Thread):
 
     def stop(self) -> None:
         self._cancellation.cancel()
-        if threading.current_thread() is not self:
-            self.join()
-
-
-class Follower(threading.Thread):
-    """A thread that applies watch events to the cached map until it is stopped."""
-
-    def __init__(self, caller: Caller, held: HeldMap) -> None:
-        super().__init__(name="ruvector-cluster-map", daemon=True)
-        self._caller = caller
-        self._held = held
-        self._stopping = threading.Event()
-        self._lock = threading.Lock()
-        self._watch: Optional[Watch] = None
-        #: Whether the watch has delivered an event. Until then, the cached map may be stale.
-        self.has_heard = False
-
-    def run(self) -> None:
-        backoff = Backoff(self._caller.chance)
-        while True:
-            with self._lock:
-                if self._stopping.is_set():
-                    return
-                self._watch = watch = Watch(self._caller, None, "stale")
-            try:
-                for event in watch:
-                    self._held.take(event, "the watch")
-                    self.has_heard = True
-                    backoff = Backoff(self._caller.chance)
-            except ClusterError as error:
-                self._held.note_error(str(error))
-            finally:
-                watch.close()
-            self._stopping.wait(backoff.next_s())
-
-    def stop(self) -> None:
-        with self._lock:
-            self._stopping.set()
-            watch = self._watch
-        if watch is not None:
-            watch.close()
         if threading.current_thread() is not self:
             self.join()
