@@ -32,6 +32,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::ids::{Revision, ShardId};
+use crate::wire::map_changes::MapChanges;
 use crate::wire::{CollectionEvent, FullShardMap, WatchEvent};
 
 pub use collections::CollectionView;
@@ -158,6 +159,15 @@ impl MapCache {
         map.revision = map.revision.max(revision);
         self.publish(map);
         true
+    }
+
+    /// Applies `changes`, unless the cached map is as new. They must start at or before its revision.
+    pub(crate) fn apply_changes(&self, changes: &MapChanges) {
+        let _guard = self.update_lock();
+        let Some(cached) = self.get() else { return };
+        if cached.generation == changes.generation && cached.revision < changes.revision {
+            self.publish(cached.with_changes(changes));
+        }
     }
 
     /// Records that nothing has changed up to `revision`.

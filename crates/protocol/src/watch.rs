@@ -1,16 +1,18 @@
 //! Keeps the client's cached shard map ([`MapCache`]) up to date. This module loads the map, then follows changes with the first
 //! of these methods that works:
 //!
-//! 1. An event stream of `GET /v1/watch`. A broken stream resumes from the cached revision.
-//! 2. Long polls of `GET /v1/watch`. The client falls back to long polls if two conditions hold: several streams in a row have
+//! 1. Long polls of `GET /v1/map/changes`, which has only what routing needs. Control nodes before 0.1.17 lack it.
+//! 2. An event stream of `GET /v1/watch`. A broken stream resumes from the cached revision. The client tries the first method
+//!    again whenever a stream that worked has ended, as it does when its control node is upgraded.
+//! 3. Long polls of `GET /v1/watch`. The client falls back to long polls if two conditions hold: several streams in a row have
 //!    failed, and the control nodes still serve other requests. Both conditions hold behind a proxy that buffers streams or cuts
 //!    them off.
-//! 3. Periodic conditional requests for `GET /v1/map`, if long polls don't work either.
+//! 4. Periodic conditional requests for `GET /v1/map`, if long polls don't work either.
 //!
-//! After a fallback, the client retries streams with a delay that doubles each time. Every method continues from the cached map,
-//! so no change is lost or applied twice. If the control nodes no longer retain the changes since the cached revision, the client
-//! reloads the whole map. Such a reload is also how the client notices that the cluster was restored from a backup: a restore
-//! raises the cluster's generation, which appears in the whole map but not in events.
+//! After a fallback to the last two, the client starts over with a delay that doubles each time. Every method continues from the
+//! cached map, so no change is lost or applied twice. If the control nodes no longer retain the changes since the cached revision,
+//! the client reloads the whole map. Such a reload is also how the client notices that the cluster was restored from a backup: a
+//! restore raises the cluster's generation, which appears in the whole map but not in events.
 //!
 //! All reads of the map are stale reads, which any control node serves from its local state. A stale map is better than none, and
 //! using it is safe, because data nodes reject requests with a stale epoch.
@@ -28,9 +30,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::chance;
 use crate::control::{Backoff, ControlClient, ControlError};
-use crate::map::{MapCache, Way};
+use crate::map::{MapCache, MapVersion, Way};
 
-pub(crate) use poll::Reader;
+pub(crate) use poll::{Difference, Reader};
 use poll::{Found, is_compacted};
 pub use sse::{Event, EventReader};
 use stream::StreamError;
@@ -68,6 +70,9 @@ impl Default for FollowOptions {
 /// Maximum delay before streams are retried.
 const MAX_BACK_AFTER_MS: u64 = 600_000;
 
+/// The longest wait for a difference. The map is then confirmed as often as by a stream's bookmarks.
+const DIFFERENCE_WAIT_MS: u64 = 5_000;
+
 /// Keeps `cache` up to date until `shutdown`.
 pub async fn follow_map(control: ControlClient, cache: MapCache, shutdown: CancellationToken) {
     follow_map_by(FollowOptions::default(), control, cache, shutdown).await;
@@ -92,6 +97,9 @@ struct Follower {
     control: ControlClient,
     cache: MapCache,
     reader: Reader,
+    /// The index of the control node to ask for differences. `None` while it doesn't offer them.
+    differences_at: Option<usize>,
+    /// How to follow the map without differences.
     way: Way,
     /// Number of consecutive stream failures.
     failures: u32,
@@ -107,6 +115,7 @@ impl Follower {
         let reader = Reader::new(control.clone(), cache.clone());
         let backoff = first_backoff();
         Self {
+            differences_at: Some(control.preferred()),
             options,
             control,
             cache,
@@ -124,6 +133,8 @@ impl Follower {
             self.control.keep_members().await;
             let step = if self.cache.version().is_none() {
                 self.reader.read_map().await.map(|()| Next::Now)
+            } else if let Some(at) = self.differences_at {
+                self.difference(at).await
             } else {
                 match self.way {
                     Way::Stream => self.stream().await,
@@ -153,6 +164,31 @@ impl Follower {
         self.turn = self.turn.wrapping_add(1);
     }
 
+    /// Waits for one difference.
+    async fn difference(&mut self, at: usize) -> Result<Next, ControlError> {
+        let begun = Instant::now();
+        let before = self.cache.version();
+        // After a failure, a request that doesn't wait confirms the map, even through a proxy that cuts long polls off.
+        let has_failed = self.cache.freshness().last_error.is_some();
+        let wait_ms = if has_failed { 0 } else { self.options.long_poll_ms.min(DIFFERENCE_WAIT_MS) };
+        // Unless this control node responds, the next one is tried.
+        self.differences_at = Some(at.wrapping_add(1));
+        match self.reader.read_difference(wait_ms, at).await? {
+            Difference::Applied(by) => {
+                self.differences_at = Some(by);
+                Ok(self.after_poll(begun, before))
+            }
+            Difference::Behind(by) => {
+                self.differences_at = Some(by.wrapping_add(1));
+                Ok(Next::AfterPause)
+            }
+            Difference::NotOffered => {
+                self.differences_at = None;
+                Ok(Next::Now)
+            }
+        }
+    }
+
     /// Follows one stream to its end.
     async fn stream(&mut self) -> Result<Next, ControlError> {
         let begun = Instant::now();
@@ -164,6 +200,7 @@ impl Follower {
         self.fail(error.to_string());
         if steady {
             self.failures = 0;
+            self.differences_at = Some(self.control.preferred().wrapping_add(self.turn));
             return Ok(Next::AfterPause);
         }
         if compacted {
@@ -203,6 +240,7 @@ impl Follower {
     fn return_to_streams(&mut self) {
         let due = self.retry_streams.is_some_and(|(at, _)| at <= Instant::now());
         if self.way != Way::Stream && due {
+            self.differences_at = Some(self.control.preferred());
             self.way = Way::Stream;
             // A single failure triggers the fallback again.
             self.failures = self.options.stream_failures.saturating_sub(1);
@@ -215,10 +253,14 @@ impl Follower {
             Found::Changes => {}
             Found::Map => self.way = Way::Poll,
         }
-        // Back off if the control node responded immediately without a change, to avoid a busy loop.
+        Ok(self.after_poll(begun, before))
+    }
+
+    /// Backs off if the control node responded immediately without a change, to avoid a busy loop.
+    fn after_poll(&self, begun: Instant, before: Option<MapVersion>) -> Next {
         let is_immediate_and_empty =
             self.cache.version() == before && begun.elapsed() < Duration::from_millis(100);
-        Ok(if is_immediate_and_empty { Next::AfterPause } else { Next::Now })
+        if is_immediate_and_empty { Next::AfterPause } else { Next::Now }
     }
 
     async fn poll(&mut self) -> Result<Next, ControlError> {

@@ -37,6 +37,7 @@ mod explain;
 mod hotspots;
 mod integrity;
 mod lenient;
+pub(crate) mod map_changes;
 mod node;
 pub mod operator;
 mod partition;

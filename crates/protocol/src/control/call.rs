@@ -26,6 +26,8 @@ pub struct Call {
     pub(super) urgent: bool,
     pub(super) is_long: bool,
     pub(super) is_hedged: bool,
+    /// A response says nothing about the control node's quorum, so other calls don't come to prefer that node.
+    pub(super) is_stale_read: bool,
 }
 
 impl Call {
@@ -52,6 +54,7 @@ impl Call {
             urgent: false,
             is_long: false,
             is_hedged: false,
+            is_stale_read: false,
         }
     }
 

@@ -13,6 +13,7 @@ use super::attempt::Attempt;
 use super::{Answered, Call, ClusterName, ControlClient, ControlError};
 use crate::ids::{Epoch, ShardId};
 use crate::ids::{NodeId, Revision};
+use crate::wire::map_changes::MapChanges;
 use crate::wire::{
     ClusterView, CollectionEvent, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration,
     FullShardMap, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails,
@@ -203,6 +204,20 @@ impl ControlClient {
             call = call.if_match(revision);
         }
         Ok(self.send(&call).await?.body)
+    }
+
+    /// Long-polls `GET /v1/map/changes`. `at` is the index of the control node to try first.
+    pub(crate) async fn map_changes(
+        &self,
+        from: Revision,
+        wait_ms: u64,
+        at: usize,
+    ) -> Result<Answered<MapChanges>, ControlError> {
+        let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
+        let deadline_ms = timeout_ms.saturating_add(self.inner.options.deadline_ms);
+        let mut call = Call::get("/v1/map/changes").query("from", from).query("wait_ms", wait_ms);
+        call.is_stale_read = true;
+        self.send(&call.at(at).long().within(timeout_ms, deadline_ms)).await
     }
 
     /// Long-polls `GET /v1/watch`. Returns the changes after `from` as soon as there are any, or when `wait_ms` has passed.

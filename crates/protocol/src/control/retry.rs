@@ -32,7 +32,7 @@ impl ControlClient {
                 let until = deadline.min(Instant::now() + Duration::from_millis(attempt_ms));
                 let (by, attempt) = self.next_attempt(call, by, until, &mut late).await;
                 match attempt {
-                    Attempt::Answer(raw) => return Ok(self.answered(raw, by)),
+                    Attempt::Answer(raw) => return Ok(self.answered(call, raw, by)),
                     Attempt::Refused(problem) => return Err(ControlError::Refused(problem)),
                     Attempt::Retryable { why, retry_after_ms: wait, leader_url } => {
                         last = format!("{}: {why}", self.url_of(by));
@@ -65,7 +65,7 @@ impl ControlClient {
             rounds = rounds.saturating_add(1);
             let wait = Duration::from_millis(backoff.next_ms().saturating_add(retry_after_ms));
             match late.wait(deadline.min(Instant::now() + wait)).await {
-                Some((by, Attempt::Answer(raw))) => return Ok(self.answered(raw, by)),
+                Some((by, Attempt::Answer(raw))) => return Ok(self.answered(call, raw, by)),
                 Some((_, Attempt::Refused(problem))) => return Err(ControlError::Refused(problem)),
                 Some(_) | None => {}
             }
@@ -113,8 +113,10 @@ impl ControlClient {
         Attempt::NoResponse { why: "timed out waiting for a response".to_owned() }
     }
 
-    fn answered(&self, raw: Raw, by: usize) -> (Raw, usize) {
-        self.inner.endpoints.note_response(by);
+    fn answered(&self, call: &Call, raw: Raw, by: usize) -> (Raw, usize) {
+        if !call.is_stale_read {
+            self.inner.endpoints.note_response(by);
+        }
         (raw, by)
     }
 }

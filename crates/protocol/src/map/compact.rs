@@ -14,7 +14,8 @@ use super::table::ShardTable;
 use super::view::{NodeView, ShardView};
 use crate::hashing::{self, PartitionHash};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
-use crate::wire::{CollectionEvent, CollectionState, DEFAULT_COLLECTION, FullShardMap};
+use crate::wire::map_changes::MapChanges;
+use crate::wire::{CollectionChange, CollectionEvent, CollectionState, DEFAULT_COLLECTION, FullShardMap};
 use crate::wire::{MapNode, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
 
 /// The map is rebuilt when the empty slots in its node table outnumber the registered nodes by more than this.
@@ -274,6 +275,42 @@ impl CompactMap {
             }
         }
         self.revision = event.revision;
+        self.free_node_slots();
+    }
+
+    /// Returns the map with `changes`. They must start at or before its revision.
+    pub(crate) fn with_changes(&self, changes: &MapChanges) -> Self {
+        let mut map = self.clone();
+        for (id, node) in &changes.nodes {
+            map.node_table.set(id, Some(node.clone()));
+        }
+        for id in &changes.removed_nodes {
+            map.node_table.set(id, None);
+        }
+        let records = changes.collections.iter().cloned().map(CollectionChange::Collection);
+        let removals =
+            changes.removed_collections.iter().map(|&id| CollectionChange::CollectionRemoved { id });
+        let of_collections: Vec<_> = records.chain(removals).collect();
+        if !of_collections.is_empty() {
+            Arc::make_mut(&mut map.collections).apply(&of_collections, &mut map.node_table);
+        }
+        for shard in &changes.shards {
+            let table = match shard.collection {
+                None => Some(&mut map.default),
+                Some(id) => {
+                    Arc::make_mut(&mut map.collections).by_id.get_mut(&id).map(|entry| &mut entry.shards)
+                }
+            };
+            if let Some(table) = table {
+                table.set_changed(&mut map.node_table, shard);
+            }
+        }
+        map.revision = changes.revision;
+        map.free_node_slots();
+        map
+    }
+
+    fn free_node_slots(&mut self) {
         if self.node_table.empty_count() > self.node_table.known_count() + MAX_EMPTY_SLOTS {
             *self = Self::from_full(self.to_full());
         }

@@ -9,7 +9,7 @@ use super::MapVersion;
 pub enum Way {
     /// An event stream of `GET /v1/watch`.
     Stream,
-    /// Long polls of `GET /v1/watch`.
+    /// Long polls of `GET /v1/map/changes`, or of `GET /v1/watch` at an older control node.
     LongPoll,
     /// Periodic requests for `GET /v1/map`.
     Poll,

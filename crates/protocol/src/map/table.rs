@@ -8,6 +8,7 @@ use super::splits::Splits;
 use super::view::{NodeView, ShardView};
 use crate::hashing::{self, PartitionHash};
 use crate::ids::{CollectionId, Epoch, NodeId, ShardId};
+use crate::wire::map_changes::ChangedShard;
 use crate::wire::{MapShard, Shard, SplitOffShard};
 
 /// A collection's shards. Clones share memory.
@@ -96,6 +97,16 @@ impl ShardTable {
 
     /// Replaces a shard's row. Ignores a shard that the table lacks.
     pub(super) fn set(&mut self, nodes: &mut NodeTable, shard: &Shard) {
+        if let Some(row) = self.row_of(shard.id) {
+            self.set_row(nodes, row, shard.epoch, (shard.primary.as_ref(), &shard.replicas), &shard.in_sync);
+        }
+    }
+
+    /// Replaces a shard's row, or adds that of a split-off shard.
+    pub(super) fn set_changed(&mut self, nodes: &mut NodeTable, shard: &ChangedShard) {
+        if let Some(from) = shard.from {
+            self.add_cut(from, shard.id, shard.spread);
+        }
         if let Some(row) = self.row_of(shard.id) {
             self.set_row(nodes, row, shard.epoch, (shard.primary.as_ref(), &shard.replicas), &shard.in_sync);
         }

@@ -8,20 +8,20 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::control::{Backoff, ControlClient};
+use crate::control::{Backoff, ControlClient, ControlError};
 use crate::ids::Revision;
 use crate::map::{MapCache, Way};
-use crate::watch::Reader;
+use crate::watch::{Difference, Reader};
 
 /// The long-poll timeout, in milliseconds. A data node acts only on committed changes, so the response is immediate unless the
 /// control node is lagging.
 const WAIT_MS: u64 = 1_000;
 
-/// How long to wait for the event stream to deliver a change that a data node already knows, in milliseconds.
-const STREAM_GRACE_MS: u64 = 20;
+/// How long to wait for the task that follows the map to deliver a change that a data node already knows, in milliseconds.
+const FOLLOWER_GRACE_MS: u64 = 20;
 
-/// A stream counts as healthy if it delivered an event within this many milliseconds. Control nodes send one every 5 s.
-const STREAM_WORKS_MS: u64 = 6_000;
+/// That task counts as healthy if the map was confirmed within this many milliseconds. It is every 5 s.
+const FOLLOWER_WORKS_MS: u64 = 6_000;
 
 /// The callers that wait for a newer map.
 #[derive(Debug, Default)]
@@ -75,7 +75,8 @@ pub(super) async fn refresh_on_demand(
     demand: Arc<Demand>,
     shutdown: CancellationToken,
 ) {
-    let mut refresher = Refresher { reader: Reader::new(control, cache.clone()), cache, demand, turn: 0 };
+    let reader = Reader::new(control.clone(), cache.clone());
+    let mut refresher = Refresher { reader, control, cache, demand, turn: 0 };
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = refresher.run() => {}
@@ -84,6 +85,7 @@ pub(super) async fn refresh_on_demand(
 
 struct Refresher {
     reader: Reader,
+    control: ControlClient,
     cache: MapCache,
     demand: Arc<Demand>,
     turn: usize,
@@ -97,11 +99,11 @@ impl Refresher {
                 backoff = first_backoff();
                 self.demand.added.notified().await;
             }
-            self.wait_for_stream().await;
+            self.wait_for_follower().await;
             if !self.is_newer_map_wanted() {
                 continue;
             }
-            if let Err(error) = self.reader.catch_up(WAIT_MS, self.turn).await {
+            if let Err(error) = self.fetch().await {
                 tracing::debug!(%error, "failed to fetch a newer shard map");
                 self.cache.note_error(error.to_string());
                 self.turn = self.turn.wrapping_add(1);
@@ -112,6 +114,22 @@ impl Refresher {
         }
     }
 
+    async fn fetch(&mut self) -> Result<(), ControlError> {
+        // In a burst of changes, a control node holds long polls back for a moment, but not a request that doesn't wait.
+        for wait_ms in [0, WAIT_MS] {
+            match self
+                .reader
+                .read_difference(wait_ms, self.control.preferred().wrapping_add(self.turn))
+                .await?
+            {
+                Difference::NotOffered => return self.reader.catch_up(WAIT_MS, self.turn).await.map(drop),
+                Difference::Applied(_) | Difference::Behind(_) if self.is_newer_map_wanted() => {}
+                Difference::Applied(_) | Difference::Behind(_) => break,
+            }
+        }
+        Ok(())
+    }
+
     fn held(&self) -> Option<Revision> {
         self.cache.version().map(|version| version.revision)
     }
@@ -120,15 +138,15 @@ impl Refresher {
         self.demand.exceeds(self.held())
     }
 
-    /// If the event stream is healthy, waits briefly for it to deliver the newer map.
-    async fn wait_for_stream(&self) {
+    /// If the map is being followed, waits briefly for the newer map to arrive that way.
+    async fn wait_for_follower(&self) {
         let freshness = self.cache.freshness();
-        let lately = freshness.current_ms_ago.is_some_and(|ago| ago <= STREAM_WORKS_MS);
-        if freshness.way == Some(Way::Stream) && lately {
+        let lately = freshness.current_ms_ago.is_some_and(|ago| ago <= FOLLOWER_WORKS_MS);
+        if freshness.way != Some(Way::Poll) && lately {
             let held = self.held();
             let mut versions = self.cache.subscribe();
             let newer = versions.wait_for(|version| version.map(|version| version.revision) > held);
-            drop(tokio::time::timeout(Duration::from_millis(STREAM_GRACE_MS), newer).await);
+            drop(tokio::time::timeout(Duration::from_millis(FOLLOWER_GRACE_MS), newer).await);
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Updates the client's cached shard map by polling the control nodes. The client polls only when event streams don't work.
+//! Updates the client's cached shard map by polling the control nodes: for the difference to their map, for the events
+//! of a watch, or for the whole map.
 
-use crate::control::{Changed, ControlClient, ControlError};
+use crate::control::{Answered, Changed, ControlClient, ControlError};
 use crate::map::{MapCache, MapVersion, Way};
 use crate::wire::WatchEvent;
 
@@ -11,6 +12,17 @@ pub(crate) enum Found {
     Changes,
     /// Only the whole map, which has been loaded.
     Map,
+}
+
+/// The result of a request for the difference to a control node's map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Difference {
+    /// The cached map is now as new as that of the control node at this index.
+    Applied(usize),
+    /// The control node at this index has an older map.
+    Behind(usize),
+    /// The control node is older than 0.1.17, or a proxy doesn't pass the request.
+    NotOffered,
 }
 
 /// Reads the map or its changes into a cache.
@@ -45,7 +57,43 @@ impl Reader {
         Ok(())
     }
 
-    /// Fetches the changes since the cached revision, waiting up to `wait_ms` for one. Loads the whole map if the control node
+    /// Fetches the difference to a control node's map, waiting up to `wait_ms` for one. Loads the whole map if the cached one is
+    /// too old for that. `at` is the index of the control node to try first.
+    pub(crate) async fn read_difference(
+        &mut self,
+        wait_ms: u64,
+        at: usize,
+    ) -> Result<Difference, ControlError> {
+        let Some(held) = self.cache.version() else { return self.reload(at).await };
+        let Answered { body: changes, by } = match self.control.map_changes(held.revision, wait_ms, at).await
+        {
+            Ok(answered) => answered,
+            Err(error) if is_compacted(&error) => return self.reload(at).await,
+            // A proxy may allow only the paths that older clients use.
+            Err(error) if is_not_offered(&error) || error.status() == Some(403) => {
+                return Ok(Difference::NotOffered);
+            }
+            Err(error) => return Err(error),
+        };
+        if changes.generation > held.generation {
+            return self.reload(by).await;
+        }
+        if (MapVersion { generation: changes.generation, revision: changes.revision }) < held {
+            return Ok(Difference::Behind(by));
+        }
+        self.cache.apply_changes(&changes);
+        self.cache.note_current(Way::LongPoll);
+        Ok(Difference::Applied(by))
+    }
+
+    async fn reload(&mut self, at: usize) -> Result<Difference, ControlError> {
+        let before = self.cache.version();
+        self.read_map().await?;
+        // A restored cluster's map stays older than the held one until a data node has raised its generation.
+        Ok(if self.cache.version() == before { Difference::Behind(at) } else { Difference::Applied(at) })
+    }
+
+    /// Fetches the events of a watch since the cached revision, waiting up to `wait_ms` for one. Loads the whole map if the control node
     /// can't return changes. `turn` selects the control node to try first.
     pub(crate) async fn catch_up(&mut self, wait_ms: u64, turn: usize) -> Result<Found, ControlError> {
         let Some(held) = self.cache.version() else {

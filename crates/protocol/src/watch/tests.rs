@@ -338,3 +338,73 @@ async fn malformed_event_reloads_the_map() {
     until("a stream from the reloaded revision", || streams.opened().len() == 2).await;
     assert!(streams.opened()[1].ends_with("from=11"));
 }
+
+/// Returns a difference that sets the only shard's epoch to `revision`.
+pub(crate) fn difference(generation: u64, revision: u64) -> Response {
+    let shard = format!(r#"{{"id":0,"epoch":{revision},"primary":"d1","replicas":[],"in_sync":["d1"]}}"#);
+    Response::Json(200, format!(r#"{{"generation":{generation},"revision":{revision},"shards":[{shard}]}}"#))
+}
+
+fn is_from(request: &Request, revision: u64) -> bool {
+    request.target.contains(&format!("from={revision}&"))
+}
+
+#[tokio::test]
+async fn differences_are_followed_without_a_watch() {
+    let node = Scripted::start(move |request| match request.path() {
+        "/v1/map" => Response::Json(200, map_at(1, 10)),
+        "/v1/map/changes" if is_from(request, 10) => difference(1, 14),
+        "/v1/map/changes" if is_from(request, 14) => difference(1, 15),
+        // A control node that is behind.
+        "/v1/map/changes" => difference(1, 12),
+        _ => problem(404, "not_found"),
+    })
+    .await;
+    let followed = follow(&node, quick());
+    until("several older responses", || node.requests_for("/v1/map/changes").len() > 4).await;
+    let epoch = followed.cache.get().unwrap().shard(crate::ids::ShardId(0)).unwrap().epoch;
+    assert_eq!((followed.revision(), epoch.0), (Some(Revision(15)), 15));
+    assert_eq!(followed.freshness().way, Some(Way::LongPoll));
+    assert_eq!((node.requests_for("/v1/map").len(), node.requests_for("/v1/watch").len()), (1, 0));
+}
+
+#[tokio::test]
+async fn compacted_difference_or_a_new_generation_reloads_the_map() {
+    for is_compacted in [true, false] {
+        let loads = AtomicU32::new(0);
+        let node = Scripted::start(move |request| match request.path() {
+            "/v1/map" if loads.fetch_add(1, Ordering::Relaxed) == 0 => Response::Json(200, map_at(1, 10)),
+            "/v1/map" => Response::Json(200, map_at(2, 30)),
+            "/v1/map/changes" if !is_from(request, 10) => Response::Silence,
+            "/v1/map/changes" if is_compacted => problem(410, "compacted"),
+            "/v1/map/changes" => difference(2, 20),
+            _ => problem(404, "not_found"),
+        })
+        .await;
+        let followed = follow(&node, quick());
+        followed.until_at(30).await;
+        assert_eq!(followed.cache.get().unwrap().generation, 2);
+    }
+}
+
+#[tokio::test]
+async fn upgraded_control_node_is_asked_for_differences() {
+    let streams = Streams::default();
+    let is_upgraded = Arc::new(AtomicBool::new(false));
+    let (feed, offers) = (streams.clone(), is_upgraded.clone());
+    let node = Scripted::start(move |request| match request.path() {
+        "/v1/map" => Response::Json(200, map_at(1, 10)),
+        "/v1/map/changes" if offers.load(Ordering::Relaxed) => difference(1, 12),
+        "/v1/watch" if request.wants_stream() => feed.open(request),
+        _ => problem(404, "not_found"),
+    })
+    .await;
+    let followed = follow(&node, quick());
+    until("a stream", || streams.opened().len() == 1).await;
+    streams.send(&event("change", 11, &change(11)));
+    followed.until_at(11).await;
+    is_upgraded.store(true, Ordering::Relaxed);
+    streams.end_all();
+    followed.until_at(12).await;
+    assert_eq!(streams.opened().len(), 1);
+}

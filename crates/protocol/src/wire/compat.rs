@@ -79,6 +79,7 @@ impl From<Heartbeat> for FullHeartbeat {
             collections: None,
             index_backlogs: None,
             index_sizes: Vec::new(),
+            partial_index_sizes: false,
             index_version: None,
             disk: None,
             slow_peers: None,

@@ -69,6 +69,10 @@ pub struct FullHeartbeat {
     /// The bytes of each index that is transferred with its copy, sorted by shard id. They count against `max_bytes_per_s`.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub index_sizes: Vec<(ShardId, u64)>,
+    /// Whether `index_sizes` lists only the changes since the last heartbeat that got a response, with 0 for an index that is gone.
+    /// Allowed in a partial heartbeat, if that response had `takes_partial_index_sizes`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub partial_index_sizes: bool,
     /// The version of the code that builds the node's indexes, at most 64 bytes. Empty if a sidecar's program declares none.
     /// Health shows a notice while nodes differ in it.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
@@ -107,6 +111,7 @@ impl FullHeartbeat {
             integrity: None,
             index_backlogs: None,
             index_sizes: Vec::new(),
+            partial_index_sizes: false,
             index_version: None,
             disk: None,
             slow_peers: None,
@@ -176,6 +181,9 @@ pub struct FullHeartbeatResponse {
     /// `min_in_sync` without it. They keep sending it writes and requests for confirmation, to see when it has recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside: Option<NodeId>,
+    /// Whether the next heartbeat may set `partial_index_sizes`. Absent unless the leader holds index sizes of this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_partial_index_sizes: bool,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -194,6 +202,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             shared_faults: Vec::new(),
             slow_nodes: Vec::new(),
             set_aside: None,
+            takes_partial_index_sizes: false,
         }
     }
 }
