@@ -24,6 +24,7 @@
 //! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
 //! right before responding.
 
+mod acknowledged;
 pub(crate) mod collections;
 mod config;
 pub(crate) mod disk_health;

@@ -55,6 +55,11 @@ pub fn with_collections(agent: Agent, host: Arc<dyn CollectionHost>) -> Agent {
     agent.with_collections(Some(host))
 }
 
+/// Makes the agent of `lease` send a heartbeat before its interval is over.
+pub fn renew_soon(lease: &crate::agent::LeaseWatch) {
+    lease.renew_soon();
+}
+
 /// Ends the tasks of `shards`, and returns their stores, which may still have actions to execute. Does nothing, and returns `None`,
 /// while one of them is assigned or being split.
 pub async fn remove_copies<N: NodeStore>(

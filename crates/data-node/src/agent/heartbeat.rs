@@ -1,44 +1,25 @@
 //! Sends a data node's heartbeats to the control nodes. The heartbeats renew the node's lease, and report the state of the node's
 //! copies.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::{Revision, ShardId};
+use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, HeldShard, WithoutQuorum,
+    FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, WithoutQuorum,
 };
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 
+use super::acknowledged::Acknowledged;
 use super::{AgentError, Session, SessionEnd, is_unknown};
-
-/// How often a heartbeat lists all copies, in milliseconds.
-const FULL_EVERY_MS: u64 = 60_000;
 
 /// A heartbeat for new primaries is delayed this long, so that it covers all primaries that start within that time.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// The revision that a grant waits for, and the index of the control node that named it.
 type Wanted = (Revision, usize);
-
-/// The state of this node's copies that the control nodes have acknowledged. Heartbeats list only what differs from it.
-#[derive(Default)]
-struct Acknowledged {
-    /// `None` for a copy whose last listing got no response: the control nodes may have the old or the new state.
-    copies: BTreeMap<ShardId, Option<HeldShard>>,
-    /// When all copies were last listed.
-    full_at: Option<Instant>,
-    /// The control nodes asked for a full list.
-    want_all: bool,
-    /// The cuts of the copies. Only a full heartbeat lists them.
-    cuts: Vec<(ShardId, Cuts)>,
-    /// An installed revision, and the number of responses which said that it is outdated.
-    outdated: (Revision, u64),
-}
 
 impl Session<'_> {
     /// Sends a heartbeat at each interval, until the session ends. Also sends one immediately when this node has become a shard's
@@ -82,7 +63,8 @@ impl Session<'_> {
             if let Some(ended) = self.catch_up(assigned, by).await? {
                 return Ok(ended);
             }
-            if self.installer.revision() >= assigned {
+            // While assignments keep changing, each such heartbeat would only cause the next fetch.
+            if self.installer.revision() >= assigned && !self.agent.lease.runs() {
                 caught_up.notify_one();
             }
         }
@@ -159,24 +141,12 @@ impl Session<'_> {
     /// Sends one heartbeat. If the response shows that the node was behind, returns what to fetch.
     async fn heartbeat(&self, acknowledged: &mut Acknowledged) -> Result<Option<Wanted>, SessionEnd> {
         let mut request = self.describe_node();
-        let (installed, now) = (request.installed_revision, request.shards.take().unwrap_or_default());
-        let cuts = request.splits.as_ref().map(|splits| splits.cuts.clone()).unwrap_or_default();
-        acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed) || cuts != acknowledged.cuts;
-        acknowledged.cuts = cuts;
-        let full = acknowledged.needs_full(&now);
-        let shards: Vec<HeldShard> = now
-            .iter()
-            .filter(|held| full || acknowledged.copies.get(&held.id) != Some(&Some(**held)))
-            .copied()
-            .collect();
-        // Until a response arrives, the listed state counts as unknown. So it is listed again, even if it reverts to the last
-        // acknowledged state.
-        shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
-        (request.shards, request.partial) = (Some(shards), !full);
-        request.splits.iter_mut().filter(|_| !full).for_each(|splits| splits.cuts.clear());
+        acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed);
+        let listed = acknowledged.reduce_to_changes(&mut request);
+        let installed = request.installed_revision;
         // A restored cluster grants no lease until it has recovered the collections from these records.
         if let Some((report, host)) = request.collections.as_mut().zip(self.agent.collections.as_ref())
-            && full
+            && !request.partial
             && self.agent.lease.until_ms() == 0
         {
             report.records = host.records();
@@ -187,6 +157,9 @@ impl Session<'_> {
         let (attempt_ms, call_ms) = self.timeouts_ms();
         // Even a single control node gets two intervals to respond, which is half of a default lease.
         let call_ms = call_ms.max(self.heartbeat_interval_ms.saturating_mul(2));
+        // A leader that is slow for everybody would only get each heartbeat again through its followers.
+        let usual_ms = std::mem::take(&mut acknowledged.took_ms).saturating_mul(2);
+        let attempt_ms = usual_ms.clamp(attempt_ms, attempt_ms.saturating_mul(3));
         let node = &self.agent.config.node;
         let answered = match self.agent.control.send_heartbeat(node, &request, attempt_ms, call_ms).await {
             Ok(answered) => answered,
@@ -201,14 +174,15 @@ impl Session<'_> {
         if let Some(times) = self.agent.failed_heartbeats.passed() {
             tracing::info!(%node, times, "heartbeats succeed again");
         }
+        acknowledged.took_ms = self.agent.clock.boot_ms().saturating_sub(sent_ms);
         let is_poll_lost = answered.body.pending_revision.is_some() && acknowledged.note_outdated(installed);
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
-        let HeartbeatResponse { generation, assigned_revision, want_all, .. } = answered.body.lease;
+        let HeartbeatResponse { generation, assigned_revision, .. } = answered.body.lease;
         if !self.agent.generation_is_current(generation).await {
             return Ok(None);
         }
+        acknowledged.set(listed, &request, &answered.body);
         self.follow(&request, answered.body, sent_ms);
-        acknowledged.set(now, full, want_all);
         Ok((installed < assigned_revision).then_some((assigned_revision, answered.by)))
     }
 
@@ -270,33 +244,5 @@ impl Session<'_> {
     pub(super) fn timeouts_ms(&self) -> (u64, u64) {
         let attempt_ms = (self.heartbeat_interval_ms / 2).max(5);
         (attempt_ms, attempt_ms.saturating_mul(2 * self.agent.control.coordinators() as u64))
-    }
-}
-
-impl Acknowledged {
-    /// Whether the next heartbeat must list all copies. `now` is sorted by shard.
-    fn needs_full(&self, now: &[HeldShard]) -> bool {
-        self.want_all
-            || self.full_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(FULL_EVERY_MS))
-            || self.copies.keys().any(|shard| now.binary_search_by_key(shard, |held| held.id).is_err())
-    }
-
-    /// Returns whether to restart the poll for assignments. The wait doubles each time, so that a slow download still ends.
-    fn note_outdated(&mut self, installed: Revision) -> bool {
-        let times = if self.outdated.0 == installed { self.outdated.1 + 1 } else { 1 };
-        self.outdated = (installed, times);
-        times > 1 && times.is_power_of_two()
-    }
-
-    fn mark_unknown(&mut self, shard: ShardId) {
-        self.copies.insert(shard, None);
-    }
-
-    fn set(&mut self, sent: Vec<HeldShard>, full: bool, want_all: bool) {
-        if full {
-            self.full_at = Some(Instant::now());
-        }
-        self.copies = sent.into_iter().map(|held| (held.id, Some(held))).collect();
-        self.want_all = want_all;
     }
 }

@@ -280,14 +280,17 @@ impl Applied {
             all.remove(shard);
             splits.remove(shard);
         }
+        let mut changed = BTreeSet::new();
         for assignment in answer.assignments {
+            if self.assignments.get(&assignment.shard) != Some(&assignment) {
+                changed.insert(assignment.shard);
+            }
             // A listed shard without an entry in `splits` has neither cuts nor a split.
             splits.remove(&assignment.shard);
             all.insert(assignment.shard, assignment);
         }
         splits.extend(response.splits.into_iter().map(|entry| (entry.shard, entry)));
-        let changed = all.iter().filter(|(shard, now)| self.assignments.get(shard) != Some(now));
-        let changed = changed.map(|(shard, _)| *shard).collect();
+        let changed = changed.into_iter().collect();
         let removed = self.assignments.keys().filter(|shard| !all.contains_key(shard)).copied().collect();
         (
             AssignmentUpdate { revision: answer.revision, all: Arc::new(all), changed, removed },
