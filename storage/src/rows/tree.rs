@@ -285,6 +285,7 @@ impl Tree {
         batch.insert(META_KEY, meta.encode());
         self.tree.apply_batch(batch).map_err(|e| failed_sled(dir, e))?;
         self.meta = meta;
+        free_garbage(last.len());
         Ok(())
     }
 
@@ -318,6 +319,13 @@ impl Tree {
         // Until sled writes its buffer, a kill would leave the snapshot as the only copy of this state.
         self.flush(dir)
     }
+}
+
+/// Frees what sled has discarded while it wrote so many rows, which is about 4 KiB for each. sled leaves that to crossbeam's
+/// collector, which only later operations would run. So an idle node would never get the memory of its last large batch back.
+fn free_garbage(rows: usize) {
+    // Each call frees up to 512 objects.
+    (0..rows / 16).for_each(|_| crossbeam_epoch::pin().flush());
 }
 
 fn decode_first(first: &[u8]) -> Option<(u16, &[u8])> {
