@@ -49,6 +49,8 @@ pub use compat::{ApiError, Code, news};
 pub(crate) use error::HttpError;
 pub use error::no_place;
 pub use limits::{Limits, Place};
+pub(crate) use local::pace::Pace;
+pub(crate) use peers::codec::is_heartbeat;
 pub use peers::codec::{answer_forwarded, is_urgent};
 pub use route::{AnsweredBy, Query, Route};
 pub use routes::ROUTES;

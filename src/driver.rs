@@ -14,18 +14,24 @@
 //!    command was decided.
 //! 4. While the leader has no quorum, no data node can renew its lease. A node's silence during that time is no evidence of a
 //!    failure, so the leader never declares a node down because of it.
+//! 5. Neither does it because of silence while it is itself late. That time only pauses the nodes' timers, so recurring overload
+//!    hides no dead node (`lateness.rs`).
 
 mod background;
 mod blocking;
+mod lateness;
 mod observed;
 mod rounds;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, Report, ReportResult, Trouble};
+use ruvector_cluster_protocol::wire::{
+    FullHeartbeat, FullHeartbeatResponse, Report, ReportResult, SuspectedNode, Symptom, Trouble,
+};
 use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeError, ReadError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -35,11 +41,17 @@ use crate::engine::coordinator::heartbeat::{
     Heartbeat, HeartbeatOutcome, HeartbeatRefusal, bounded_trouble, handle_heartbeat,
 };
 use crate::engine::coordinator::routine::{LocalFacts, Observed};
-use crate::engine::leader_view::{HeardOf, LeaderView, Now};
+use crate::engine::leader_view::{HeardOf, LeaderView, Now, Timeliness};
 use crate::engine::metadata::{LogEntry, Metadata, Op, Outcome};
+use lateness::Lateness;
 use rounds::Driver;
 
 pub use blocking::aside;
+
+/// From this many data nodes on, their heartbeats are gathered for up to [`MAX_GATHER_MS`]. A round to the quorum for each
+/// heartbeat would cost more than the heartbeat itself.
+const GATHER_FROM_NODES: usize = 200;
+const MAX_GATHER_MS: u64 = 25;
 
 /// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
@@ -78,6 +90,9 @@ pub(crate) trait Host: Send + Sync + 'static {
     async fn is_reachable(&self) -> bool {
         true
     }
+
+    /// Waits for as long as a request that arrives now waits for a thread.
+    async fn queue_like_a_request(&self) {}
 }
 
 /// Why a heartbeat failed. No lease was extended.
@@ -132,14 +147,16 @@ struct Shared {
     heard_of: Mutex<HeardOf>,
     /// Lock order: `leading` first.
     observed: Mutex<Observed>,
+    lateness: Lateness,
 }
 
 struct Leading {
     leadership: Leadership,
     /// The boot clock time at which the leadership began.
     since_ms: u64,
-    /// The boot clock time at which a quorum last confirmed it.
+    /// The boot clock time at which a quorum last confirmed it, plus the time for which the leader has been late since.
     confirmed_ms: u64,
+    timeliness: Timeliness,
     leader_view: LeaderView,
 }
 
@@ -150,7 +167,11 @@ impl Leading {
         now_ms.saturating_sub(self.confirmed_ms) < self.leader_view.liveness.leader_lease_ms() / 2
     }
 
-    fn observe_confirmation(&mut self, now_ms: u64) {
+    fn observe_confirmation(&mut self, lateness: &Lateness, now_ms: u64) {
+        // A late leader confirms nothing either. That must not restart the timers.
+        if !self.has_recent_quorum(now_ms) {
+            lateness.excuse_nodes(self, now_ms);
+        }
         if !self.has_recent_quorum(now_ms) {
             self.leader_view.liveness.restart_lease_timers(now_ms);
         }
@@ -186,10 +207,17 @@ impl Coordinator {
         shutdown: CancellationToken,
         planner: Planner,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (leading, wake_up, heard_of) = (Mutex::new(None), Notify::new(), Mutex::default());
-        let (observed, reported) = (Mutex::default(), Notify::new());
-        let shared =
-            Arc::new(Shared { host, published, clock, leading, wake_up, reported, heard_of, observed });
+        let shared = Arc::new(Shared {
+            host,
+            published,
+            clock,
+            leading: Mutex::new(None),
+            wake_up: Notify::new(),
+            reported: Notify::new(),
+            heard_of: Mutex::default(),
+            observed: Mutex::default(),
+            lateness: Lateness::new(),
+        });
         let driver = Driver { shared: shared.clone(), planner, failed_proposals: Default::default() };
         let task = async move {
             shutdown.run_until_cancelled(driver.run()).await;
@@ -206,11 +234,29 @@ impl Coordinator {
         node: &NodeId,
         request: FullHeartbeat,
     ) -> Result<FullHeartbeatResponse, HeartbeatError> {
+        self.shared.lateness.note_arrival(&self.shared.state(), node, &request, self.shared.clock.boot_ms());
         if request.trouble.stopped {
             // Releasing a lease needs no quorum. So the failover starts now, even if this request fails or is dropped.
             self.observe_trouble(node, request.incarnation, request.trouble.clone());
         }
+        // A failover may wait for these.
+        let is_refused = |peer: &SuspectedNode| peer.symptom == Symptom::Refused;
+        if !request.trouble.stopped && !request.trouble.suspected.iter().any(is_refused) {
+            self.wait_for_other_heartbeats().await;
+        }
         self.confirm_and_handle(|state, received| Heartbeat::new(state, node, request, received)).await
+    }
+
+    /// In a large cluster, makes the heartbeats of a short period share a round to the quorum.
+    async fn wait_for_other_heartbeats(&self) {
+        let period_ms = {
+            let state = self.shared.published.borrow();
+            let interval_ms = state.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
+            if state.num_nodes() < GATHER_FROM_NODES { 0 } else { MAX_GATHER_MS.min(interval_ms / 40) }
+        };
+        if let Some(passed_ms) = self.shared.clock.boot_ms().checked_rem(period_ms) {
+            tokio::time::sleep(Duration::from_millis(period_ms - passed_ms)).await;
+        }
     }
 
     /// The I/O around [`handle_heartbeat`]: the quorum's confirmation, the locks, the clock and the wake-ups.
@@ -235,7 +281,7 @@ impl Coordinator {
             return Err(shared.not_leader());
         };
         let (state, now_ms) = (shared.state(), shared.clock.boot_ms());
-        leading.observe_confirmation(now_ms);
+        leading.observe_confirmation(&shared.lateness, now_ms);
         let HeartbeatOutcome { mut response, has_new_trouble, wakes_driver, .. } =
             handle_heartbeat(&state, &mut leading.leader_view, &mut shared.observed(), heartbeat, now_ms)?;
         drop(guard);
@@ -362,7 +408,11 @@ impl Coordinator {
         let mut leading = self.shared.leading();
         let metadata = self.shared.state();
         let is_down = metadata.node(node)?.is_down();
-        let leading = leading.as_mut().filter(|leading| is_down || leading.has_recent_quorum(boot_ms))?;
+        let leading = leading.as_mut()?;
+        self.shared.lateness.excuse_nodes(leading, boot_ms);
+        if !is_down && !leading.has_recent_quorum(boot_ms) {
+            return None;
+        }
         let run = leading.leader_view.liveness.hold_if_over(node, is_down, boot_ms)?;
         Some((leading.leadership, run))
     }

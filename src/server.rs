@@ -45,6 +45,7 @@ use crate::state_machine::{self, LogClock, Machine};
 pub use error::ServerError;
 use forwarding::Forwarding;
 use host::ControlNode;
+pub(crate) use host::Queue;
 pub use parts::Parts;
 pub(crate) use parts::transport;
 
@@ -99,6 +100,18 @@ pub async fn start_with(
     client_addr: SocketAddr,
     parts: Parts,
 ) -> Result<Running, ServerError> {
+    start_queued(config, extras, security, client_addr, parts, None).await
+}
+
+/// Like `start_with`. Each request first waits in `simulated`, as it would for the threads of an overloaded node.
+pub(crate) async fn start_queued(
+    config: &Config,
+    extras: Extras,
+    security: Option<Arc<Security>>,
+    client_addr: SocketAddr,
+    parts: Parts,
+    simulated: Option<Queue>,
+) -> Result<Running, ServerError> {
     let setup = setup(config, &extras, security.as_deref())?;
     let (state_machine, state, changes) = Machine::new(parts.observer.clone());
     let log_clock = Arc::new(LogClock::new(parts.clock.clone(), state.clone()));
@@ -119,8 +132,13 @@ pub async fn start_with(
     }
     replace_dead_voters(&node, extras.replace_voter_after_ms, REPLACES_VOTERS);
     let ending = CancellationToken::new();
-    let host =
-        Arc::new(ControlNode { node: node.clone(), clock: log_clock.clone(), security: security.clone() });
+    let queue = simulated.clone().or_else(|| parts.clients.clone().map(host::queue_of));
+    let host = Arc::new(ControlNode {
+        node: node.clone(),
+        clock: log_clock.clone(),
+        security: security.clone(),
+        queue,
+    });
     let (coordinator, coordinating) = Coordinator::hosted(host, state.clone(), clock.clone(), ending.clone());
     let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
     let bootstrapping =
@@ -163,6 +181,7 @@ pub async fn start_with(
         parts.request_prefix,
     );
     let router = api::router_allowing(app.with(setup, security.clone()), extras.allowed_origins);
+    let router = simulated.into_iter().fold(router, host::behind);
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);
     Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })

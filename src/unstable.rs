@@ -1,10 +1,15 @@
 //! Internals for the project's own tests, benchmarks and verification tools. They are outside the
 //! compatibility promise, and any version may change or remove them.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 use ruvector_cluster_raft::{Node, ProposeError};
 use serde_json::{Value, json};
 
+use crate::config::{Config, Extras};
 pub use crate::engine::coordinator::decide::{Decision, Lane, decide};
 pub use crate::engine::coordinator::heartbeat::{
     Heartbeat, HeartbeatOutcome, HeartbeatRefusal, handle_heartbeat,
@@ -16,6 +21,22 @@ pub use crate::engine::metadata::for_tools::*;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::engine::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
 use crate::engine::text::quoted;
+use crate::security::Security;
+use crate::server::{self, Parts, Running, ServerError};
+
+/// Starts a control node that can be overloaded: each request first waits for `queue`.
+///
+/// # Errors
+/// The same as for [`server::start_with`].
+pub async fn start_queued(
+    config: &Config,
+    security: Option<Arc<Security>>,
+    client_addr: SocketAddr,
+    parts: Parts,
+    queue: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+) -> Result<Running, ServerError> {
+    server::start_queued(config, Extras::default(), security, client_addr, parts, Some(Arc::new(queue))).await
+}
 
 /// Proposes an entry on the leader, and waits for its outcome.
 ///

@@ -15,6 +15,7 @@ mod leader_reads;
 mod log_reader;
 mod logged_events;
 mod lookups;
+mod map_changes;
 mod operating;
 mod packed_map;
 mod pages;

@@ -19,11 +19,14 @@ use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::limits::Limits;
 use crate::api::local::arrivals::Arrivals;
+use crate::api::local::assignment_polls::AssignmentPolls;
 use crate::api::local::control_nodes::ControlNodes;
 use crate::api::local::foreign_nodes::ForeignNodes;
 use crate::api::local::history::EarlierHistory;
 use crate::api::local::map_cache::MapCache;
+use crate::api::local::map_feed::MapFeed;
 use crate::api::local::nodes_ahead::NodesAhead;
+use crate::api::local::pace::Pace;
 use crate::api::local::read_queue::Queue;
 use crate::api::local::settlements::Settlements;
 use crate::api::local::stalls::Stalls;
@@ -42,6 +45,11 @@ use crate::state_machine::ChangeLog;
 
 /// How long a request waits for the new leader of a restored cluster to load its security directory.
 const SECURED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The watchers' burst: 50 MB, or a change for each of 20,000 watchers.
+const WATCH_ALLOWANCE: Duration = Duration::from_millis(250);
+/// The longest delay of a watch's next events. Clients give a silent stream up after 15 s.
+const MAX_WATCH_DELAY: Duration = Duration::from_secs(5);
 
 /// The options that the control node was started with.
 pub(crate) struct Setup {
@@ -79,6 +87,10 @@ pub struct App {
     /// The cached value of the `X-Cluster-Id` header.
     pub(crate) cluster_id: OnceLock<HeaderValue>,
     pub(crate) maps: MapCache,
+    pub(crate) map_feed: MapFeed,
+    pub(crate) assignment_polls: AssignmentPolls,
+    /// The limit that all watchers share.
+    pub(crate) watch_pace: Pace,
     /// Reads that are queued for the next request to the leader.
     pub(crate) leader_reads: Queue,
     /// Data nodes of other clusters that have contacted this node.
@@ -117,6 +129,9 @@ impl App {
         Arc::new(Self {
             removed: node.removed(),
             cluster_id: OnceLock::new(),
+            map_feed: MapFeed::new(state.clone(), changes.clone()),
+            assignment_polls: AssignmentPolls::new(state.clone()),
+            watch_pace: Pace::new(WATCH_ALLOWANCE, MAX_WATCH_DELAY),
             node,
             state,
             news: wakeups,
@@ -290,6 +305,23 @@ impl App {
         aside(work).await.map_err(failed)
     }
 
+    /// Runs an assessment of health on a background thread. Its cost grows with the shards that have a problem. Assessments wait
+    /// for their turn, so they are never refused, and leave the other cores to leases.
+    ///
+    /// # Errors
+    /// 500 if the work panicked, or this node stops.
+    pub(crate) async fn assess<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, HttpError> {
+        let turn = self.limits.assessing.clone().lock_owned().await;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        aside(work).await.map_err(|e| HttpError::new(ErrorCode::Internal, format!("assessing failed: {e}")))
+    }
+
     /// Returns the outcome that `state` has recorded for this idempotency key. Call it before any check or computation outside
     /// the state machine, so that these can't reject a retry or change its response.
     ///
@@ -363,6 +395,8 @@ impl App {
             if wait.is_zero() || done(&current) {
                 return current;
             }
+            // A waiting request must not pin a state.
+            drop(current);
             let over = tokio::select! {
                 changed = wakeups.changed() => changed.is_err(),
                 () = tokio::time::sleep_until(deadline) => true,

@@ -4,7 +4,7 @@ mod adaptive;
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use self::adaptive::AdaptiveLimit;
 use crate::api::error::{ErrorCode, HttpError};
@@ -84,11 +84,23 @@ pub struct Limits {
     unknown_callers: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     node_bodies: Arc<Semaphore>,
+    /// Held during an assessment of health.
+    pub(crate) assessing: Arc<Mutex<()>>,
+    /// The bytes of reports that may be in flight. Further ones wait.
+    reports: Semaphore,
+    /// Heartbeats wait for one of these permits before they are forwarded.
+    pub(crate) forwarded_heartbeats: Semaphore,
 }
 
 /// Sized for the heartbeats, reports and registrations of thousands of data nodes. They have a separate limit, so client load
 /// can't block lease renewal.
 const MAX_NODE_WRITES: usize = 4_096;
+/// A data node sends a slow heartbeat to the followers too. This bounds what they add to a slow leader's queue. It allows over 1,000
+/// heartbeats per second even at a round trip of 200 ms.
+const MAX_FORWARDED_HEARTBEATS: usize = 256;
+/// About 2,000 reports, which are applied within 50 ms. More would only delay everything else in the log, until their senders give
+/// up and repeat them.
+const REPORTS_BYTES: usize = 256 << 10;
 /// Reads that are forwarded to the leader.
 const MAX_SOFT_READS: usize = 1_024;
 /// Open watches and long polls. They may also use at most `STREAMS_PERCENT` of all connections, to leave some for other requests.
@@ -127,6 +139,9 @@ impl Limits {
             unknown_callers: semaphore(MAX_UNKNOWN_CALLERS),
             bodies: semaphore(BODIES_BYTES),
             node_bodies: semaphore(NODE_BODIES_BYTES),
+            assessing: Arc::default(),
+            reports: Semaphore::new(REPORTS_BYTES),
+            forwarded_heartbeats: Semaphore::new(MAX_FORWARDED_HEARTBEATS),
         }
     }
 
@@ -152,6 +167,11 @@ impl Limits {
     /// 429 when all are taken.
     pub(crate) fn node_write_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.node_writes, "heartbeats, reports and registrations")
+    }
+
+    /// Waits until a request with this many bytes of reports may be proposed or forwarded.
+    pub(crate) async fn turn_for_reports(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        self.reports.acquire_many(u32::try_from(bytes.min(REPORTS_BYTES / 4)).ok()?).await.ok()
     }
 
     /// Acquires a permit for a read that may be forwarded.

@@ -4,11 +4,14 @@
 //! type, so these modules must not know `App`.
 
 pub(crate) mod arrivals;
+pub(crate) mod assignment_polls;
 pub(crate) mod control_nodes;
 pub(crate) mod foreign_nodes;
 pub(crate) mod history;
 pub(crate) mod map_cache;
+pub(crate) mod map_feed;
 pub(crate) mod nodes_ahead;
+pub(crate) mod pace;
 pub(crate) mod read_queue;
 pub(crate) mod settlements;
 pub(crate) mod stalls;

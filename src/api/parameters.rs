@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::extract::Query;
 use http::Uri;
 use percent_encoding::percent_decode_str;
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 
 use crate::api::error::HttpError;
 
@@ -114,6 +114,18 @@ impl Params {
     pub(crate) fn wait(&self) -> Result<Duration, HttpError> {
         let ms = self.integer("wait_ms")?.unwrap_or(0).min(MAX_WAIT_MS);
         Ok(Duration::from_millis(ms))
+    }
+
+    /// Parses `from`, the revision of the caller's map.
+    ///
+    /// # Errors
+    /// 400 if it is missing, or not an integer.
+    pub(crate) fn cached_revision(&self) -> Result<Revision, HttpError> {
+        self.integer("from")?.map(Revision).ok_or_else(|| {
+            HttpError::malformed(
+                "query parameter `from` is missing: pass the revision of your cached map, as returned by GET /v1/map",
+            )
+        })
     }
 
     /// Parses `consistency`.

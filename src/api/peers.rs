@@ -26,7 +26,9 @@ use ruvector_cluster_raft::{CallError, Greeting, LeadershipState};
 use ruvector_cluster_security::Proof;
 
 use self::leader_wait::{Leader, LeaderWait};
-use self::messages::{MemberList, ROW_VIEWS_PATH, RowViewsRequest, RowViewsResponse, SelfReport};
+use self::messages::{
+    HEARTBEAT_ROUTE, MemberList, ROW_VIEWS_PATH, RowViewsRequest, RowViewsResponse, SelfReport,
+};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
@@ -75,6 +77,12 @@ impl<'a> Peers<'a> {
         kind: Place,
         request: &Incoming<'_>,
     ) -> Result<Option<Response<Bytes>>, HttpError> {
+        // A repeated request that waits here is dropped when its sender gives it up, and then costs the leader nothing.
+        let _permit = match request.pattern {
+            HEARTBEAT_ROUTE => self.app.limits.forwarded_heartbeats.acquire().await.ok(),
+            _ if kind == Place::NodeWrite => self.app.limits.turn_for_reports(request.body.len()).await,
+            _ => None,
+        };
         self.call_leader(leader, kind, codec::encode_forwarded(request)?).await
     }
 

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 
 use axum::Json;
 use axum::routing::MethodFilter;
+use ruvector_cluster_protocol::unstable::MapChanges;
 use ruvector_cluster_protocol::wire::operator::{
     ClusterStatus, DebugReport, EventDetails, HealthReport, NodeDetails,
 };
@@ -76,6 +77,8 @@ pub const ROUTES: &[Route] = routes! {
     // The map and its shards.
     /// Returns the whole shard map, for clients to cache
     GET    "/v1/map",                       Routing,  Any,                  READ,    () => Or<FullShardMap, With<304, Empty>>, map::get;
+    /// Returns the difference between the map at revision `from` and the current one; can wait for one
+    GET    "/v1/map/changes",               Routing,  Any,                  Only(&["from", "wait_ms"]), () => MapChanges, map::changes;
     /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
     /// Returns the shard and nodes for a key, or the shards of a partition

@@ -53,7 +53,8 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
         Scope::Patient => &[Lane::Background],
         Scope::Whole => &[Lane::Urgent, Lane::Background],
     };
-    let current::Decision { ops, balancing, load_watch } = current::decide(metadata, leader_view, now, lanes);
+    let current::Decision { ops, balancing, load_watch, .. } =
+        current::decide(metadata, leader_view, now, lanes);
     Decision { commands: ops.iter().filter_map(as_command).collect(), levelling: balancing, load_watch }
 }
 

@@ -29,9 +29,10 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
 use super::background::{BACKGROUND_AFTER, BACKGROUND_EVERY, Background, Planning, ViewUpdate};
+use super::lateness::keep_probing;
 use super::{Leading, Planner, Shared, aside};
-use crate::engine::coordinator::decide::{Lane, decide};
-use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::coordinator::decide::{Lane, decide, decide_backlog};
+use crate::engine::leader_view::{LeaderView, Now, Timeliness};
 use crate::engine::metadata::integrity::IntegrityChange;
 use crate::engine::metadata::{Answer, Command, LogEntry, Metadata, Op, Outcome, RecoveryCommand, Rejection};
 
@@ -92,9 +93,11 @@ impl Driver {
                     () = self.lead(mine) => {}
                     () = self.run_routine(mine) => {}
                     () = self.keep_confirming(mine) => {}
+                    () = keep_probing(&self.shared) => {}
                     _ = leadership.wait_for(|state| state.mine != Some(mine)) => {}
                 }
                 *self.shared.leading() = None;
+                self.shared.lateness.reset();
                 self.shared.observed().forget_reports();
                 info!(term = mine.term, "this control node is no longer the leader");
             }
@@ -119,7 +122,7 @@ impl Driver {
                 && let Some(leading) = self.shared.leading().as_mut()
             {
                 let now_ms = self.shared.clock.boot_ms();
-                leading.observe_confirmation(now_ms);
+                leading.observe_confirmation(&self.shared.lateness, now_ms);
                 leading.leader_view.liveness.observe_quorum(now_ms);
                 if leading.leader_view.liveness.suspicions().has_open_reports() {
                     self.shared.wake_up.notify_one();
@@ -144,7 +147,8 @@ impl Driver {
             let round_began = Instant::now();
             let Some(Urgent { ops, is_partial, next_expiry, seen }) = self.decide_urgent() else { return };
             let took = round_began.elapsed();
-            background.observe(&published.borrow());
+            background.observe(&self.shared.state());
+            background.is_overloaded = self.shared.lateness.is_overloaded();
             // Limit deciding to about a tenth of the time, however many nodes there are.
             let rest = (took * 10).min(ROUND_AT_LEAST_EVERY);
             if !self.propose_round(leadership, ops, &mut background, round_began + rest).await {
@@ -197,7 +201,8 @@ impl Driver {
         }
         let mut leading = self.shared.leading();
         leader_view.heard_of = self.shared.heard_of().clone();
-        *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
+        let timeliness = Timeliness::new(since_ms);
+        *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, timeliness, leader_view });
     }
 
     /// Calls `step` with the published state and the leader's state, under one lock. The leader view is first reconciled with the
@@ -207,6 +212,7 @@ impl Driver {
         let mut leading = self.shared.leading();
         let metadata = self.shared.state();
         let leading = leading.as_mut()?;
+        self.shared.lateness.excuse_nodes(leading, now.boot_ms);
         leading.leader_view.observe_state(&metadata, now.boot_ms);
         Some(step(metadata, leading, now))
     }
@@ -237,14 +243,24 @@ impl Driver {
         });
         let Some(snapshot) = snapshot else { return false };
         let base = snapshot.metadata.revision();
-        (background.is_dirty, background.snapshot_revision) = (false, base);
+        let backlog = background.take_backlog(Instant::now());
+        let is_plan = backlog.is_none();
+        if is_plan {
+            background.is_dirty = false;
+            background.snapshot_revision = base;
+        }
         let planner = self.planner.clone();
         let work = move || {
             let began = Instant::now();
-            let decision = planner(&snapshot.metadata, &snapshot.leader_view, snapshot.now);
+            let Snapshot { metadata, leader_view, now } = &snapshot;
+            let decision = match backlog {
+                Some(backlog) => decide_backlog(metadata, leader_view, *now, backlog),
+                None => planner(metadata, leader_view, *now),
+            };
             (decision, began.elapsed())
         };
-        background.planning = Some(Planning { began: Instant::now(), base, decision: Box::pin(aside(work)) });
+        let decision = Box::pin(aside(work));
+        background.planning = Some(Planning { began: Instant::now(), base, is_plan, decision });
         true
     }
 

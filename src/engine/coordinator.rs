@@ -20,6 +20,7 @@ mod explain;
 pub(crate) mod heartbeat;
 pub(crate) mod maintenance;
 pub(crate) mod minority;
+pub(crate) mod moves;
 mod peer_disks;
 pub(crate) mod release;
 mod restored_cuts;

@@ -31,6 +31,7 @@ mod memory;
 mod min_in_sync;
 pub(crate) mod must_stop;
 pub(crate) mod newest_copy;
+pub(crate) mod overload;
 pub(crate) mod redaction;
 mod remedy;
 pub(crate) mod restore;

@@ -8,6 +8,7 @@ mod compat;
 mod indexes;
 mod loads;
 mod memory;
+mod outliers;
 mod partitions;
 mod progress;
 mod split_limits;
@@ -28,7 +29,8 @@ pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
 pub use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
-pub(crate) use crate::engine::liveness::{Cause, Condition, Conditions, Effect, Purpose, Scope};
+pub(crate) use crate::engine::liveness::{Beat, Cause, Condition, Conditions, Effect, Purpose, Scope};
+pub(crate) use crate::engine::liveness::{PROBE_EVERY_MS, Timeliness, paused};
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{Soft, SoftNode};
 
@@ -180,7 +182,7 @@ impl LeaderView {
         // The copies that the node brought along have no assignment.
         let agrees = surplus
             .is_some_and(|surplus| surplus == 0 || surplus == reported.held.keys().filter(is_kept).count());
-        !agrees || reported.held.values().any(is_unready)
+        !agrees || reported.active_copies().any(is_unready)
     }
 
     /// Returns whether this heartbeat could complete a migration: the node has installed newer assignments, or begun to serve as
@@ -229,12 +231,11 @@ impl LeaderView {
         }
         last.installed_revision = beat.installed_revision;
         last.disk_free_bytes = beat.disk_free_bytes.or(last.disk_free_bytes);
-        if !beat.partial {
-            last.held.clear();
-            last.complete = true;
-        }
-        let known = beat.copies().iter().filter(|held| held.id.0 < num_shards);
-        last.held.extend(known.map(|held| (held.id, *held)));
+        last.complete |= !beat.partial;
+        last.record_copies(
+            beat.copies().iter().copied().filter(|held| held.id.0 < num_shards),
+            !beat.partial,
+        );
         !last.complete
     }
 

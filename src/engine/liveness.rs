@@ -31,10 +31,12 @@
 
 mod conditions;
 mod lease;
+mod overload;
 mod reach;
 mod slowness;
 mod stalls;
 mod suspicion;
+mod timeliness;
 mod trouble;
 mod waits;
 
@@ -59,6 +61,7 @@ use waits::Waits;
 pub(crate) use conditions::{Cause, Condition, Conditions, Effect, Purpose, Scope};
 pub(crate) use reach::Complaint;
 pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicions};
+pub(crate) use timeliness::{PROBE_EVERY_MS, Timeliness, paused};
 pub(crate) use trouble::Failing;
 
 /// The silence after which a node is suspect, in half heartbeat intervals. 2.5 intervals allow for two lost heartbeats.
@@ -338,14 +341,15 @@ impl Liveness {
         }
     }
 
-    /// Marks as expiring each node that was silent for the leader's lease length, or behind for a lease.
+    /// Marks as expiring each node that was silent for the leader's lease length, or behind for a lease. Neither counts the time
+    /// in which the leader was late (`overload.rs`).
     pub fn stop_granting(&mut self, now_ms: u64) {
         let (lease_ms, leader_lease_ms) = (self.lease_ms, self.leader_lease_ms());
         let (least_beats, least_ms) = UNHEARD_AFTER;
         let unheard_ms = self.heartbeat_interval_ms.saturating_mul(least_beats).max(least_ms);
         for (node, lease) in &mut self.nodes {
             let wait_ms = self.waits.of(node, lease.incarnation, leader_lease_ms);
-            let is_silent = has_passed(lease.counted_ms, wait_ms, now_ms);
+            let is_silent = has_passed(lease.silent_since_ms(), wait_ms, now_ms);
             let is_behind = lease.behind.is_some_and(|(_, since_ms)| has_passed(since_ms, lease_ms, now_ms));
             lease.expiring |= is_silent || is_behind;
             lease.is_unheard |= !lease.expiring && has_passed(lease.counted_ms, unheard_ms, now_ms);
@@ -389,7 +393,7 @@ impl Liveness {
         let wait_ms = self.wait_ms(node, self.nodes.get(node)?);
         let hold_ms = self.leader_lease_ms().saturating_mul(HOLD_LEASES);
         let lease = self.nodes.get_mut(node)?;
-        if !is_down && !lease.has_stopped && !has_passed(lease.counted_ms, wait_ms, now_ms) {
+        if !is_down && !lease.has_stopped && !has_passed(lease.silent_since_ms(), wait_ms, now_ms) {
             return None;
         }
         lease.expiring = true;
@@ -427,7 +431,8 @@ impl Liveness {
             let wait_ms = self.wait_ms(node, lease);
             let counts = lease.grants.iter().map(|(_, at_ms)| at_ms.saturating_add(wait_ms));
             let behind = lease.behind.map(|(_, since_ms)| since_ms.saturating_add(self.lease_ms));
-            let all = counts.chain([lease.counted_ms.saturating_add(wait_ms)]).chain(behind);
+            let timers = [lease.counted_ms, lease.silent_since_ms()].map(|ms| ms.saturating_add(wait_ms));
+            let all = counts.chain(timers).chain(behind);
             all.filter(|at_ms| *at_ms > now_ms).min()
         };
         self.nodes.iter().filter_map(ends).min()

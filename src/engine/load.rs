@@ -24,10 +24,10 @@
 
 mod compat;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
-use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::ids::{Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::SearchTime;
 use serde::{Deserialize, Serialize};
 
@@ -89,9 +89,9 @@ impl Rate {
     fn take_in(&mut self, rate: u64, for_ms: u64, heard_ms: u64) {
         // Until a full window has passed, this is a plain mean of the samples.
         let averaged = |average: u32, window_ms: u64| {
-            let before_ms = u128::from(window_ms.min(heard_ms));
-            let sum = u128::from(average) * before_ms + u128::from(rate) * u128::from(for_ms);
-            let mean = sum.checked_div(before_ms + u128::from(for_ms));
+            let before_ms = window_ms.min(heard_ms);
+            let sum = (u64::from(average) * before_ms).saturating_add(rate.saturating_mul(for_ms));
+            let mean = sum.checked_div(before_ms.saturating_add(for_ms));
             mean.map_or(average, |mean| u32::try_from(mean).unwrap_or(u32::MAX))
         };
         *self = Self { short: averaged(self.short, SHORT_MS), long: averaged(self.long, LONG_MS) };
@@ -117,6 +117,18 @@ pub struct ShardLoad {
 }
 
 impl ShardLoad {
+    fn take_in(&mut self, [reads, writes, reads_us]: [u64; 3], for_ms: u64) {
+        let heard_ms = u64::from(self.heard_ms);
+        self.reads.take_in(reads, for_ms, heard_ms);
+        self.writes.take_in(writes, for_ms, heard_ms);
+        self.reads_us.take_in(reads_us, for_ms, heard_ms);
+        self.heard_ms = u32::try_from(heard_ms.saturating_add(for_ms).min(LONG_MS)).unwrap_or(u32::MAX);
+    }
+
+    fn is_zero(&self) -> bool {
+        self.reads.is_zero() && self.writes.is_zero() && self.reads_us.is_zero()
+    }
+
     /// Returns the microseconds of work per second that only the primary does, and those that every copy does.
     pub(crate) fn time_us(&self) -> (u64, u64) {
         (self.reads_us.steady(), cost_us(self.writes.steady(), WRITE_US))
@@ -132,6 +144,20 @@ pub struct NodeLoad {
     last_boot_ms: Option<u64>,
     /// How long the node has been observed, at most [`LONG_MS`].
     heard_ms: u64,
+    /// It follows from the node's copies, so it is not hashed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) outliers: Option<Outliers>,
+}
+
+/// A summary of a node's copies (`leader_view/outliers.rs`).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outliers {
+    /// At least the copies that have load, or are not ready.
+    pub(crate) active: BTreeSet<ShardId>,
+    /// No copy is larger.
+    pub(crate) largest_bytes: u64,
+    /// The revision of the node's assignments at which it led every shard that it has averages of.
+    pub(crate) all_led_at: Option<Revision>,
 }
 
 /// Ignores the times while no shard has an entry. The protocol model's shards have no load, and it must not distinguish states by
@@ -202,14 +228,27 @@ impl NodeLoad {
         let idle =
             ShardLoad { heard_ms: u32::try_from(heard_ms).unwrap_or(u32::MAX), ..ShardLoad::default() };
         let load = self.shards.entry(rates.shard).or_insert(idle);
-        let heard = u64::from(load.heard_ms);
-        load.reads.take_in(rates.reads.0, for_ms, heard);
-        load.writes.take_in(rates.writes.0, for_ms, heard);
-        load.reads_us.take_in(rates.reads_us(searches), for_ms, heard);
-        load.heard_ms = u32::try_from(heard.saturating_add(for_ms).min(LONG_MS)).unwrap_or(u32::MAX);
-        if load.reads.is_zero() && load.writes.is_zero() && load.reads_us.is_zero() {
+        load.take_in([rates.reads.0, rates.writes.0, rates.reads_us(searches)], for_ms);
+        if load.is_zero() {
             self.shards.remove(&rates.shard);
         }
+    }
+
+    /// Records a whole heartbeat. The shards without a sample were idle, except the `former` ones, which are sorted.
+    pub(crate) fn take_in_all(
+        &mut self,
+        samples: &BTreeMap<ShardId, (ShardRates, Option<&SearchTime>)>,
+        former: &[ShardId],
+        span: (u64, u64),
+    ) {
+        self.shards.retain(|shard, load| {
+            if samples.contains_key(shard) || former.binary_search(shard).is_ok() {
+                return true;
+            }
+            load.take_in([0; 3], span.0);
+            !load.is_zero()
+        });
+        samples.values().for_each(|(rates, searches)| self.take_in_timed(rates, *searches, span));
     }
 
     /// Takes over a shard's averages from its previous primary. Keeps the higher values, since this node has few samples so far.

@@ -13,6 +13,7 @@
 //! nodes.
 
 mod collections;
+mod index_sizes;
 mod indexes;
 mod splits;
 mod storage;
@@ -26,6 +27,7 @@ use ruvector_cluster_protocol::wire::{CollectionDisk, DiskReport, FullHeartbeat,
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::engine::metadata::Metadata;
+use index_sizes::IndexSizes;
 use indexes::Backlogs;
 use splits::ReportedSplits;
 
@@ -65,8 +67,8 @@ pub(crate) struct NodeReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) indexes: Option<Backlogs>,
     /// The size of each index that is transferred with its copy.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_shard::<_, u64, _>")]
-    pub(crate) index_bytes: BTreeMap<ShardId, u64>,
+    #[serde(skip_serializing_if = "IndexSizes::is_empty", deserialize_with = "by_shard::<_, u64, _>")]
+    pub(crate) index_bytes: IndexSizes,
     /// Whether any heartbeat had the field `shards`. `None` before the first one.
     pub(crate) lists_copies: Option<bool>,
     /// When the first heartbeat arrived, on the boot clock. Present only while the node's store is new.
@@ -103,8 +105,8 @@ pub(crate) struct Details {
 }
 
 impl NodeReport {
-    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `disk`, `integrity` and the contents
-    /// of `splits` out of the heartbeat, instead of copying them.
+    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `disk`, `integrity`, `index_sizes`
+    /// and the contents of `splits` out of the heartbeat, instead of copying them.
     pub(crate) fn take_from(beat: &mut FullHeartbeat, state: &Metadata, received_ms: u64) -> Self {
         let storage = StorageReport {
             integrity: beat.integrity.take(),
@@ -132,12 +134,7 @@ impl NodeReport {
                 .index_backlogs
                 .as_ref()
                 .map(|listed| Backlogs::new(listed, state.shard_id_bound(), received_ms)),
-            index_bytes: beat
-                .index_sizes
-                .iter()
-                .copied()
-                .filter(|(shard, _)| shard.0 < state.shard_id_bound())
-                .collect(),
+            index_bytes: IndexSizes::new(std::mem::take(&mut beat.index_sizes), state.shard_id_bound()),
             lists_copies: Some(beat.lists_copies()),
             new_store_since_ms: None,
             splits: beat
@@ -174,7 +171,7 @@ impl NodeReport {
             limits: _,
             follows_lease: _,
             indexes,
-            index_bytes: _,
+            index_bytes,
             lists_copies,
             new_store_since_ms,
             splits,
@@ -185,6 +182,9 @@ impl NodeReport {
         let Details { storage, collections, index_version } = details;
         if index_version.is_none() {
             index_version.clone_from(&previous.details.index_version);
+        }
+        if beat.partial_index_sizes {
+            *index_bytes = previous.index_bytes.with(index_bytes);
         }
         *disk_total_bytes = disk_total_bytes.or(previous.disk_total_bytes);
         *new_store_since_ms = new_store_since_ms.map(|ms| previous.new_store_since_ms.unwrap_or(ms));

@@ -1,6 +1,7 @@
 //! Receives the API requests that other control nodes forward to this one, and passes them to the HTTP router.
 
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
@@ -11,18 +12,32 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::FINISH_WAIT;
-use crate::api::{self, HttpError};
+use crate::api::{self, HttpError, Pace};
+
+/// The time that is set aside for a heartbeat on the consensus runtime. It takes about 100 us, so 500 per second get a twentieth of
+/// a thread. Further ones wait on the clients' runtime, like those that arrive directly.
+const COST_PER_HEARTBEAT: Duration = Duration::from_millis(2);
+/// A burst of 100 heartbeats delays consensus by about 10 ms.
+const HEARTBEAT_ALLOWANCE: Duration = Duration::from_millis(200);
 
 /// Dispatches forwarded requests to the API while it is running.
 pub(super) struct Forwarding {
     clients: Option<Handle>,
     router: Mutex<Option<Router>>,
     in_flight: watch::Sender<usize>,
+    heartbeats: Pace,
 }
 
 impl Forwarding {
     pub(super) fn new(clients: Option<Handle>) -> Self {
-        Self { clients, router: Mutex::default(), in_flight: watch::Sender::default() }
+        let heartbeats = Pace::new(HEARTBEAT_ALLOWANCE, Duration::ZERO);
+        Self { clients, router: Mutex::default(), in_flight: watch::Sender::default(), heartbeats }
+    }
+
+    /// Returns whether the message runs on the consensus runtime, where a saturated client runtime can't delay it.
+    fn is_served_here(&self, message: &Bytes) -> bool {
+        api::is_urgent(message)
+            && (!api::is_heartbeat(message) || self.heartbeats.try_charge(COST_PER_HEARTBEAT))
     }
 
     pub(super) fn set(&self, router: Option<Router>) {
@@ -64,8 +79,7 @@ impl AppHandler for Forwarding {
         let router = router.unwrap_or_else(|| {
             Router::new().fallback(async || HttpError::not_leading_any_more().into_response())
         });
-        // Urgent messages stay on this runtime, since a saturated client runtime would delay them.
-        let runtime = self.clients.as_ref().filter(|_| !api::is_urgent(&body));
+        let runtime = if self.is_served_here(&body) { None } else { self.clients.as_ref() };
         let responding = api::answer_forwarded(router, body);
         match runtime {
             // An empty response tells the sender that the outcome is unknown.

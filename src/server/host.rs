@@ -3,8 +3,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::map_request;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use ruvector_cluster_raft::{Leadership, LeadershipState, Node, ProposeError, ReadError};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::driver::Host;
@@ -18,6 +23,22 @@ pub(super) struct ControlNode {
     pub(super) node: Node,
     pub(super) clock: Arc<LogClock>,
     pub(super) security: Option<Arc<Security>>,
+    /// `None` if requests share the node's own runtime.
+    pub(super) queue: Option<Queue>,
+}
+
+/// Waits for as long as a request that arrives now waits for a thread.
+pub(crate) type Queue = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// Returns the queue of the runtime that serves clients.
+pub(super) fn queue_of(clients: Handle) -> Queue {
+    // A task from another runtime joins the global queue, which a busy runtime serves last.
+    Arc::new(move || clients.spawn(async {}).map(drop).boxed())
+}
+
+/// Makes each request of `router` wait in `queue` first.
+pub(super) fn behind(router: Router, queue: Queue) -> Router {
+    router.layer(map_request(move |request: Request| queue().map(|()| request)))
 }
 
 #[async_trait]
@@ -62,6 +83,12 @@ impl Host for ControlNode {
 
     async fn is_reachable(&self) -> bool {
         ruvector_cluster_raft::unstable::is_reachable(&self.node).await
+    }
+
+    async fn queue_like_a_request(&self) {
+        if let Some(queue) = &self.queue {
+            queue().await;
+        }
     }
 }
 

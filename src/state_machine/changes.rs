@@ -20,7 +20,7 @@ use bytes::Bytes;
 use ruvector_cluster_protocol::ids::Revision;
 use smallvec::SmallVec;
 
-use crate::engine::metadata::view::Noted;
+use crate::engine::metadata::view::{ChangedRows, Noted};
 use crate::engine::metadata::{Metadata, Modified, NodeRow};
 
 /// Lower bound for the capacity, in changes.
@@ -44,6 +44,8 @@ pub struct Logged {
     revision: Revision,
     /// Most entries have one change, which then needs no allocation of its own.
     changes: SmallVec<[Noted; 1]>,
+    /// Whether any of them shows in the shard map.
+    changes_map: bool,
     bytes: usize,
     frame: OnceLock<Frame>,
 }
@@ -177,6 +179,28 @@ impl ChangeLog {
         Ok(events.take(limit).cloned().collect())
     }
 
+    /// Returns the rows of the shard map that changed after `since` and up to `until`, or `None` if that takes reading more than
+    /// `limit` changes.
+    ///
+    /// # Errors
+    /// [`Compacted`] if some of the changes were evicted.
+    pub(crate) fn changed_rows(
+        &self,
+        since: Revision,
+        until: Revision,
+        limit: usize,
+    ) -> Result<Option<ChangedRows>, Compacted> {
+        let events = self.after(since, until, limit.saturating_add(1))?;
+        if events.iter().map(|event| event.changes.len()).sum::<usize>() > limit {
+            return Ok(None);
+        }
+        let mut rows = ChangedRows::default();
+        for event in events.iter().filter(|event| event.changes_map) {
+            event.changes.iter().for_each(|change| change.add_to(&mut rows));
+        }
+        Ok(Some(rows))
+    }
+
     /// Records an entry's changes. `state` is the state after that entry.
     pub(super) fn note(&self, state: &Metadata, changed: &[Modified]) {
         // No type of change carries the replication factor, or the shard statuses that follow from it. So watchers read the map again.
@@ -199,7 +223,9 @@ impl ChangeLog {
         let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);
         retained.changes = retained.changes.saturating_add(changes.len());
         retained.bytes = retained.bytes.saturating_add(bytes);
-        let logged = Logged { revision: state.revision(), changes, bytes, frame: OnceLock::new() };
+        let changes_map = state.map_revision() == state.revision();
+        let logged =
+            Logged { revision: state.revision(), changes, changes_map, bytes, frame: OnceLock::new() };
         retained.events.push_back(Arc::new(logged));
         let max_bytes = capacity.saturating_mul(BYTES_EACH);
         while retained.events.len() > 1 && (retained.changes > capacity || retained.bytes > max_bytes) {

@@ -24,6 +24,7 @@ const CONTROL_NODE: &str = "
     GET    /metrics                       reader writer operator admin control
     GET    /version                       reader writer operator admin control
     GET    /v1/map                        reader writer operator admin own other control
+    GET    /v1/map/changes                reader writer operator admin own other control
     GET    /v1/watch                      reader writer operator admin own other control
     GET    /v1/route                      reader writer operator admin own other control
     POST   /v1/route                      reader writer operator admin own other control
@@ -176,7 +177,7 @@ fn tables_cover_every_route() {
 /// A write has a body that no route accepts, so it reaches its handler on the leader but has no effect.
 async fn try_all(table: &str, api: &Api, caller: &str) {
     for (method, path, allowed) in rows(table) {
-        let query = if path == "/v1/watch" { "?from=0&wait_ms=1" } else { "" };
+        let query = if matches!(path, "/v1/watch" | "/v1/map/changes") { "?from=0&wait_ms=1" } else { "" };
         let path = path.replace("{collection}", "default");
         let paths = PEER_CALLS.map(|call| path.replace("{id}", "7").replace("{*path}", call) + query);
         let methods = [method].into_iter().chain((method == "GET").then_some("HEAD"));

@@ -172,6 +172,10 @@ mutants! {
     RestoreKeepsDeadlines = "restore-keeps-deadlines",
     /// A restored cluster ignores the data nodes' records of collections.
     RestoreForgetsCollections = "restore-forgets-collections",
+    /// The time for which the leader is late counts as the data nodes' silence.
+    LatenessCountsAsSilence = "lateness-counts-as-silence",
+    /// The leader restarts the data nodes' timers after it was late.
+    LatenessRestartsTimers = "lateness-restarts-timers",
     /// A new leader counts a data node as healthy before it has heard from it.
     UnheardNodeIsHealthy = "unheard-node-is-healthy",
     /// A new leader counts a control node as healthy before it has heard from it.

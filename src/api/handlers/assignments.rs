@@ -15,9 +15,13 @@ use tokio::sync::watch;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::limits::Permit;
+use crate::api::local::assignment_polls::has_update;
 use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::response;
 use crate::engine::metadata::{Metadata, view};
+
+/// A response with up to this many assignments takes about as long as a heartbeat.
+const QUICK_ASSIGNMENTS: usize = 16;
 
 /// `GET /v1/nodes/{id}/assignments`.
 pub(crate) async fn assignments(
@@ -37,19 +41,23 @@ pub(crate) async fn assignments(
     if seen.is_some_and(|state_id| state.lost_revision(state_id).is_some()) {
         return Err(HttpError::rolled_back());
     }
-    let body = subscription.build(&state, since)?;
+    let has_update = has_update(&state, &subscription.node, since);
+    if wants_stream(&headers) || !has_update {
+        // An unknown node and a compacted revision fail at once.
+        subscription.build(&state, since)?;
+    }
+    // A waiting request must not pin a state.
+    drop(state);
     if wants_stream(&headers) {
         return Ok(stream(app, subscription, since, permit));
     }
-    if subscription.has_update(&state, since) {
-        return response::ok(body.assigned.revision, &body);
+    if !wait.is_zero() && since > Revision(0) {
+        let mut waiting = Waiting { app: app.clone(), node: Some(subscription.node.clone()) };
+        let update = app.assignment_polls.wait(&subscription.node, since, &app.shutdown);
+        app.shutdown.run_until_cancelled(tokio::time::timeout(wait, update)).await;
+        waiting.node = None;
     }
-    drop(body);
-    let mut waiting = Waiting { app: app.clone(), node: Some(subscription.node.clone()) };
-    let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
-    waiting.node = None;
-    let body = subscription.build(&state, since)?;
-    response::ok(body.assigned.revision, &body)
+    subscription.build_in_turn(&app, since, |body| response::ok(body.assigned.revision, &body)).await
 }
 
 /// A data node that waits for assignments. The server drops a request whose connection breaks, and that is a sign that the node
@@ -79,13 +87,22 @@ struct Subscription {
 }
 
 impl Subscription {
-    /// Returns whether a client at revision `since` gets a response immediately. A state older than `since` has no update.
-    fn has_update(&self, state: &Metadata, since: Revision) -> bool {
-        match state.node(&self.node) {
-            _ if since == Revision(0) => true,
-            Some(row) => row.assignments_revision > since,
-            None => state.revision() >= since,
+    /// Builds and encodes the latest assignments. If a thousand nodes ask at once, heartbeats pass between their responses, and a
+    /// request that is given up meanwhile costs nothing.
+    async fn build_in_turn<T>(
+        &self,
+        app: &App,
+        since: Revision,
+        encode: impl FnOnce(FullAssignments) -> Result<T, HttpError>,
+    ) -> Result<T, HttpError> {
+        let _turn = app.coordinator.turn_for_assignments().await;
+        let body = self.build(&app.published(), since)?;
+        let is_large = body.assigned.assignments.len() > QUICK_ASSIGNMENTS;
+        let encoded = encode(body);
+        if is_large {
+            tokio::task::yield_now().await;
         }
+        encoded
     }
 
     fn build(&self, state: &Metadata, since: Revision) -> Result<FullAssignments, HttpError> {
@@ -137,8 +154,9 @@ impl Updates {
             self.wakeups.mark_unchanged();
             let state = self.app.published();
             let behind = state.revision() < self.sent;
-            if !behind && (self.first || self.subscription.has_update(&state, self.sent)) {
-                let body = self.subscription.build(&state, self.sent).ok()?;
+            if !behind && (self.first || has_update(&state, &self.subscription.node, self.sent)) {
+                drop(state);
+                let body = self.subscription.build_in_turn(&self.app, self.sent, Ok).await.ok()?;
                 self.first = false;
                 self.sent = body.assigned.revision;
                 return Some(body);

@@ -1,4 +1,4 @@
-//! `GET /v1/map`: serves the shard map.
+//! `GET /v1/map`: serves the shard map. `GET /v1/map/changes`: serves the difference to an earlier one.
 //!
 //! The ETag is the map's revision, with the suffix `-gzip` if the response is gzipped. The two encodings need different ETags
 //! because their bytes differ.
@@ -11,7 +11,8 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ruvector_cluster_protocol::ids::Revision;
 
 use crate::api::app::App;
-use crate::api::error::HttpError;
+use crate::api::error::{HttpError, bootstrapped};
+use crate::api::local::history::check_not_of_predecessor;
 use crate::api::local::map_cache::Coding;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
@@ -29,9 +30,49 @@ pub(crate) async fn get(State(app): State<Arc<App>>, headers: HeaderMap, params:
     let body = map.bytes(coding).ok_or_else(|| HttpError::unexpected("a map"))?;
     let mut response = response::json_bytes(StatusCode::OK, map.revision, body);
     if coding == Coding::Gzip {
-        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        response = gzipped(response);
     }
     Ok(with_cache_headers(response, map.revision, coding))
+}
+
+/// `GET /v1/map/changes`.
+pub(crate) async fn changes(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    params: Params,
+) -> HandlerResult {
+    let from = params.cached_revision()?;
+    let wait = params.wait()?;
+    let _permit = app.limits.stream_permit()?;
+    bootstrapped(&app.published())?;
+    check_not_of_predecessor(&app.published(), from)?;
+    if app.published().map_revision() > from {
+        app.earlier_history.recover(&app.node, &app.changes, from).await;
+    }
+    let mut round = None;
+    if !wait.is_zero() {
+        let mut rounds = app.map_feed.rounds(&app.coordinator, &app.shutdown);
+        // The rounds also end when this control node stops.
+        let waited = tokio::time::timeout(wait, rounds.wait_for(|state| state.map_revision() > from)).await;
+        round = waited.ok().and_then(Result::ok).map(|state| state.clone());
+    }
+    let mut encoded = app.map_feed.difference(from, round.unwrap_or_else(|| app.published())).await?;
+    if accepted(&headers) == Coding::Identity {
+        encoded = encoded.plain().await?;
+    }
+    let mut response = response::json_bytes(StatusCode::OK, encoded.revision, encoded.body);
+    if encoded.is_gzipped {
+        response = gzipped(response);
+    }
+    response.headers_mut().insert(header::VARY, VARIES);
+    // The same request gets another response after each change.
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+fn gzipped(mut response: Response) -> Response {
+    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response
 }
 
 /// Sets the `ETag` and `Vary` headers.

@@ -40,12 +40,13 @@ pub(crate) struct ReportsRequest {
     reports: Reports,
 }
 
-/// A write with a large body.
-pub(crate) struct ReportsWrite(Write<ReportsRequest>);
+/// A write with a large body, and the bytes of that.
+pub(crate) struct ReportsWrite(Write<ReportsRequest>, usize);
 
 impl Extract for ReportsWrite {
     fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
-        Write::parse(request.parts, &request.caller, &request.body, LARGE_PARSED_LIMIT_BYTES).map(Self)
+        let write = Write::parse(request.parts, &request.caller, &request.body, LARGE_PARSED_LIMIT_BYTES)?;
+        Ok(Self(write, request.body.len()))
     }
 }
 
@@ -117,7 +118,7 @@ pub(crate) struct ReportsResponse {
 pub(crate) async fn report(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
-    ReportsWrite(write): ReportsWrite,
+    ReportsWrite(write, bytes): ReportsWrite,
 ) -> HandlerResult {
     let id = node_id(&id)?;
     let ReportsRequest { incarnation, reports: Reports { reports, unknown, is_truncated } } = write.body;
@@ -127,18 +128,22 @@ pub(crate) async fn report(
         )));
     }
     hold_minority_proposals(&app, &id, &reports).await;
+    let _turn = app.limits.turn_for_reports(bytes).await;
     let before = app.published();
     // With an idempotency key the state machine decides, because it knows whether this is a retry.
     if before.node(&id).is_none() && write.key.is_none() {
         return Err(HttpError::not_found(format!("data node {id}")));
     }
-    let is_retry = write.key.as_ref().is_some_and(|key| before.earlier_outcome(key).is_some());
-    let (revision, committed) = match plan_reports(&id, incarnation, &reports) {
-        None => (before.revision(), Vec::new()),
-        Some(command) => match app.propose_for(&write.caller.or_node(&id), write.key, command).await? {
-            (revision, Answer::Reported { results }) => (revision, results),
-            _ => return Err(HttpError::unexpected("a list of reports")),
-        },
+    // A retry is not proposed again.
+    let recorded = App::recorded_outcome(&before, write.key.as_ref())?;
+    let is_retry = recorded.is_some();
+    let (revision, answer) = match (plan_reports(&id, incarnation, &reports), recorded) {
+        (None, _) => (before.revision(), Answer::Reported { results: Vec::new() }),
+        (Some(_), Some(outcome)) => outcome,
+        (Some(command), None) => app.propose_for(&write.caller.or_node(&id), write.key, command).await?,
+    };
+    let Answer::Reported { results: committed } = answer else {
+        return Err(HttpError::unexpected("a list of reports"));
     };
     let after = app.published();
     let batch = Batch { node: &id, incarnation, before: &before, after: &after, is_retry };

@@ -53,7 +53,13 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
         add_damage(&mut scrape, &app);
-        add_collection_health(&mut scrape, &app.published(), &leader_view);
+        add_overload(&mut scrape, &app);
+        let state = app.published();
+        let adding = move || {
+            add_collection_health(&mut scrape, &state, &leader_view);
+            scrape
+        };
+        scrape = app.assess(adding).await?;
         let (_, health) = health::assess_locally(&app).await;
         scrape.gauge(
             "control_failures_tolerated",
@@ -107,6 +113,13 @@ fn add_collections(scrape: &mut Scrape, state: &Metadata) {
         ["collection", "status"],
         shards,
     );
+}
+
+fn add_overload(scrape: &mut Scrape, app: &App) {
+    let help = "1 while the leader is so late with heartbeats that it slows watches and plans down";
+    scrape.gauge("leader_overloaded", help, app.coordinator.is_overloaded().into());
+    let help = "Time in which this control node was the leader and late, which counts against no data node";
+    scrape.add("leader_late_seconds", help, ConstCounter::new(app.coordinator.late_ms() as f64 / 1_000.0));
 }
 
 fn add_backups(scrape: &mut Scrape, state: &Metadata) {

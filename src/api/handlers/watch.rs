@@ -1,5 +1,8 @@
 //! `GET /v1/watch`: streams every change to a shard, data node or migration. The changes arrive in order, without gaps or
 //! duplicates. A client that can't receive a stream can use a long poll instead.
+//!
+//! Each watcher gets every step of every change, so all watchers together can cost more than anything else. They share a limit on
+//! their rate. It slows them down, but never ends a watch or lets one fall silent.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -20,12 +23,12 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::api::app::App;
-use crate::api::error::{ErrorCode, HttpError, bootstrapped};
+use crate::api::error::{HttpError, bootstrapped};
 use crate::api::limits::Permit;
+use crate::api::local::history::{check_not_of_predecessor, compacted};
 use crate::api::local::map_cache::Coding;
 use crate::api::parameters::Params;
 use crate::api::response::{self, CLUSTER_REVISION};
-use crate::engine::admission::recovery::is_of_predecessor;
 use crate::engine::metadata::Metadata;
 use crate::state_machine::{ChangeLog, Compacted, Logged};
 
@@ -43,6 +46,21 @@ const MAX_PREFETCH_BYTES: usize = 16 << 10;
 
 /// A long poll's response takes no more events once it reaches this size.
 const MAX_POLL_BYTES: usize = 1 << 20;
+
+/// The time that is set aside for each KiB that a watcher gets, and for each event. That allows 200 MB per second, which takes about
+/// a fifth of a core.
+const COST_PER_KIB: Duration = Duration::from_micros(5);
+/// An overloaded leader sends this many times less.
+const OVERLOAD_FACTOR: u32 = 16;
+/// The longest delay of a long poll. Clients allow 2 s beyond its `wait_ms`.
+const MAX_POLL_DELAY: Duration = Duration::from_secs(1);
+
+/// Charges the watchers' limit for sending `events` of `bytes` in all. Returns how long to wait before that.
+fn delay(app: &App, events: usize, bytes: usize) -> Duration {
+    let factor = if app.coordinator.is_overloaded() { OVERLOAD_FACTOR } else { 1 };
+    let kib = u32::try_from(events + bytes / 1_024).unwrap_or(u32::MAX);
+    app.watch_pace.charge(COST_PER_KIB * kib * factor)
+}
 
 /// `GET /v1/watch`.
 pub(crate) async fn watch(
@@ -99,11 +117,7 @@ fn wants_json(headers: &HeaderMap) -> bool {
 /// Returns the changes after `from`. If there are none, waits for one until `wait_ms` elapses.
 async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
     params.consistency()?;
-    let from = params.integer("from")?.map(Revision).ok_or_else(|| {
-        HttpError::malformed(
-            "query parameter `from` is missing: pass the revision of your cached map, as returned by GET /v1/map",
-        )
-    })?;
+    let from = params.cached_revision()?;
     let wait = params.wait()?;
     let _permit = app.limits.stream_permit()?;
     bootstrapped(&app.published())?;
@@ -115,6 +129,10 @@ async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
     let state = app.wait_until(wait, has_changes).await;
     let (revision, body) =
         changes_after(&app.changes, from, state.revision()).map_err(|c| compacted(from, c))?;
+    let delay = delay(&app, 0, body.len()).min(MAX_POLL_DELAY);
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
     Ok(response::json_bytes(StatusCode::OK, revision, body.into()))
 }
 
@@ -151,26 +169,6 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, HttpError> {
     id.map(Some).ok_or_else(|| {
         HttpError::malformed("header `Last-Event-ID` must be a revision (a non-negative integer)")
     })
-}
-
-fn check_not_of_predecessor(state: &Metadata, from: Revision) -> Result<(), HttpError> {
-    if !is_of_predecessor(state, from) {
-        return Ok(());
-    }
-    Err(HttpError::new(
-        ErrorCode::Compacted,
-        format!("revision {from} is from before the restore: read the map again"),
-    ))
-}
-
-fn compacted(from: Revision, compacted: Compacted) -> HttpError {
-    HttpError::new(
-        ErrorCode::Compacted,
-        format!(
-            "changes after revision {from} were compacted, and the history starts at revision {}: read the map again",
-            compacted.known_since
-        ),
-    )
 }
 
 /// The changes that a watch sends next. They are shared with all other watches. Each is handed on only when the connection is
@@ -260,6 +258,12 @@ impl Watcher {
             let published = self.app.published().revision();
             if published > self.prefetch.taken_up_to {
                 self.prefetch.take_more(&self.app.changes, published).ok()?;
+                let events = self.prefetch.taken.as_slice();
+                let bytes = events.iter().map(|event| event.stream_event().len()).sum();
+                let delay = delay(&self.app, events.len(), bytes);
+                if !events.is_empty() && !delay.is_zero() {
+                    self.app.shutdown.run_until_cancelled(tokio::time::sleep(delay)).await?;
+                }
                 continue;
             }
             tokio::select! {

@@ -11,7 +11,10 @@ use ruvector_cluster_raft::Node;
 use ruvector_cluster_raft::unstable::{blocking, loaded_state, replay_skipped};
 use tokio_util::sync::CancellationToken;
 
-use crate::state_machine::{ChangeLog, Machine};
+use crate::api::error::{ErrorCode, HttpError};
+use crate::engine::admission::recovery::is_of_predecessor;
+use crate::engine::metadata::Metadata;
+use crate::state_machine::{ChangeLog, Compacted, Machine};
 
 /// How long a watch waits for the replay, which then continues. It is below the clients' timeouts.
 const WAIT: Duration = Duration::from_secs(3);
@@ -41,6 +44,28 @@ impl EarlierHistory {
         });
         tokio::time::timeout(WAIT, ended.cancelled()).await.ok();
     }
+}
+
+/// Refuses a revision of the cluster from whose backup this one was restored.
+pub(crate) fn check_not_of_predecessor(state: &Metadata, from: Revision) -> Result<(), HttpError> {
+    if !is_of_predecessor(state, from) {
+        return Ok(());
+    }
+    Err(HttpError::new(
+        ErrorCode::Compacted,
+        format!("revision {from} is from before the restore: read the map again"),
+    ))
+}
+
+/// Returns the error for a request whose changes are no longer retained.
+pub(crate) fn compacted(from: Revision, compacted: Compacted) -> HttpError {
+    HttpError::new(
+        ErrorCode::Compacted,
+        format!(
+            "changes after revision {from} were compacted, and the history starts at revision {}: read the map again",
+            compacted.known_since
+        ),
+    )
 }
 
 async fn replay(node: Node, changes: Arc<ChangeLog>) {

@@ -58,11 +58,7 @@ impl EncodedMap {
     }
 
     fn gzipped(self) -> Result<Self, HttpError> {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(&self.json).map_err(failed)?;
-        let mut gzip = encoder.finish().map_err(failed)?;
-        gzip.shrink_to_fit();
-        Ok(Self { gzip: Some(gzip.into()), ..self })
+        Ok(Self { gzip: Some(gzip(&self.json, 1)?), ..self })
     }
 
     /// Returns the bytes in this encoding, if they have been produced.
@@ -72,6 +68,15 @@ impl EncodedMap {
             Coding::Gzip => self.gzip.clone(),
         }
     }
+}
+
+/// Compresses JSON at this level, from 1 to 9.
+pub(super) fn gzip(json: &[u8], level: u32) -> Result<Bytes, HttpError> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(level));
+    encoder.write_all(json).map_err(failed)?;
+    let mut gzip = encoder.finish().map_err(failed)?;
+    gzip.shrink_to_fit();
+    Ok(gzip.into())
 }
 
 fn failed(error: impl std::fmt::Display) -> HttpError {

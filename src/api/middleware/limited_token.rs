@@ -16,7 +16,7 @@ use crate::engine::health::redaction::{Redaction, may_have_data};
 use crate::security::Security;
 
 /// These responses have no diagnoses, and are frequent, large or gzipped.
-const UNFILTERED: [&str; 2] = ["/v1/map", "/v1/route"];
+const UNFILTERED: [&str; 3] = ["/v1/map", "/v1/map/changes", "/v1/route"];
 
 pub(super) struct LimitedToken {
     app: Arc<App>,

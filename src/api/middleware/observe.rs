@@ -12,10 +12,10 @@ use super::authorization::is_anonymous;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError, PROBLEM_JSON};
 use crate::api::local::foreign_nodes::ClusterIdentity;
+use crate::api::peers::messages::HEARTBEAT_ROUTE;
 use crate::api::response::{CLUSTER_REVISION, REQUEST_ID, unindexed};
 
 const READY_ROUTE: &str = "/readyz";
-const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
 
 const MAX_REQUEST_ID_BYTES: usize = 128;
 

@@ -31,13 +31,22 @@ const URGENT_BYTES: usize = 64 << 10;
 /// Returns whether a forwarded message is a small heartbeat or a batch of follower reads. These don't queue behind client
 /// requests.
 pub fn is_urgent(message: &Bytes) -> bool {
-    if message.len() > URGENT_BYTES {
-        return false;
-    }
+    message.len() <= URGENT_BYTES
+        && path_is(message, |path| path == ROW_VIEWS_PATH || is_heartbeat_path(path))
+}
+
+/// Returns whether a forwarded message is a heartbeat.
+pub(crate) fn is_heartbeat(message: &Bytes) -> bool {
+    path_is(message, is_heartbeat_path)
+}
+
+fn is_heartbeat_path(path: &str) -> bool {
+    path.starts_with("/v1/nodes/") && path.ends_with("/heartbeat")
+}
+
+fn path_is(message: &Bytes, matches: impl FnOnce(&str) -> bool) -> bool {
     let Ok((head, _)) = unframe::<RequestHead>(message.clone()) else { return false };
-    let path = head.uri.split('?').next().unwrap_or_default();
-    let of_node = path.strip_prefix("/v1/nodes/");
-    path == ROW_VIEWS_PATH || of_node.is_some_and(|path| path.ends_with("/heartbeat"))
+    matches(head.uri.split('?').next().unwrap_or_default())
 }
 
 /// Handles a request that another control node forwarded.

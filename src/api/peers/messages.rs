@@ -10,6 +10,8 @@ use crate::api::local::read_queue::{Row, RowView};
 use crate::engine::health::certificates::TlsReport;
 use crate::engine::health::control_links::RoundTrips;
 
+pub(crate) const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
+
 /// The path on which a follower fetches the soft fields of rows from the leader.
 pub(super) const ROW_VIEWS_PATH: &str = "/v1/told";
 

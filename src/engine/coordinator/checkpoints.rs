@@ -37,10 +37,16 @@ pub(crate) struct PendingCheckpoints {
 }
 
 impl PendingCheckpoints {
-    /// Records the positions of `node`, whose heartbeat `leader_view` has just observed.
-    pub(super) fn observe_positions(&mut self, state: &Metadata, leader_view: &LeaderView, node: &NodeId) {
+    /// Records the positions of `node` in `shards`. `leader_view` has just observed its heartbeat.
+    pub(super) fn observe_positions(
+        &mut self,
+        state: &Metadata,
+        leader_view: &LeaderView,
+        node: &NodeId,
+        shards: &[ShardId],
+    ) {
         let Some(last) = leader_view.nodes.get(node).filter(|_| is_active(state)) else { return };
-        for held in last.held.values().filter(|held| held.position > 0) {
+        for held in shards.iter().filter_map(|shard| last.held.get(shard)).filter(|held| held.position > 0) {
             let known = self.checkpoint(state, held.id);
             if (Position { epoch: held.epoch, n: held.position }) <= known {
                 continue;

@@ -13,29 +13,29 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
+use ruvector_cluster_protocol::wire::Intent;
 
 use super::batches::batches;
 use super::brought;
 use super::maintenance::plan_grants;
+use super::moves::{Backlog, migrations};
 use super::routine::{self, Observed};
-use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
+use super::splits::{plan_automatic_splits, plan_split_steps};
 use super::unfit_primaries::Handovers;
 use super::verdicts::{MAX_FAILOVERS, Verdicts};
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::{LoadWatch, SHORT_MS};
-use crate::engine::metadata::{Change, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand};
-use crate::engine::migration::{self, Parties, Slots, Turn};
-use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, Room, planned};
+use crate::engine::metadata::{
+    Change, Command, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand,
+};
+use crate::engine::migration::{self, Slots};
+use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, planned};
 
 /// The initial assignment waits until no node has joined for this many heartbeat intervals.
 const SETTLED_INTERVALS: u64 = 2;
 
 /// The initial assignment waits at most this long after the first node joined.
 const MAX_SETTLING_MS: u64 = 10_000;
-
-/// A starting node finds a new leader within this time.
-const FIRST_START_REPORT_MS: u64 = 10_000;
 
 /// A group of decisions.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +58,8 @@ pub struct Decision {
     pub balancing: Option<bool>,
     /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
     pub load_watch: Option<LoadWatch>,
+    /// The moves of the plan that can start without another plan, or `None` if no moves were planned.
+    pub(crate) backlog: Option<Backlog>,
 }
 
 impl Decision {
@@ -102,6 +104,19 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
     // Failovers and moves come first. A split that they make stale is dropped or rejected.
     decision.ops.splice(..0, batches);
     decision
+}
+
+/// Starts those moves of an earlier plan that have a slot by now. Unlike a plan, this doesn't walk the whole state.
+pub(crate) fn decide_backlog(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    now: Now,
+    mut backlog: Backlog,
+) -> Decision {
+    let changes = backlog.take_due(metadata, leader_view, now);
+    let batches = batches(changes, metadata).into_iter();
+    let ops = batches.map(|changes| Command::Coordinate { changes }.into()).collect();
+    Decision { ops, backlog: Some(backlog), ..Decision::default() }
 }
 
 fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
@@ -171,6 +186,7 @@ fn planned_changes(
     }
     if may_migrate {
         changes.extend(migrations(metadata, leader_view, &planned, now));
+        decision.backlog = Some(Backlog::of(metadata, planned));
     }
     changes
 }
@@ -326,135 +342,4 @@ fn assignments(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned)
         })
     };
     planned.assigned.iter().filter_map(change).collect()
-}
-
-/// Returns migrations for the planned moves that get a slot, at most one per shard. Skips shards whose last migration failed
-/// recently, and balancing moves of shards that are cooling down. Primaries are balanced only once no copy is being moved, so
-/// that none is handed over twice.
-pub(super) fn migrations(
-    metadata: &Metadata,
-    leader_view: &LeaderView,
-    planned: &Planned,
-    now: Now,
-) -> Vec<Change> {
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
-    let waits = migration::retry_waits(metadata);
-    let cooling = migration::cooling(metadata);
-    let mut free = Free {
-        slots: Slots::wanted(metadata, leader_view, now),
-        room: Room::of(metadata, leader_view, metadata.policy()),
-    };
-    let mut seen = BTreeSet::new();
-    let copies = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
-    let is_moving = planned.plan.moves.iter().any(|step| copies(step.kind))
-        || metadata.live_migrations().any(|row| copies(row.kind));
-    let mut changes = Vec::new();
-    let (moves, for_load) = planned.plan.moves.split_at(planned.plan.moves.len() - planned.for_load);
-    for (index, step) in moves.iter().enumerate() {
-        if free.slots.is_full() {
-            break;
-        }
-        // A shard has one migration at a time. Its later moves wait for the next plan.
-        let is_first = seen.insert(step.shard);
-        let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-        let is_forced = index < planned.forced;
-        let too_early = step.kind == MigrationKind::Promote && is_moving;
-        // Repairs and drains are never held back for the sake of balance.
-        let is_held = !is_forced
-            && (too_early
-                || is_dividing(metadata, step.shard)
-                || cooling.is_cooling(step.shard, step.kind, now_ms));
-        if is_first && !waits && !is_held && !awaits_start_report(metadata, leader_view, step, now) {
-            let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
-            changes.extend(migrate(metadata, step, turn, &mut free));
-        }
-    }
-    let is_free = |step: &Move| {
-        let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-        !waits && !is_dividing(metadata, step.shard) && !cooling.is_cooling(step.shard, step.kind, now_ms)
-    };
-    changes.extend(for_load_migrations(metadata, for_load, free, is_free));
-    changes
-}
-
-/// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old
-/// only because the cluster had no leader.
-fn awaits_start_report(metadata: &Metadata, leader_view: &LeaderView, step: &Move, now: Now) -> bool {
-    let Some(source) = step.from.as_ref().and_then(|node| metadata.node(node)) else { return false };
-    metadata.awaited_until_ms(source, metadata.policy()).is_some()
-        && !leader_view.nodes.contains_key(&source.id)
-        && leader_view
-            .liveness
-            .silence_ms(&source.id, now.boot_ms)
-            .is_some_and(|ms| ms < FIRST_START_REPORT_MS)
-        && metadata.shard(step.shard).is_some_and(|shard| metadata.can_await_restart(shard))
-}
-
-/// Returns whether `second` is the opposite half of an exchange with `first`.
-pub(super) fn is_swap(first: &Move, second: &Move) -> bool {
-    second.kind == first.kind && second.from == first.to && second.to == first.from
-}
-
-/// Returns migrations for the load-balancing moves that get a slot. Starts both halves of an exchange or neither, since one half
-/// alone would unbalance the copy or primary counts.
-fn for_load_migrations<'a>(
-    metadata: &'a Metadata,
-    mut moves: &'a [Move],
-    mut free: Free<'a>,
-    is_free: impl Fn(&Move) -> bool,
-) -> Vec<Change> {
-    let mut changes = Vec::new();
-    while let Some(first) = moves.first() {
-        let halves = 1 + usize::from(moves.get(1).is_some_and(|second| is_swap(first, second)));
-        let (exchange, rest) = moves.split_at(halves);
-        moves = rest;
-        // Reserved on a copy, which is discarded unless every half fits.
-        let mut taken = free.clone();
-        let turns = [Turn::Queue, Turn::QueueToo];
-        let migrations = exchange
-            .iter()
-            .zip(turns)
-            .map(|(step, turn)| migrate(metadata, step, turn, &mut taken).filter(|_| is_free(step)));
-        if let Some(migrations) = migrations.collect::<Option<Vec<_>>>() {
-            changes.extend(migrations);
-            free = taken;
-        }
-    }
-    changes
-}
-
-/// The slots and free space that remain for new migrations.
-#[derive(Clone)]
-struct Free<'a> {
-    slots: Slots<'a>,
-    room: Room<'a>,
-}
-
-impl<'a> Free<'a> {
-    /// Reserves a slot for each party and the space for the copy, if all are available.
-    fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
-        let to = step.to.as_ref().filter(|_| step.bytes > 0);
-        let has_space =
-            to.is_none_or(|to| self.room.is_known(to) && self.room.fits(to, step.shard, step.bytes));
-        let is_taken = has_space && self.slots.try_take(parties, turn);
-        if let Some(to) = to.filter(|_| is_taken) {
-            self.room.reserve(to, step.shard, step.bytes);
-        }
-        is_taken
-    }
-}
-
-fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<'a>) -> Option<Change> {
-    let shard = metadata.shard(step.shard)?;
-    let parties = Parties { shard, kind: step.kind, from: step.from.as_ref(), to: step.to.as_ref() };
-    free.try_take(parties, step, turn).then(|| {
-        Change::Migrate(NewMigration {
-            shard: step.shard,
-            kind: Some(step.kind),
-            from: step.from.clone(),
-            to: step.to.clone(),
-            if_epoch: Some(shard.epoch),
-            reason: step.reason.clone(),
-        })
-    })
 }

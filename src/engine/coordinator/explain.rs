@@ -11,7 +11,8 @@ use ruvector_cluster_protocol::wire::{
     CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, Resources, ShardStatus,
 };
 
-use super::decide::{is_settled, is_swap, migrations, plan_options};
+use super::decide::{is_settled, plan_options};
+use super::moves::{is_swap, migrations};
 use super::splits::is_dividing;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::brought::Start;

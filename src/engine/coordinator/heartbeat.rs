@@ -2,7 +2,8 @@
 //! [`handle_heartbeat`], which is pure.
 //!
 //! All heartbeats and urgent decisions share the lock of the leader view. So the work that needs no view, and that
-//! grows with the heartbeat, is in [`Heartbeat::new`], which the driver calls before it takes that lock.
+//! grows with the heartbeat, is in [`Heartbeat::new`], which the driver calls before it takes that lock. Under the lock, a
+//! heartbeat visits the copies that it lists or that have load, and not all of the node's.
 //!
 //! Invariants:
 //! - A refused heartbeat changes nothing here.
@@ -15,7 +16,7 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, SlowPeer, Trouble,
 };
@@ -111,6 +112,7 @@ impl<'a> Heartbeat<'a> {
         };
         let committed = Committed { down: row.is_down(), assigned_revision: row.assigned_revision };
         let grant = view.liveness.observe_heartbeat(&beat, committed);
+        view.liveness.observe_response(self.node, beat.received_ms, now_ms);
         let Some(trouble) = self.trouble.take() else { return (grant, false) };
         // Recording a stop revokes that grant or return. A zero lease acknowledges the stop.
         let grant = if trouble.stopped { Grant::Expiring } else { grant };
@@ -136,8 +138,20 @@ impl<'a> Heartbeat<'a> {
         }
     }
 
-    fn record_checkpoints(&self, state: &Metadata, view: &LeaderView, observed: &mut Observed) {
-        observed.checkpoints.observe_positions(state, view, self.node);
+    /// `installed` is the revision that the node had installed before this heartbeat.
+    fn record_checkpoints(
+        &self,
+        state: &Metadata,
+        view: &LeaderView,
+        observed: &mut Observed,
+        installed: Revision,
+    ) {
+        let mut changed: Vec<ShardId> = self.request.copies().iter().map(|held| held.id).collect();
+        // A position also begins to count once the node has installed its shard's assignment.
+        if self.request.partial && self.request.installed_revision > installed {
+            changed.extend(state.reassigned_after(self.node, installed));
+        }
+        observed.checkpoints.observe_positions(state, view, self.node, &changed);
         if let Some(stored) = self.request.stored_incarnation {
             observed.checkpoints.observe_stored(state, self.node, stored);
         }
@@ -171,6 +185,7 @@ impl<'a> Heartbeat<'a> {
         response.verify = verifications.map(request_of).collect();
         response.slow_nodes = view.liveness.slowness().nodes().take(SlowPeer::MAX_LISTED).cloned().collect();
         response.set_aside = state.set_aside().map(|(aside, _)| aside.clone());
+        response.takes_partial_index_sizes = !view.report(node).index_bytes.is_empty();
         response.purged = purged;
         response.edited_labels = edited_labels;
         response.urgent_moves = view.urgent_moves(state, &request);
@@ -194,16 +209,8 @@ pub fn handle_heartbeat(
     mut heartbeat: Heartbeat<'_>,
     now_ms: u64,
 ) -> Result<HeartbeatOutcome, HeartbeatRefusal> {
-    let (Some(founded), Some(row)) = (state.founded(), state.node(heartbeat.node)) else {
-        return Err(HeartbeatRefusal::NotFound);
-    };
-    if row.incarnation != heartbeat.request.incarnation {
-        return Err(HeartbeatRefusal::StaleIncarnation { current: row.incarnation });
-    }
-    if state.requires_splits() && heartbeat.report.splits.is_none() {
-        // The node registers again, and that error tells its operator what to do.
-        return Err(HeartbeatRefusal::NotFound);
-    }
+    let row = admit(state, heartbeat.node, &heartbeat.request)?;
+    let founded = state.founded().ok_or(HeartbeatRefusal::NotFound)?;
 
     // A raised wait must be in force before the first longer grant.
     view.liveness.observe_timeout(state, now_ms);
@@ -212,8 +219,9 @@ pub fn handle_heartbeat(
         && state.active_migrations().any(|row| row.phase == Phase::HandingOver);
     let is_first_list =
         state.has_new_store(heartbeat.node) && heartbeat.request.lists_copies() && !heartbeat.request.partial;
+    let installed = view.nodes.get(heartbeat.node).map_or(Revision(0), |last| last.installed_revision);
     let want_all = heartbeat.record_copies(state, view);
-    heartbeat.record_checkpoints(state, view, observed);
+    heartbeat.record_checkpoints(state, view, observed, installed);
     // For a new incarnation, this creates the lease entry that holds the report.
     let (grant, has_new_trouble) = heartbeat.record_liveness(row, view, now_ms);
     heartbeat.record_report(state, view, observed);
@@ -248,11 +256,35 @@ pub fn handle_heartbeat(
     })
 }
 
+/// Returns the row of a heartbeat's sender.
+///
+/// # Errors
+/// [`HeartbeatRefusal`] if the node must register again.
+pub(crate) fn admit<'a>(
+    state: &'a Metadata,
+    node: &NodeId,
+    request: &FullHeartbeat,
+) -> Result<&'a NodeRow, HeartbeatRefusal> {
+    let row = state.node(node).ok_or(HeartbeatRefusal::NotFound)?;
+    if row.incarnation != request.incarnation {
+        return Err(HeartbeatRefusal::StaleIncarnation { current: row.incarnation });
+    }
+    if state.requires_splits() && request.splits.is_none() {
+        // The node registers again, and that error tells its operator what to do.
+        return Err(HeartbeatRefusal::NotFound);
+    }
+    Ok(row)
+}
+
 /// Drops unknown shards and nodes, to bound the retained data.
 pub(crate) fn bounded_trouble(state: &Metadata, mut trouble: Trouble) -> Trouble {
     trouble.failing.retain(|copy| state.shard(copy.shard).is_some());
     trouble.unreachable.retain(|report| state.node(&report.node).is_some());
     trouble.unreachable.dedup_by(|one, other| one.node == other.node);
-    trouble.suspected.retain(|report| state.node(&report.node).is_some_and(|row| row.addr == report.addr));
+    // A node keeps reporting a peer for some seconds after that was declared down.
+    let is_relevant = |row: &NodeRow, addr: &str| row.addr == addr && !row.is_down();
+    trouble
+        .suspected
+        .retain(|report| state.node(&report.node).is_some_and(|row| is_relevant(row, &report.addr)));
     trouble
 }

@@ -235,7 +235,7 @@ pub(crate) fn wanted_splits<'a>(
     let any_hot = state.any_split_policy(|policy| policy.hot);
     let hot = if any_hot { placement::divisible_hot_shards(state, view, now) } else { Vec::new() };
     let limits = SplitLimits::new(state, view);
-    let wanted = state.shards().filter_map(|shard| {
+    let wanted = limits.candidates(view, &hot).into_iter().filter_map(|shard| {
         let policy = state.split_policy_of(shard.id);
         if !policy.is_automatic() || state.named_collection_of(shard.id).is_some_and(|row| row.is_dropped) {
             return None;

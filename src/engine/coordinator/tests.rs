@@ -1,6 +1,7 @@
 //! Runs `decide` and `apply` in a closed loop, with data nodes that carry out their assignments immediately.
 
 mod attached;
+mod backlog;
 mod brought;
 mod bytes;
 mod collections;

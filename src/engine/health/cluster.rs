@@ -64,7 +64,7 @@ impl LeaderReport {
         findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
         findings.extend(collections::findings::from_reports(state, reports));
         let targets = Targets::count(state, leader_view);
-        let active = state.shards().filter(|row| collections::is_active(state, row.id));
+        let active = state.incomplete_shards().filter(|row| collections::is_active(state, row.id));
         Self {
             findings,
             eligible_targets: Some(targets.of_default),

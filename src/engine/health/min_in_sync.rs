@@ -16,7 +16,8 @@ pub(super) fn below(state: &Metadata) -> Option<Finding> {
         return None;
     }
     let live = |row: &ShardRow| row.in_sync.iter().filter(|node| state.is_alive(node)).count();
-    let serving = state.shards().filter(|row| !row.founding && !row.lost && is_active(state, row.id));
+    let serving =
+        state.incomplete_shards().filter(|row| !row.founding && !row.lost && is_active(state, row.id));
     let short: Vec<&ShardRow> =
         serving.filter(|row| (1..state.min_in_sync_of(row.id) as usize).contains(&live(row))).collect();
     let first = short.first()?.id;

@@ -100,7 +100,9 @@ fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> O
 
 /// Extends `unassigned` with the primaries that have yet to initialize their shards. Returns `None` if no shard is initializing.
 fn initializing(state: &Metadata, unassigned: &Finding, count: usize) -> Option<Finding> {
-    let rows = state.shards().filter(|row| row.founding && !state.is_suspended() && is_active(state, row.id));
+    let rows = state
+        .incomplete_shards()
+        .filter(|row| row.founding && !state.is_suspended() && is_active(state, row.id));
     let first = rows.take(count).fold(BTreeMap::new(), |mut first, row| {
         first.entry(&row.primary).or_insert(row);
         first

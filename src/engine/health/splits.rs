@@ -42,7 +42,8 @@ fn waiting<'a>(state: &'a Metadata, view: &LeaderView, hot: &[ShardId]) -> Vec<&
     let limits = SplitLimits::new(state, view);
     let is_large =
         |row: &ShardRow| limits.of(row.id).is_some_and(|limit| size_bytes(row) > Some(limit.bytes));
-    let wanted = state.shards().filter(|row| is_large(row) || hot.contains(&row.id));
+    let wanted =
+        limits.candidates(view, hot).into_iter().filter(|row| is_large(row) || hot.contains(&row.id));
     wanted.filter(|row| state.split_of(row.id).is_none() && is_active(state, row.id)).collect()
 }
 

@@ -77,8 +77,8 @@ impl LeaderView {
 
     /// Returns the size of the index that a new copy of the shard fetches.
     pub(crate) fn index_bytes(&self, shard: &ShardRow) -> u64 {
-        let sizes = shard.full_copies().filter_map(|node| self.report(node).index_bytes.get(&shard.id));
-        sizes.copied().max().unwrap_or(0)
+        let sizes = shard.full_copies().filter_map(|node| self.report(node).index_bytes.get(shard.id));
+        sizes.max().unwrap_or(0)
     }
 
     /// Returns whether the target can scan, and a longer wait for its index would gain little.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::SearchTime;
+use ruvector_cluster_protocol::wire::{HeldShard, SearchTime};
 
 use super::LeaderView;
 use crate::engine::load::{ShardLoad, ShardRates};
@@ -27,35 +27,38 @@ impl LeaderView {
     ) {
         let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
         let span = reported.load.begin(boot_ms);
-        let primary = |shard: ShardId| metadata.shard(shard).and_then(|row| row.primary.as_ref());
-        let times: BTreeMap<ShardId, &SearchTime> = times.iter().map(|time| (time.shard, time)).collect();
-        let mut led = Vec::new();
-        for held in reported.held.values() {
-            let rates = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
-            let is_known = reported.load.shards.contains_key(&held.id);
-            // A search that timed out took time, but was not served.
-            let is_busy = !rates.is_zero() || times.contains_key(&held.id);
-            if (is_known || is_busy) && primary(held.id) == Some(node) {
-                led.push((rates, is_known));
-            }
-        }
         let reported = &*reported;
-        let is_led = |shard: &ShardId| primary(*shard) == Some(node) && reported.held.contains_key(shard);
-        let left: Vec<ShardId> =
-            reported.load.shards.keys().filter(|shard| !is_led(shard)).copied().collect();
-        for shard in left {
-            self.transfer_load(node, primary(shard), shard);
+        let is_primary = metadata.is_led_by(node);
+        let led = |shard: ShardId| reported.held.get(&shard).filter(|_| is_primary(shard));
+        let times: BTreeMap<ShardId, &SearchTime> = times.iter().map(|time| (time.shard, time)).collect();
+        // A search that timed out took time, but was not served.
+        let busy = reported.active_copies().filter(|held| held.reads_per_s.0 > 0 || held.writes_per_s.0 > 0);
+        let busy = busy.map(|held| held.id).chain(times.keys().copied()).filter_map(led);
+        let sample = |held: &HeldShard| {
+            let rates = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
+            (held.id, (rates, times.get(&held.id).copied()))
+        };
+        let samples: BTreeMap<_, _> = busy.map(sample).collect();
+        let known = &reported.load.shards;
+        let new: Vec<ShardId> = samples.keys().filter(|shard| !known.contains_key(shard)).copied().collect();
+        let revision = metadata.node(node).map(|row| row.assignments_revision);
+        let mut left = Vec::new();
+        if reported.load.outliers.as_ref().is_none_or(|outliers| outliers.all_led_at != revision) {
+            left.extend(known.keys().filter(|shard| led(**shard).is_none()));
         }
-        for (rates, is_known) in led {
-            // After a failover, the old primary may never send another heartbeat.
-            let inherited =
-                || metadata.shard(rates.shard)?.copies().find_map(|copy| self.load_of(copy, rates.shard));
-            let inherited = if is_known { None } else { inherited().copied() };
-            let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
-            if let Some(load) = inherited {
-                reported.load.inherit(rates.shard, load);
-            }
-            reported.load.take_in_timed(&rates, times.get(&rates.shard).copied(), span);
+        for &shard in &left {
+            self.transfer_load(node, metadata.shard(shard).and_then(|row| row.primary.as_ref()), shard);
+        }
+        // After a failover, the old primary may never send another heartbeat.
+        let inherit = |shard| {
+            Some((shard, *metadata.shard(shard)?.copies().find_map(|copy| self.load_of(copy, shard))?))
+        };
+        let inherited: Vec<_> = new.into_iter().filter_map(inherit).collect();
+        let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
+        inherited.into_iter().for_each(|(shard, load)| reported.load.inherit(shard, load));
+        reported.load.take_in_all(&samples, &left, span);
+        if let Some(outliers) = &mut reported.load.outliers {
+            outliers.all_led_at = revision.filter(|_| left.is_empty());
         }
     }
 

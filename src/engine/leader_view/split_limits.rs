@@ -147,6 +147,15 @@ impl<'a> SplitLimits<'a> {
         }
     }
 
+    /// Returns at least the shards that are `hot` or over their limit, sorted by id.
+    pub(crate) fn candidates(&self, view: &LeaderView, hot: &[ShardId]) -> Vec<&'a ShardRow> {
+        let mut shards: BTreeSet<ShardId> = hot.iter().chain(&self.early).copied().collect();
+        if let Some(lowest) = self.rules.values().map(|rule| rule.bytes).min() {
+            shards.extend(view.nodes.values().flat_map(|last| last.larger_than(lowest)).map(|held| held.id));
+        }
+        shards.into_iter().filter_map(|shard| self.state.shard(shard)).collect()
+    }
+
     /// Returns `None` if the shard doesn't split for its size.
     pub(crate) fn of(&self, shard: ShardId) -> Option<SplitLimit> {
         let rule = self.rules.get(&self.state.collection_of(shard))?;

@@ -19,6 +19,9 @@ pub(super) struct NodeLease {
     pub(super) heard_ms: u64,
     /// The start of the leader's lease timer: the last grant, a registration, a return, or the start of this leadership.
     pub(super) counted_ms: u64,
+    /// The node's silence counts from this time at the earliest: a heartbeat arrived then, or the leader has been late since.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) excused_ms: u64,
     /// For each granted `assigned_revision`, when the last such heartbeat was received. Sorted by revision.
     pub(super) grants: Vec<(Revision, u64)>,
     /// The oldest assigned revision that the node has not installed, and when the leader first noticed.
@@ -49,6 +52,7 @@ impl NodeLease {
             incarnation,
             heard_ms: now_ms,
             counted_ms: now_ms,
+            excused_ms: 0,
             grants: Vec::new(),
             behind: None,
             expiring: false,
@@ -59,6 +63,11 @@ impl NodeLease {
             report: Arc::default(),
             poll_broke_ms: None,
         }
+    }
+
+    /// Returns the start of the timer that ends the node's grants. It is never before that of the lease timer.
+    pub(super) fn silent_since_ms(&self) -> u64 {
+        self.counted_ms.max(self.excused_ms)
     }
 
     /// Records that the incarnation has stopped serving and released its lease.
@@ -92,4 +101,8 @@ impl NodeLease {
         };
         is_behind
     }
+}
+
+fn is_zero(ms: &u64) -> bool {
+    *ms == 0
 }

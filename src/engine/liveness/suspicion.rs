@@ -8,8 +8,8 @@
 //! is a first sign of failure. To keep wrong suspicions rare, the leader suspects the reported node only if there is also a
 //! *second sign*, which is one of these:
 //!
-//! - The reported node's heartbeat is late, although the leader has a quorum. This sign confirms a report of refused connections
-//!   or of silence.
+//! - The reported node's heartbeat is late, although the leader has a quorum and is on time itself. This sign confirms a
+//!   report of refused connections or of silence.
 //! - Two nodes report that the node refuses connections.
 //! - One node reports refused connections, and the reported node's long poll for its assignments was disconnected.
 //!
@@ -60,8 +60,8 @@ fn late_at_ms(heard_ms: u64, interval_ms: u64) -> u64 {
     heard_ms.saturating_add(interval_ms).saturating_add(interval_ms / 4)
 }
 
-/// The latest period in which the leader is known to have had a quorum. It records no heartbeat without one, so a heartbeat can be
-/// late only within this period.
+/// The latest period in which the leader is known to have had a quorum, and was on time. It records no heartbeat otherwise, so a
+/// heartbeat can be late only within this period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Quorum {
     since_ms: u64,
@@ -153,6 +153,9 @@ pub(crate) struct Suspicions {
     #[serde(default)]
     broken_links: BTreeMap<NodeId, BTreeSet<NodeId>>,
     quorum: Quorum,
+    /// When the leader was last late.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    late_ms: Option<u64>,
 }
 
 impl Suspicions {
@@ -211,6 +214,12 @@ impl Suspicions {
         self.quorum.until_ms = self.quorum.until_ms.max(at_ms);
     }
 
+    /// Records that the leader was late until `at_ms`.
+    pub(super) fn observe_lateness(&mut self, at_ms: u64) {
+        self.quorum.since_ms = self.quorum.since_ms.max(at_ms);
+        self.late_ms = Some(at_ms);
+    }
+
     /// Replaces the reports of the node `by`. Returns whether they changed.
     pub(super) fn record(
         &mut self,
@@ -261,7 +270,11 @@ impl Suspicions {
                 confirmed.insert(node, reporters);
             }
         }
-        let working = |node: &NodeId| contact(node).filter(|_| !confirmed.contains_key(node));
+        // A heartbeat that has waited for a late leader may be from before its node died. So it doesn't show that the node works.
+        let timely_ms = self.late_ms.map_or(0, |ms| ms.saturating_add(REPORT_SPREAD_MS));
+        let working = |node: &NodeId| {
+            contact(node).filter(|contact| contact.heard_ms >= timely_ms && !confirmed.contains_key(node))
+        };
         let links = links_between(metadata, &self.reports, working);
         self.broken_links.clear();
         for &(by, of, report, contact) in &links {
@@ -322,12 +335,14 @@ fn links_between<'a>(
     reports: &'a BTreeMap<NodeId, BTreeMap<NodeId, Report>>,
     working: impl Fn(&NodeId) -> Option<Contact>,
 ) -> Vec<Link<'a>> {
-    let all =
-        reports.iter().flat_map(|(of, reports)| reports.iter().map(move |(by, report)| (by, of, report)));
-    let current = all.filter(|(by, of, report)| {
-        working(by).is_some() && metadata.node(of).is_some_and(|row| row.addr == report.addr)
-    });
-    current.filter_map(|(by, of, report)| Some((by, of, report, working(of)?))).collect()
+    let mut links = Vec::new();
+    for (of, reports) in reports {
+        // After a mass failure, most reports are about nodes that don't work. Those are skipped together.
+        let (Some(contact), Some(row)) = (working(of), metadata.node(of)) else { continue };
+        let current = reports.iter().filter(|(by, report)| row.addr == report.addr && working(by).is_some());
+        links.extend(current.map(|(by, report)| (by, of, report, contact)));
+    }
+    links
 }
 
 /// Returns the nodes that are cut off, each with the nodes that show it.

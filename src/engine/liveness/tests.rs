@@ -1,22 +1,22 @@
 use super::*;
 
-const LEASE_MS: u64 = 4_000;
-const LEADER_LEASE_MS: u64 = 4_200;
-const ALIVE: Committed = Committed { down: false, assigned_revision: Revision(10) };
+pub(super) const LEASE_MS: u64 = 4_000;
+pub(super) const LEADER_LEASE_MS: u64 = 4_200;
+pub(super) const ALIVE: Committed = Committed { down: false, assigned_revision: Revision(10) };
 const DOWN: Committed = Committed { down: true, assigned_revision: Revision(10) };
 
-fn id(name: &str) -> NodeId {
+pub(super) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-fn leading_since(now_ms: u64, nodes: &[&str]) -> Liveness {
+pub(super) fn leading_since(now_ms: u64, nodes: &[&str]) -> Liveness {
     let ids: Vec<_> = nodes.iter().map(|name| id(name)).collect();
     let mut liveness = Liveness::default();
     liveness.begin_leading(now_ms, LEASE_MS, 1_000, ids.iter().map(|node| (node, Incarnation(1))));
     liveness
 }
 
-fn beat(liveness: &mut Liveness, at_ms: u64, installed: u64, committed: Committed) -> Grant {
+pub(super) fn beat(liveness: &mut Liveness, at_ms: u64, installed: u64, committed: Committed) -> Grant {
     let node = id("a");
     let beat = Beat {
         node: &node,
@@ -27,7 +27,7 @@ fn beat(liveness: &mut Liveness, at_ms: u64, installed: u64, committed: Committe
     liveness.observe_heartbeat(&beat, committed)
 }
 
-fn expired_at(liveness: &mut Liveness, now_ms: u64) -> Vec<String> {
+pub(super) fn expired_at(liveness: &mut Liveness, now_ms: u64) -> Vec<String> {
     liveness.stop_granting(now_ms);
     liveness.expired(now_ms).map(|(node, _)| node.to_string()).collect()
 }

@@ -107,6 +107,16 @@ impl Metadata {
         self.decisive_revision
     }
 
+    /// Returns an upper bound for the last revision that changed the shard map, apart from the map's own revision.
+    pub(crate) fn map_revision(&self) -> Revision {
+        self.map_revision
+    }
+
+    /// Returns an upper bound for the last revision that changed any node's assignments, or removed a node.
+    pub(crate) fn assignments_revision(&self) -> Revision {
+        self.assignments_revision
+    }
+
     /// Returns the highest leader timestamp applied, in milliseconds since 1970.
     pub fn log_time_ms(&self) -> u64 {
         self.head.log_time_ms
@@ -160,6 +170,15 @@ impl Metadata {
     /// Iterates over the status of each shard in id order.
     pub fn shard_statuses(&self) -> impl Iterator<Item = (ShardId, ShardStatus)> {
         self.statuses.iter().map(|(id, status)| (*id, *status))
+    }
+
+    /// Iterates in id order over the shards that are unassigned, unavailable or degraded. It costs nothing if there are none.
+    pub(crate) fn incomplete_shards(&self) -> impl Iterator<Item = &ShardRow> {
+        let counts = self.shard_counts();
+        let count = usize::try_from(counts.total - counts.active - counts.migrating).unwrap_or(usize::MAX);
+        let is_complete = |status| matches!(status, ShardStatus::Active | ShardStatus::Migrating);
+        let incomplete = self.shard_statuses().filter(move |(_, status)| !is_complete(*status));
+        incomplete.take(count).filter_map(|(id, _)| self.shard(id))
     }
 
     /// Iterates over the shards in id order, starting at `id`.
@@ -267,6 +286,21 @@ impl Metadata {
     /// never had one.
     pub fn assignment_changed_at(&self, node: &NodeId, shard: ShardId) -> Option<Revision> {
         self.holdings.get(node)?.changed_at(shard)
+    }
+
+    /// Returns in order at least the shards whose assignments of the node changed after `since`.
+    pub(crate) fn reassigned_after(&self, node: &NodeId, since: Revision) -> Vec<ShardId> {
+        match self.holdings.get(node) {
+            Some(holdings) if since < holdings.known_since => holdings.shards().collect(),
+            Some(holdings) if self.assignments_changed(node, since) => holdings.changed_after(since),
+            Some(_) | None => Vec::new(),
+        }
+    }
+
+    /// Returns a test for the shards whose primary is `node`. It reads only that node's index, and no shard's row.
+    pub(crate) fn is_led_by(&self, node: &NodeId) -> impl Fn(ShardId) -> bool + use<'_> {
+        let holdings = self.holdings.get(node);
+        move |shard| holdings.and_then(|all| all.held.get(&shard)?.role) == Some(Role::Primary)
     }
 
     /// Returns whether the node's assignments changed after `since`. Returns `false` for an unknown node.

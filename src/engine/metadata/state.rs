@@ -46,6 +46,12 @@ pub struct Metadata {
     // Derived from the above.
     /// An upper bound for the last revision that can affect the leader's decisions.
     pub(super) decisive_revision: Revision,
+    /// An upper bound for the last revision that changed the shard map.
+    pub(super) map_revision: Revision,
+    /// An upper bound for the last revision that changed any node's assignments.
+    pub(super) assignments_revision: Revision,
+    /// An upper bound for the last revision that changed `day`.
+    pub(super) day_revision: Revision,
     /// Each shard's status, which follows from its row and its nodes' liveness. It has the same keys as `shards`. It is
     /// separate, because a verdict changes statuses all over the map, and a leaf without pointers is cheap to copy.
     pub(super) statuses: CowMap<ShardId, ShardStatus>,

@@ -9,6 +9,7 @@ pub(crate) mod awaited;
 pub(crate) mod collections;
 mod compat;
 mod map;
+mod map_changes;
 mod noted;
 mod routes;
 
@@ -21,6 +22,7 @@ pub(crate) use assignments::{changed_assignments, full_assignments};
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{assignments, assignments_since, with_splits};
 pub use map::map;
+pub(crate) use map_changes::{ChangedRows, map_changes};
 pub use noted::Noted;
 pub use routes::route;
 pub(crate) use routes::{partition_route, route_in};

@@ -17,7 +17,7 @@ use crate::api::peers::Peers;
 use crate::api::peers::leader_wait::LeaderWait;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::cluster::LeaderReport;
-use crate::engine::health::{restore, shedding, unheard};
+use crate::engine::health::{overload, restore, shedding, unheard};
 use crate::engine::metadata::Metadata;
 
 /// `GET /v1/troubles`. A stale read on a follower returns an empty report.
@@ -37,7 +37,15 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> Option<Leade
     let drains = stalls::drains(app, state, &leader_view).await;
     let (storage, collections) =
         (app.coordinator.storage_reports(state), app.coordinator.collection_reports());
-    let mut report = LeaderReport::new(state, &leader_view, &drains, (&storage, &collections), app.now());
+    let assess = {
+        let (state, leader_view) = (state.clone(), leader_view.clone());
+        let now = app.now();
+        move || LeaderReport::new(&state, &leader_view, &drains, (&storage, &collections), now)
+    };
+    let mut report = app.assess(assess).await.ok()?;
+    if app.coordinator.is_overloaded() {
+        report.findings.insert(0, overload::finding(app.node.name()));
+    }
     if report.findings.iter().any(shedding::is_about_watermark) {
         let excesses = stalls::excesses(app, state, &leader_view).await;
         report.findings.iter_mut().for_each(|finding| shedding::add_prospect(finding, state, &excesses));

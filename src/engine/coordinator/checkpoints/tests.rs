@@ -91,7 +91,7 @@ impl Leader {
             vec![held],
         );
         self.leader_view.record_heartbeat(&id(name), &request, 1, 0);
-        self.pending.observe_positions(&self.state, &self.leader_view, &id(name));
+        self.pending.observe_positions(&self.state, &self.leader_view, &id(name), &[SHARD]);
     }
 
     fn commit(&mut self) {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::MemoryReport;
 
-use super::super::decide::{migrations, plan_options};
+use super::super::decide::plan_options;
+use super::super::moves::migrations;
 use super::super::{explain, resources};
 use super::{World, id, settled};
 use crate::engine::metadata::Change;

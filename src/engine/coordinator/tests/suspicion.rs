@@ -3,7 +3,7 @@
 use ruvector_cluster_protocol::wire::{NodeAddr, SuspectedNode, Symptom};
 
 use super::settled;
-use super::world::{World, id};
+use super::world::{TICK_MS, World, id};
 use crate::engine::metadata::{Answer, Change, Command, NewMigration};
 
 pub(super) const NODES: [&str; 6] = ["d1", "d2", "d3", "d4", "d5", "d6"];
@@ -69,6 +69,21 @@ fn silence_counts_only_with_a_late_heartbeat() {
     world.run_ms(30_000);
     assert_eq!(world.decided, []);
     assert_eq!(failover_ms(&mut world), 1_250);
+}
+
+#[test]
+fn while_the_leader_is_late_only_refused_connections_are_evidence() {
+    for (symptom, fails_over) in [(Symptom::Silent, false), (Symptom::Refused, true)] {
+        let mut world = fenced();
+        report(&mut world, &NODES[1..], &["d1"], symptom);
+        world.kill("d1");
+        for _ in 0..100 {
+            world.leader_view.liveness.pause_timers(&(world.now_ms..world.now_ms + TICK_MS));
+            world.tick();
+        }
+        assert_eq!(primaries(&world, "d1") == 0, fails_over, "{symptom:?}");
+        assert!(world.metadata.is_alive(&id("d1")));
+    }
 }
 
 #[test]

@@ -7,9 +7,10 @@
 //! - A finding quotes nothing that a data node has reported about another collection.
 //! - A collection that takes no requests is `unavailable`, even if that is only a notice for the cluster.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{CollectionHealth, CollectionState, ShardCounts, ShardStatus};
@@ -77,6 +78,8 @@ pub(crate) struct Assessor<'a> {
     storage: StorageReports,
     reports: CollectionReports,
     stopped: BTreeSet<NodeId>,
+    /// At least the shards that have a problem, by collection and sorted by id.
+    suspect: OnceCell<BTreeMap<CollectionId, Vec<&'a ShardRow>>>,
 }
 
 impl<'a> Assessor<'a> {
@@ -88,10 +91,11 @@ impl<'a> Assessor<'a> {
             storage: StorageReports::new(state, view),
             reports: CollectionReports::new(state, view),
             stopped: data_nodes::stopped(state, view).into_iter().collect(),
+            suspect: OnceCell::new(),
         }
     }
 
-    /// Visits each shard of the collection.
+    /// Visits only those shards of the collection that may have a problem.
     pub(crate) fn assess(&self, row: &CollectionRow) -> CollectionHealth {
         let errors: Errors<'_> = self.reports.errors(self.state, row.id).collect();
         let mut reasons = Vec::from_iter(self.not_serving(row, &errors));
@@ -140,12 +144,38 @@ impl<'a> Assessor<'a> {
 
     fn of_shards(&self, row: &CollectionRow) -> Vec<Finding> {
         let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
-        for shard in self.state.shards_in(row.id) {
+        for &shard in self.suspect.get_or_init(|| self.find_suspects()).get(&row.id).into_iter().flatten() {
             if let Some(problem) = self.problem(row, shard) {
                 by_problem.entry(problem).or_default().push(shard);
             }
         }
         by_problem.iter().filter_map(|(problem, shards)| self.finding(row, *problem, shards)).collect()
+    }
+
+    /// Returns the shards for which [`Assessor::problem`] may find something. In a healthy cluster there are none.
+    fn find_suspects(&self) -> BTreeMap<CollectionId, Vec<&'a ShardRow>> {
+        let state = self.state;
+        let conditions = self.view.conditions(state);
+        let mut shards = conditions.ailing();
+        shards.extend(state.incomplete_shards().map(|row| row.id));
+        for row in state.nodes() {
+            let is_impaired = row.is_down()
+                || self.stopped.contains(&row.id)
+                || self.view.liveness.is_unheard(&row.id)
+                || conditions.is(&row.id, Cause::SlowDisk);
+            if is_impaired {
+                shards.extend(state.shards_of(&row.id));
+            }
+        }
+        // Only a restore can leave a primary with a higher epoch than its shard's.
+        if state.restored().is_some() {
+            shards.extend(state.shards().map(|row| row.id));
+        }
+        let mut by_collection = BTreeMap::<_, Vec<_>>::new();
+        for row in shards.into_iter().filter_map(|id| state.shard(id)) {
+            by_collection.entry(state.collection_of(row.id)).or_default().push(row);
+        }
+        by_collection
     }
 
     fn problem(&self, row: &CollectionRow, shard: &ShardRow) -> Option<Problem> {

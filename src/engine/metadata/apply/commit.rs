@@ -111,6 +111,12 @@ impl Tx<'_> {
         if self.is_decisive || !self.only_labels() {
             self.state.decisive_revision = self.revision;
         }
+        if self.changes_map() {
+            self.state.map_revision = self.revision;
+        }
+        if self.day_set {
+            self.state.day_revision = self.revision;
+        }
         let mut changes = Vec::new();
         if self.founded {
             changes.push(Modified::Founded);
@@ -126,6 +132,7 @@ impl Tx<'_> {
         self.count_statuses();
         refreshed.keys().for_each(|node| _ = touched.entry(node.clone()).or_default());
         for (node, roles) in touched {
+            self.state.assignments_revision = self.revision;
             if self.reindex(&node, &roles, refreshed.remove(&node)) {
                 changes.push(Modified::Assignments(node));
             }
@@ -170,6 +177,34 @@ impl Tx<'_> {
             && !settings
             && nodes.iter().all(same)
             && (nodes.is_empty() || !self.state.has_placement_rules())
+    }
+
+    /// Returns whether anything changed that the shard map shows. Most steps of a migration don't.
+    fn changes_map(&self) -> bool {
+        let is_rerouted = |(id, before): (&ShardId, &Arc<ShardRow>)| {
+            self.state.shard(*id).is_none_or(|now| {
+                now.epoch != before.epoch
+                    || now.primary != before.primary
+                    || now.replicas != before.replicas
+                    || now.in_sync != before.in_sync
+            })
+        };
+        let is_relocated = |(id, before): (&NodeId, &Option<Arc<NodeRow>>)| {
+            self.state.node(id).zip(before.as_deref()).is_none_or(|(now, before)| {
+                now.addr != before.addr
+                    || now.zone != before.zone
+                    || now.rack != before.rack
+                    || now.is_down() != before.is_down()
+            })
+        };
+        self.founded
+            || self.day_set
+            || self.rows.contains(&RowId::Founded)
+            || self.changes_replication()
+            || !self.collections.is_empty()
+            || !self.split.is_empty()
+            || self.before.shards.iter().any(is_rerouted)
+            || self.before.nodes.iter().any(is_relocated)
     }
 
     /// Returns the nodes whose assignments changed, each with the affected shards. [`NodeEffects`] has the rest.

@@ -183,6 +183,9 @@ impl Metadata {
             self.splitting.insert(*shard, ());
         }
         self.decisive_revision = self.head.revision;
+        self.map_revision = self.head.revision;
+        self.assignments_revision = self.head.revision;
+        self.day_revision = self.head.revision;
         self.derive();
         Ok(())
     }

@@ -13,6 +13,7 @@ mod dice;
 mod kinds;
 mod operations;
 mod record;
+mod routers;
 mod sequence;
 
 use std::collections::BTreeSet;

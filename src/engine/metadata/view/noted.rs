@@ -14,6 +14,7 @@ use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
 use super::super::{Metadata, Modified};
+use super::map_changes::ChangedRows;
 use super::{MigrationSoft, NodeSoft, ShardSoft, collections, migration, node_holding, shard_in};
 
 /// The value of a row just after a change.
@@ -74,6 +75,25 @@ impl Noted {
             Modified::Founded | Modified::Assignments(_) | Modified::Event(..) => return None,
         };
         Some(Self(kind))
+    }
+
+    /// Adds the changed row to `rows`, if the shard map has it.
+    pub(crate) fn add_to(&self, rows: &mut ChangedRows) {
+        match &self.0 {
+            Kind::Shard(row, ..) => rows.shards.push(row.id),
+            Kind::Node(row, _) => _ = rows.nodes.insert(row.id.clone()),
+            Kind::NodeRemoved(id) => _ = rows.nodes.insert(id.clone()),
+            Kind::Collection(change) => match &**change {
+                CollectionChange::CollectionShard { shard, .. }
+                | CollectionChange::PartitionedShard { shard, .. } => rows.shards.push(shard.id),
+                CollectionChange::Collection(record) | CollectionChange::PartitionedCollection(record) => {
+                    rows.collections.insert(record.id);
+                }
+                CollectionChange::CollectionRemoved { id } => _ = rows.collections.insert(*id),
+                _ => {}
+            },
+            Kind::Migration(_) | Kind::Policy(_) => {}
+        }
     }
 
     /// Converts the change to the wire type that watchers receive.

@@ -1,7 +1,7 @@
 //! Applies entries, and checks after each one that:
 //!
 //! - The invariants hold, and the revision rises exactly if the state changes. A rejection changes nothing.
-//! - A data node that follows the deltas has its full assignments.
+//! - A data node that follows the deltas has its full assignments. A router that follows the changes has the whole map.
 //! - Storage that gets only the rows reported as changed holds the whole state. So does a snapshot.
 //! - A follower that has restarted from that storage computes the same as the leader.
 //! - Applying the entry again changes nothing.
@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, FullAssignments};
 
+use super::routers::Routers;
 use crate::engine::metadata::brought::BroughtCommand;
 use crate::engine::metadata::check::{check, check_operation};
 use crate::engine::metadata::collections::CollectionCommand;
@@ -27,6 +28,7 @@ pub(super) struct Checked {
     stored: Rows,
     /// The state as loaded from `stored`.
     restarted: Metadata,
+    routers: Routers,
 }
 
 impl Checked {
@@ -35,6 +37,7 @@ impl Checked {
         assert_eq!(check(&self.state), [], "after a restore");
         (self.index, self.stored) = (self.state.revision().0, self.state.local_rows().collect());
         self.reload("after a restore");
+        self.routers.reload(&self.state);
     }
 
     pub(super) fn apply(&mut self, entry: &LogEntry) {
@@ -46,6 +49,7 @@ impl Checked {
         assert_eq!(check(&self.state), [], "{at}");
         assert_eq!(check_operation(&before, &self.state, &entry.op), [], "{at}");
         check_assignments(&before, &self.state, &entry.op, &at);
+        self.routers.follow(&self.state, self.index, &effects.changes, &at);
 
         let followed = apply_for(Reader::Nobody, &mut self.restarted, self.index, time_ms, entry);
         assert_eq!((&followed.rows, &followed.changes), (&effects.rows, &effects.changes), "{at}");

@@ -1,0 +1,70 @@
+//! Spreads a kind of work over time, so that a burst of it leaves the CPU and the network to more urgent work.
+//!
+//! Each piece of work has a *cost*: the time that is set aside for it, which is a multiple of the time that it takes. Work starts
+//! at once until the costs exceed an allowance, and then in the order of arrival. This is the generic cell rate algorithm.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The rate limit of one kind of work.
+pub(crate) struct Pace {
+    /// The costs that a burst may have without any delay.
+    allowance: Duration,
+    /// No work is delayed for longer, however much there is. That keeps the delay below the clients' timeouts.
+    max_delay: Duration,
+    /// When the costs so far are paid off.
+    paid_at: Mutex<Option<Instant>>,
+}
+
+impl Pace {
+    pub(crate) const fn new(allowance: Duration, max_delay: Duration) -> Self {
+        Self { allowance, max_delay, paid_at: Mutex::new(None) }
+    }
+
+    /// Adds `cost`, and returns how long that work should wait.
+    pub(crate) fn charge(&self, cost: Duration) -> Duration {
+        let now = Instant::now();
+        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let owed = paid_at.map_or(Duration::ZERO, |at| at.duration_since(now));
+        let owed = owed.saturating_add(cost).min(self.allowance + self.max_delay);
+        *paid_at = Some(now + owed);
+        owed.saturating_sub(self.allowance)
+    }
+
+    /// Adds `cost` only if that work may start at once. Returns whether it may.
+    pub(crate) fn try_charge(&self, cost: Duration) -> bool {
+        let now = Instant::now();
+        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let owed = paid_at.map_or(Duration::ZERO, |at| at.duration_since(now)).saturating_add(cost);
+        if owed <= self.allowance {
+            *paid_at = Some(now + owed);
+        }
+        owed <= self.allowance
+    }
+
+    /// Adds `cost`, and waits until that work may start.
+    pub(crate) async fn wait(&self, cost: Duration) {
+        let delay = self.charge(cost);
+        // Even an expired timer would wait for the runtime's next tick.
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn burst_passes_and_the_rest_is_spread_within_the_longest_delay() {
+        let ms = Duration::from_millis;
+        let pace = Pace::new(ms(30), ms(25));
+        let delays = || (0..7).map(|_| pace.charge(ms(10)).as_millis()).collect::<Vec<_>>();
+        assert_eq!(delays(), [0, 0, 0, 10, 20, 25, 25]);
+        tokio::time::advance(ms(55)).await;
+        assert_eq!(delays(), [0, 0, 0, 10, 20, 25, 25]);
+    }
+}

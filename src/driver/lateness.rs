@@ -1,0 +1,132 @@
+//! Collects the evidence that a node's silence is the leader's own fault: the heartbeats that have arrived but wait, and the
+//! lateness of the probe (`engine/liveness/timeliness.rs`). Every decision that depends on silence takes that evidence in first.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::wire::FullHeartbeat;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tracing::{info, warn};
+
+use super::{Coordinator, Leading, Shared};
+use crate::engine::coordinator::heartbeat::admit;
+use crate::engine::leader_view::{Beat, PROBE_EVERY_MS, paused};
+use crate::engine::metadata::Metadata;
+
+/// A node's latest heartbeat.
+struct Arrival {
+    incarnation: Incarnation,
+    installed_revision: Revision,
+    at_ms: u64,
+}
+
+pub(super) struct Lateness {
+    /// Responses with assignments wait for one of these, and so does the probe.
+    turns: Semaphore,
+    /// The heartbeats since the last probe or decision. Held only briefly, so that noting one waits for nothing else.
+    /// Lock order: `leading` first.
+    arrivals: Mutex<BTreeMap<NodeId, Arrival>>,
+    is_overloaded: AtomicBool,
+    /// For how long this control node has been late, in all its terms as the leader.
+    total_ms: AtomicU64,
+}
+
+impl Lateness {
+    pub(super) fn new() -> Self {
+        // One core is left to heartbeats.
+        let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        Self {
+            turns: Semaphore::new(threads.saturating_sub(1).max(1)),
+            arrivals: Mutex::default(),
+            is_overloaded: AtomicBool::new(false),
+            total_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// Notes a heartbeat, unless the leader will refuse it.
+    pub(super) fn note_arrival(&self, state: &Metadata, node: &NodeId, request: &FullHeartbeat, at_ms: u64) {
+        if admit(state, node, request).is_ok() {
+            let FullHeartbeat { incarnation, installed_revision, .. } = *request;
+            self.arrivals().insert(node.clone(), Arrival { incarnation, installed_revision, at_ms });
+        }
+    }
+
+    /// Records the arrivals in the leader view, and pauses its timers for the time that the leader has been late.
+    pub(super) fn excuse_nodes(&self, leading: &mut Leading, now_ms: u64) {
+        let arrivals = std::mem::take(&mut *self.arrivals());
+        let liveness = &mut leading.leader_view.liveness;
+        for (node, &Arrival { incarnation, installed_revision, at_ms }) in &arrivals {
+            liveness.observe_arrival(&Beat { node, incarnation, installed_revision, received_ms: at_ms });
+            leading.timeliness.observe_arrival();
+        }
+        if let Some(late) = leading.timeliness.take_lateness(now_ms) {
+            self.total_ms.fetch_add(late.end - late.start, Relaxed);
+            if !is_on(Mutant::LatenessCountsAsSilence) {
+                liveness.pause_timers(&late);
+            }
+            if is_on(Mutant::LatenessRestartsTimers) {
+                liveness.restart_lease_timers(now_ms);
+            }
+            leading.confirmed_ms = paused(leading.confirmed_ms, &late);
+        }
+        self.set_overloaded(leading.timeliness.is_overloaded());
+    }
+
+    /// Forgets the state of a leadership that has ended.
+    pub(super) fn reset(&self) {
+        self.arrivals().clear();
+        self.is_overloaded.store(false, Relaxed);
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.is_overloaded.load(Relaxed)
+    }
+
+    fn set_overloaded(&self, is_overloaded: bool) {
+        match (self.is_overloaded.swap(is_overloaded, Relaxed), is_overloaded) {
+            (false, true) => warn!("the leader is overloaded: verdicts, watches and plans are delayed"),
+            (true, false) => info!("the leader is no longer overloaded"),
+            (false, false) | (true, true) => {}
+        }
+    }
+
+    fn arrivals(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arrival>> {
+        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sends one probe after another along the path of heartbeats and assignments. Never returns.
+pub(super) async fn keep_probing(shared: &Shared) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(PROBE_EVERY_MS)).await;
+        shared.host.queue_like_a_request().await;
+        drop(shared.lateness.turns.acquire().await);
+        if let Some(leading) = shared.leading().as_mut() {
+            let now_ms = shared.clock.boot_ms();
+            shared.lateness.excuse_nodes(leading, now_ms);
+            leading.timeliness.observe_probe(now_ms);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Waits until a response with assignments may be built. A node is not blamed for the time that it waits here.
+    pub(crate) async fn turn_for_assignments(&self) -> Option<SemaphorePermit<'_>> {
+        self.shared.lateness.turns.acquire().await.ok()
+    }
+
+    /// Returns whether this control node leads, and has been late for much of the last seconds. Takes no lock.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.shared.lateness.is_overloaded()
+    }
+
+    /// Returns for how long this control node has been a late leader.
+    pub(crate) fn late_ms(&self) -> u64 {
+        self.shared.lateness.total_ms.load(Relaxed)
+    }
+}
