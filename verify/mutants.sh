@@ -100,7 +100,7 @@ MUTANTS
 
 say "== phases that the simulation's first 100 seeds lack"
 for mutant in raised-wait-ignored lowered-wait-at-once new-leader-waits-granted-lease registered-lease-ignored \
-    unheard-{node,voter}-is-healthy; do
+    unheard-{node,voter}-is-healthy lateness-{counts-as-silence,restarts-timers}; do
     "$built/ruvector-cluster-simulation" --mutant $mutant --from 101 | tee -a "$results" || true
 done
 

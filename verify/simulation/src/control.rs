@@ -4,12 +4,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
 use ruvector_cluster::backup::Backup;
-use ruvector_cluster::config::{Config, Extras, LogFormat};
+use ruvector_cluster::config::{Config, LogFormat};
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::restore::{Target, restore_into};
 use ruvector_cluster::security::Security;
-use ruvector_cluster::server::{self, Parts, Running};
+use ruvector_cluster::server::{Parts, Running};
+use ruvector_cluster::unstable::start_queued;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::{Node, Phase, REMOVED_BEFORE, Timing};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
@@ -76,7 +78,18 @@ pub struct ControlNode {
     listen: SocketAddr,
     clock: Arc<SimClock>,
     seeds: Vec<String>,
+    overload: Arc<Mutex<Overload>>,
     state: Mutex<State>,
+}
+
+/// How long a control node's requests wait for a thread. Its consensus is not affected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Overload {
+    None,
+    /// All wait until then.
+    Until(Instant),
+    /// Each waits for so long.
+    Each(Duration),
 }
 
 struct State {
@@ -127,6 +140,7 @@ impl ControlNode {
             listen: address(number),
             clock,
             seeds,
+            overload: Arc::new(Mutex::new(Overload::None)),
             state: Mutex::new(state),
             world,
         }
@@ -320,7 +334,19 @@ impl ControlNode {
         let security =
             || Security::new(&config.node_id, crate::net::secure::directory(), parts.clock.clone());
         let security = self.world.plan.is_secure().then(security).transpose()?.map(Arc::new);
-        Ok(server::start_with(&config, Extras::default(), security, self.listen, parts).await?)
+        let overload = self.overload.clone();
+        let queue = move || match *overload.lock().unwrap_or_else(PoisonError::into_inner) {
+            Overload::None => std::future::ready(()).boxed(),
+            Overload::Until(end) => tokio::time::sleep_until(end).boxed(),
+            Overload::Each(wait) => tokio::time::sleep(wait).boxed(),
+        };
+        Ok(start_queued(&config, security, self.listen, parts, queue).await?)
+    }
+
+    /// Sets how long the requests wait that arrive from now on.
+    pub(crate) fn set_overload(&self, overload: Overload) {
+        self.world.trace.note(&[&self.name, "overload changes"]);
+        *self.overload.lock().unwrap_or_else(PoisonError::into_inner) = overload;
     }
 
     /// Handles a process that exited on its own.

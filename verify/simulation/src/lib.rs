@@ -13,6 +13,7 @@
 //! - All control nodes are killed, paused or cut off for several leases, alone or together with a fault of a data node.
 //! - Disks stall, fail or fill up.
 //! - Control nodes keep a hung disk, slow disks or blocked ports until the cluster has adapted.
+//! - The leader's requests stall again and again, or each waits longer than a heartbeat's timeout, while a data node dies.
 //! - The network is partitioned. Messages are dropped, delayed, duplicated and reordered.
 //! - In two runs of ten, the round trip between control nodes is 50 or 200 ms, and all timeouts have their defaults.
 //! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.

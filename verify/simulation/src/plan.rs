@@ -197,6 +197,11 @@ impl Plan {
         is_recent(self.seed) && self.seed % 3 == 2
     }
 
+    /// Whether the run checks the verdicts of an overloaded leader.
+    pub(crate) fn overloads_leader(&self) -> bool {
+        is_recent(self.seed) && self.seed % 3 != 2
+    }
+
     /// Whether the run creates, drops and purges collections, and switches an alias between them.
     #[must_use]
     pub fn has_collections(&self) -> bool {

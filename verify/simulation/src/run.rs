@@ -4,6 +4,7 @@ mod broken_links;
 mod collections;
 mod new_leader;
 mod outage;
+mod overload;
 mod repair;
 mod restore;
 mod timeouts;
@@ -138,6 +139,9 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     }
     if run.world().plan.checks_new_leader() && !recorder.is_broken() {
         run.elect_after_death().await;
+    }
+    if run.world().plan.overloads_leader() && !recorder.is_broken() {
+        run.overload_leader().await;
     }
     if !recorder.is_broken() {
         run.work().await;

@@ -47,7 +47,7 @@ impl Run {
     }
 }
 
-async fn write(cluster: &Cluster, method: Method, path: &str, body: Option<Value>) {
+pub(super) async fn write(cluster: &Cluster, method: Method, path: &str, body: Option<Value>) {
     cluster.insist(&ApiRequest::write(method, path, body), u32::MAX, |reply| reply.status == 200).await;
 }
 
@@ -121,8 +121,8 @@ async fn check(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// A data node that holds nothing but a lease.
-struct Holder {
-    name: NodeId,
+pub(super) struct Holder {
+    pub(super) name: NodeId,
     client: ApiClient<ApiTransport>,
     /// The response to its registration.
     registered: Value,
@@ -132,7 +132,11 @@ struct Holder {
 }
 
 impl Holder {
-    async fn register(cluster: &Cluster, name: &str, declares: Option<&'static str>) -> Result<Self, String> {
+    pub(super) async fn register(
+        cluster: &Cluster,
+        name: &str,
+        declares: Option<&'static str>,
+    ) -> Result<Self, String> {
         let mut holder = Self {
             name: NodeId::new(name).map_err(|error| error.to_string())?,
             client: ApiClient::new(ApiTransport::new(&cluster.world.net, name)),
@@ -172,7 +176,7 @@ impl Holder {
         true
     }
 
-    async fn renew(&mut self, cluster: &Cluster) {
+    pub(super) async fn renew(&mut self, cluster: &Cluster) {
         while !self.heartbeat(cluster).await {
             sleep(POLL).await;
         }
