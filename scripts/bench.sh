@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
 #   scripts/bench.sh report       prints all tables of docs/reference/performance.md in about an hour; takes only --bin-dir
-# Unless one is named, runs all benchmarks except sidecar, tenants, operations, backups, and the hour-long availability, split and search:
+# Unless one is named, runs all benchmarks except fleet, sidecar, tenants, operations, backups, and the hour-long availability, split and search:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
@@ -9,6 +9,7 @@
 #   scripts/bench.sh tls          writes, reads and failover, with and without TLS and tokens
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map, watchers and a lost rack as the shard count grows
+#   scripts/bench.sh fleet        1,000 simulated data nodes start, restart and fail; exits with 1 if a running one is declared down
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
 #   scripts/bench.sh availability data nodes during faults, slowness, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
@@ -29,7 +30,7 @@
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
-#                                 (writes, reads, watch, failover; assignment and mass-failover of scale, and planner, which
+#                                 (writes, reads, watch, failover, fleet; assignment and mass-failover of scale, and planner, which
 #                                 also take --rounds)
 #   --compare DIR                 compares reads, writes, searches and one slow node with the ruvector-cluster and vector-node in DIR,
 #                                   which may be .xz files (availability)
@@ -40,6 +41,7 @@
 #   --only NAME,...               some of outage, kill, stop, overload, reads, writes, searches, stale, hand-over, slow-cpu, slow-link,
 #                                   slow-disk, all-slow and far-zone; slow is the last five and 2 minutes of overload, without TLS
 #                                   (availability)
+#                                 or of start, idle, starved, leader, restart, rack, zone and large (fleet)
 #                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
 #                                 or of counts, collections, strategies, skew, join, noise, week, what-if, and plan-time, which needs
 #                                   --compare (planner)
@@ -51,6 +53,9 @@
 #                                 or of move, split, restart, restart-small and rolling; data only loads the directories that are
 #                                   kept between runs (operations)
 #                                 or of cost and neighbour (tenants)
+#   --nodes N, --shards N         the size of the cluster, by default 1000 and 100000; large has ten times the shards (fleet)
+#   --follow changes|watch        whether the data nodes follow /v1/map/changes, or /v1/watch as those before 0.1.17 do (fleet)
+#   --limit SECONDS               when an event counts as endless, by default 180 (fleet)
 #   --seeds N                     the number of seeds of each simulation, by default 20; a day or a week gets a tenth (planner)
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #                                 or pgvector or none (tenants)
@@ -84,12 +89,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    report | writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | tenants | operations | backups | sidecar | attach | routing | planner) part=$1 && shift ;;
+    report | writes | reads | watch | failover | tls | steady | scale | fleet | migration | availability | split | collections | search | tenants | operations | backups | sidecar | attach | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() planner=() python=()
+control=() compare=() sharing=() watch=() steady=() scale=() fleet=() migration=() availability=() split=() planner=() python=()
 bin="" other_build="" only="" data="" cache="${CARGO_TARGET_DIR:-target}/bench-search"
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
@@ -114,6 +119,7 @@ while [ $# -gt 0 ]; do
             compare+=(--compare "$path")
             ;;
         # The benchmark program validates these.
+        "fleet "*) fleet+=("$1" "$2") ;;
         "scale --only") scale+=("$1" "$2") ;;
         "planner --seeds") planner+=("$1" "$2") ;;
         "planner --only")
@@ -217,6 +223,7 @@ if wants watch; then run bench-control watch ${compared[@]+"${compared[@]}"} ${w
 if wants tls; then run bench-control tls ${control[@]+"${control[@]}"}; fi
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${compared[@]+"${compared[@]}"} ${scale[@]+"${scale[@]}"}; fi
+if [ "$part" = fleet ]; then run bench-control fleet ${compare[@]+"${compare[@]}"} ${fleet[@]+"${fleet[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
 if wants collections; then
     run bench-migration collections

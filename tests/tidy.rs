@@ -37,7 +37,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/vector-node", &["data-node", "protocol", "witness", "axum"]),
     ("clients/rust", &["data-node", "protocol"]),
     ("examples/data-node", &["client", "data-node", "protocol", "axum"]),
-    ("bench", &["ruvector-cluster", "check", "protocol", "witness", "axum"]),
+    ("bench", &["ruvector-cluster", "check", "data-node", "protocol", "witness", "axum"]),
     ("verify/chaos", &["check", "data-node", "protocol", "witness"]),
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),

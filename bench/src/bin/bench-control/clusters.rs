@@ -130,10 +130,26 @@ pub(crate) async fn start_build(
     program: &Path,
     flags: &[String],
 ) -> Result<Cluster> {
-    let (urls, peer_urls) = free_urls()?;
+    start_sized(client, processes, build, CONTROL_NODES, program, flags).await
+}
+
+/// Like [`start_build`], with up to three control nodes.
+///
+/// # Errors
+/// If they don't start, or elect no leader.
+pub(crate) async fn start_sized(
+    client: &Client,
+    processes: &mut Processes,
+    build: usize,
+    size: u16,
+    program: &Path,
+    flags: &[String],
+) -> Result<Cluster> {
+    let (mut urls, peer_urls) = free_urls()?;
+    urls.truncate(size.into());
     let addr = |url: &String| url.trim_start_matches("http://").to_owned();
     let seeds = urls.iter().map(addr).collect::<Vec<String>>().join(",");
-    let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}-build{build}")).collect();
+    let names: Vec<String> = (1..=size).map(|n| format!("n{n}-build{build}")).collect();
     for ((name, url), peer_url) in names.iter().zip(&urls).zip(&peer_urls) {
         let folder = processes.folder(name);
         remove_if_exists(&folder)?;

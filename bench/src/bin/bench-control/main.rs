@@ -1,4 +1,4 @@
-//! The benchmarks behind `scripts/bench.sh writes|reads|watch|failover|tls|steady|scale`. They run three control nodes of the
+//! The benchmarks behind `scripts/bench.sh writes|reads|watch|failover|tls|steady|scale|fleet`. They run three control nodes of the
 //! built binary on loopback, and etcd in the same run under the same load generator.
 //!
 //! Each benchmark prints its results as a Markdown table. All child processes are stopped when the run ends, even after an
@@ -7,6 +7,7 @@
 mod client;
 mod clusters;
 mod failover;
+mod fleet;
 mod lineup;
 mod load;
 mod reads;
@@ -29,6 +30,10 @@ use ruvector_cluster_local::interruption::run_and_stop;
 use ruvector_cluster_local::processes::{Processes, Setup};
 
 use crate::load::Clients;
+
+/// With the system's allocator, the simulated fleet would take a third of its time from the control nodes to allocate.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs one benchmark with a prebuilt binary. `scripts/bench.sh` builds the binary and calls this program.
 #[derive(Debug, Parser)]
@@ -97,6 +102,8 @@ enum Benchmark {
     },
     /// Measures memory use, recovery time, snapshots, request latency and mass failover as the number of shards grows.
     Scale(scale::Options),
+    /// A thousand simulated data nodes on a bad day.
+    Fleet(fleet::Options),
     /// Serves a file as a constant response. This is the baseline of the read benchmark.
     #[command(hide = true)]
     Bare {
@@ -138,6 +145,9 @@ async fn main() -> ExitCode {
                 scale::run(&options, processes).await
             })
             .await
+        }
+        Benchmark::Fleet(options) => {
+            run_benchmark(&options.common, async |_, processes| fleet::run(&options, processes).await).await
         }
         Benchmark::Steady { common, minutes } => {
             run_benchmark(&common, async |_, processes| steady::run(minutes, processes).await).await

@@ -1,0 +1,147 @@
+//! The transport of a simulated data node. It sends the real requests, and counts what they cost.
+//!
+//! A thousand nodes in one process can't each decode and hold the map. So the map and its changes are received in full, but the
+//! node's own code gets only their revisions. A few nodes get everything, and their maps are compared at the end.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::{Request, Response, StatusCode, header};
+use ruvector_cluster_protocol::control::{Body, Exchange, ExchangeError, Http, read_body};
+use serde_json::json;
+
+use super::tally::Tally;
+
+/// How the nodes follow the map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Follow {
+    /// `/v1/map/changes`, if the control nodes have it.
+    Changes,
+    /// `/v1/watch`, as data nodes before 0.1.17 do.
+    Watch,
+}
+
+pub(super) struct Link {
+    pub(super) http: Http,
+    /// Receives the map without decompressing it. `None` for a node that decodes the map.
+    pub(super) undecoded: Option<reqwest::Client>,
+    pub(super) follow: Follow,
+    pub(super) has_lease: AtomicBool,
+    pub(super) tally: Arc<Tally>,
+}
+
+#[async_trait]
+impl Exchange for Link {
+    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Body>, ExchangeError> {
+        let path = request.uri().path();
+        if path == "/v1/map/changes" && self.follow == Follow::Watch {
+            let refusal = Response::builder().status(StatusCode::NOT_FOUND).header("x-cluster-revision", 0);
+            return refusal.body(body_of(Bytes::new())).map_err(failed);
+        }
+        if path.ends_with("/heartbeat") {
+            return self.send_heartbeat(request).await;
+        }
+        match &self.undecoded {
+            Some(client) if path.starts_with("/v1/map") || path == "/v1/watch" => {
+                self.fetch_revision(client, request).await
+            }
+            _ => self.http.exchange(request).await,
+        }
+    }
+}
+
+impl Link {
+    async fn send_heartbeat(&self, request: Request<Bytes>) -> Result<Response<Body>, ExchangeError> {
+        let (parts, body) = self.http.exchange(request).await?.into_parts();
+        let body = read_body(body, u64::MAX).await?;
+        if parts.status.is_success() {
+            let is_granted = !body.starts_with(br#"{"lease_ms":0,"#);
+            if self.has_lease.swap(is_granted, Relaxed) && !is_granted {
+                self.tally.refused_leases.add(1);
+            }
+        }
+        Ok(Response::from_parts(parts, body_of(body)))
+    }
+
+    /// Receives the response, and replaces its body by an empty one of the same revision.
+    async fn fetch_revision(
+        &self,
+        client: &reqwest::Client,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, ExchangeError> {
+        let path = request.uri().path();
+        let is_stream = request.headers()[header::ACCEPT] == "text/event-stream";
+        let sending = client.get(request.uri().to_string()).headers(request.headers().clone());
+        let mut received = sending.header(header::ACCEPT_ENCODING, "gzip").send().await.map_err(failed)?;
+        let mut response = Response::new(body_of(Bytes::new()));
+        *response.status_mut() = received.status();
+        *response.headers_mut() = received.headers().clone();
+        if received.status() != StatusCode::OK {
+            *response.body_mut() = body_of(received.bytes().await.map_err(failed)?);
+            return Ok(response);
+        }
+        if is_stream {
+            *response.body_mut() = bookmarks(received, self.tally.clone());
+            return Ok(response);
+        }
+        while let Some(chunk) = received.chunk().await.map_err(failed)? {
+            self.tally.map_bytes.add(chunk.len() as u64);
+        }
+        let revision =
+            response.headers().get("x-cluster-revision").and_then(|value| number(value.as_bytes()));
+        let query = request.uri().query().unwrap_or_default();
+        let from = query.strip_prefix("from=").and_then(|rest| number(rest.as_bytes()));
+        if from != revision {
+            self.tally.note_activity();
+        }
+        let empty = match path {
+            "/v1/map" => {
+                self.tally.map_loads.add(1);
+                json!({
+                    "generation": 1, "revision": revision, "cluster_id": "", "key_hash": "xxh64", "shard_hash": "jump",
+                    "num_shards": 0, "replication_factor": 0, "nodes": {}, "shards": [],
+                })
+            }
+            "/v1/watch" => json!({"revision": revision, "events": []}),
+            _ => json!({"generation": 1, "revision": revision}),
+        };
+        *response.body_mut() = body_of(empty.to_string().into());
+        Ok(response)
+    }
+}
+
+/// Turns each chunk of a watch into a bookmark of the last event that begins in it.
+fn bookmarks(received: reqwest::Response, tally: Arc<Tally>) -> Body {
+    let bookmark = move |chunk: reqwest::Result<Bytes>| {
+        let chunk = chunk.map_err(failed)?;
+        tally.map_bytes.add(chunk.len() as u64);
+        if !chunk.starts_with(b"event: bookmark") {
+            tally.note_activity();
+        }
+        // JSON has no line breaks, so this is an event's field.
+        let id = str::from_utf8(&chunk).ok().and_then(|text| text.rsplit_once("\nid: "));
+        let revision =
+            id.filter(|(_, rest)| rest.contains('\n')).and_then(|(_, rest)| number(rest.as_bytes()));
+        let event =
+            revision.map(|revision| format!("event: bookmark\ndata: {{\"revision\":{revision}}}\n\n"));
+        Ok(Bytes::from(event.unwrap_or_default()))
+    };
+    received.bytes_stream().map(bookmark).boxed()
+}
+
+/// Parses the digits at the start of `text`.
+fn number(text: &[u8]) -> Option<u64> {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    str::from_utf8(&text[..digits]).ok()?.parse().ok()
+}
+
+fn body_of(bytes: Bytes) -> Body {
+    stream::iter([Ok(bytes)]).boxed()
+}
+
+fn failed(error: impl std::fmt::Display) -> ExchangeError {
+    ExchangeError(error.to_string())
+}

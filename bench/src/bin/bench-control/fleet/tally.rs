@@ -1,0 +1,78 @@
+//! What all simulated data nodes share: the counters that the benchmark reads, and the switches that it sets.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+
+/// A number that many tasks update.
+#[derive(Default)]
+pub(super) struct Count(AtomicU64);
+
+impl Count {
+    pub(super) fn add(&self, more: u64) {
+        self.0.fetch_add(more, Relaxed);
+    }
+
+    pub(super) fn raise_to(&self, least: u64) {
+        self.0.fetch_max(least, Relaxed);
+    }
+
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    /// Returns the number, and resets it.
+    pub(super) fn take(&self) -> u64 {
+        self.0.swap(0, Relaxed)
+    }
+}
+
+pub(super) struct Tally {
+    began: Instant,
+    /// Whether the copies serve searches and writes.
+    pub(super) is_serving: AtomicBool,
+    /// The bytes of maps and of their changes, as received.
+    pub(super) map_bytes: Count,
+    /// Downloads of the whole map.
+    pub(super) map_loads: Count,
+    /// How often the leader stopped renewing the lease of a running node. That precedes every verdict against it.
+    pub(super) refused_leases: Count,
+    /// The primary roles that a running node lost without having seen a handover.
+    pub(super) lost_primaries: Mutex<Vec<(NodeId, ShardId)>>,
+    /// Transfers that have ended with a new copy.
+    pub(super) transfers: Count,
+    /// The longest time that a task of the simulator waited to run.
+    pub(super) lag_ms: Count,
+    /// When a node last received an assignment or a change of the map, in milliseconds since `began`.
+    active_ms: Count,
+}
+
+impl Tally {
+    pub(super) fn new() -> Self {
+        Self {
+            began: Instant::now(),
+            is_serving: AtomicBool::new(false),
+            map_bytes: Count::default(),
+            map_loads: Count::default(),
+            refused_leases: Count::default(),
+            lost_primaries: Mutex::default(),
+            transfers: Count::default(),
+            lag_ms: Count::default(),
+            active_ms: Count::default(),
+        }
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(super) fn note_activity(&self) {
+        self.active_ms.raise_to(self.age().as_millis() as u64);
+    }
+
+    pub(super) fn last_activity(&self) -> Instant {
+        self.began + Duration::from_millis(self.active_ms.get())
+    }
+}
