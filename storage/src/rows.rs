@@ -131,7 +131,7 @@ pub trait Rows: Send + Sync + 'static {
     /// Applies a batch. If [`Rows::load`] returned `None`, the first batch starts from an empty store.
     ///
     /// # Errors
-    /// [`RowsError`]. No part of the batch is applied.
+    /// [`RowsError`]. No part of the batch is applied, or else the rows are left invalid.
     async fn write(&self, batch: RowsBatch) -> Result<(), RowsError>;
 
     /// Marks the rows as invalid until they are replaced.

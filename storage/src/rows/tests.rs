@@ -51,6 +51,13 @@ async fn assert_contract(rows: &dyn Rows) {
     rows.write(batch(10, vec![row("0000", "new")])).await.unwrap();
     assert_eq!(rows.load().await.unwrap().unwrap().rows[0].1, "new");
 
+    // sled takes so many rows in several batches.
+    let many =
+        (0..9_000).rev().map(|n| row(&format!("{n:04}"), "many")).chain([row("0001", "last"), gone("0000")]);
+    rows.write(batch(11, many.collect())).await.unwrap();
+    let loaded = rows.load().await.unwrap().unwrap();
+    assert_eq!((loaded.applied, loaded.rows.len(), &loaded.rows[0].1[..]), (11, 8_999, &b"last"[..]));
+
     rows.invalidate().await.unwrap();
     assert_eq!(rows.load().await.unwrap(), None);
     rows.write(batch(11, vec![row("a", "7")])).await.unwrap();

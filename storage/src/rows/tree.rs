@@ -15,7 +15,7 @@
 //!
 //! Integers are little-endian unless marked BE. `length` is the length of the row's key. `n` is the number of the piece, counted
 //! from 0. `pieces` is how many pieces the row's value has. The metadata has these fields:
-//! - `valid`: 1 if the rows may be used. The field is 0 while all rows are being replaced.
+//! - `valid`: 1 if the rows may be used. The field is 0 while all rows are being replaced, or very many are being written.
 //! - `applied`: the index of the last log entry that was applied to the rows.
 //! - `rows`: the number of rows.
 //! - `sum`: the checksum over all rows.
@@ -42,10 +42,13 @@ const META_BYTES: usize = 30;
 const PIECE_BYTES: usize = 48 << 10;
 /// The size of sled's cache.
 const CACHE_BYTES: u64 = 64 << 20;
-/// The number of rows per sled batch when all rows are replaced.
+/// sled holds about 4 KiB for each row until its batch ends. So a larger write takes several batches, and the rows are marked
+/// invalid in between. After a crash in that time, the node starts from its snapshot and log.
+const MAX_ATOMIC_ROWS: usize = 8_000;
+/// The number of rows per sled batch in such a write, and when all rows are replaced.
 const REPLACE_BATCH: usize = 1_000;
 /// The only reason for unusable rows that is no sign of damage.
-pub(super) const INTERRUPTED: &str = "a snapshot installation or rebuild was interrupted";
+pub(super) const INTERRUPTED: &str = "a snapshot installation, a rebuild or a large write was interrupted";
 
 /// An open database.
 pub(super) struct Tree {
@@ -252,8 +255,18 @@ impl Tree {
         if !self.meta.valid {
             return Err(RowsError::NoBase);
         }
-        let meta = Meta { applied: batch.applied, position: batch.position, ..self.meta.clone() };
-        self.change(dir, batch.rows, meta)
+        let mut rows = batch.rows;
+        if rows.len() > MAX_ATOMIC_ROWS {
+            // Sorted keys share sled's pages. The sort is stable, so a key's last value stays the last.
+            rows.sort_by(|one, other| one.0.cmp(&other.0));
+            rows.iter().try_for_each(|(key, value)| check_size(key, value.as_deref().unwrap_or_default()))?;
+            for part in std::mem::take(&mut rows).chunks(REPLACE_BATCH) {
+                self.change(dir, part.to_vec(), Meta { valid: false, ..self.meta.clone() })?;
+            }
+        }
+        let meta =
+            Meta { valid: true, applied: batch.applied, position: batch.position, ..self.meta.clone() };
+        self.change(dir, rows, meta)
     }
 
     /// Changes rows and the meta row in one sled batch.
@@ -321,8 +334,8 @@ impl Tree {
     }
 }
 
-/// Frees what sled has discarded while it wrote so many rows, which is about 4 KiB for each. sled leaves that to crossbeam's
-/// collector, which only later operations would run. So an idle node would never get the memory of its last large batch back.
+/// Frees what sled has discarded while it wrote so many rows. sled leaves that to crossbeam's collector, which only later
+/// operations would run.
 fn free_garbage(rows: usize) {
     // Each call frees up to 512 objects.
     (0..rows / 16).for_each(|_| crossbeam_epoch::pin().flush());
