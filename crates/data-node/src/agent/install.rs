@@ -18,6 +18,8 @@ use super::{AgentError, AssignmentUpdate, HostError, Session, SessionEnd, is_unk
 /// The agent exits after this many consecutive failures to install assignments.
 const MAX_INSTALL_FAILURES: u32 = 100;
 
+type Assignments = BTreeMap<ShardId, Assignment>;
+
 /// The installed assignments. The lock is held during an installation, which serializes installations.
 pub(super) struct Installer {
     incarnation: Incarnation,
@@ -30,7 +32,9 @@ pub(super) struct Installer {
 #[derive(Default)]
 pub(super) struct Applied {
     revision: Revision,
-    assignments: Arc<BTreeMap<ShardId, Assignment>>,
+    assignments: Arc<Assignments>,
+    /// The assignments before those, and the shards in which they differ. The next update reuses them.
+    previous: Option<(Arc<Assignments>, Vec<ShardId>)>,
     splits: SplitsByShard,
     pub(super) collections: AssignedCollections,
     /// The shards of `assignments` that the host has not received, because of an error of their collection.
@@ -74,7 +78,7 @@ impl Installer {
     }
 
     /// Returns the installed assignments.
-    pub(super) async fn assignments(&self) -> Arc<BTreeMap<ShardId, Assignment>> {
+    pub(super) async fn assignments(&self) -> Arc<Assignments> {
         self.applied.lock().await.assignments.clone()
     }
 
@@ -217,7 +221,8 @@ impl Session<'_> {
         // A node that was down gets no lease until it is declared alive, which its assignments show.
         let may_get_lease = is_news && !self.agent.lease.runs();
         applied.revision = update.revision;
-        applied.assignments = update.all;
+        let previous = std::mem::replace(&mut applied.assignments, update.all);
+        applied.previous = Some((previous, [update.changed, update.removed].concat()));
         (applied.splits, applied.collections) = (splits, collections);
         self.agent.lease.installed(update.revision);
         self.installer.revision.send_replace(update.revision);
@@ -262,19 +267,31 @@ impl Session<'_> {
 impl Applied {
     /// Whether `update` makes the node the primary of another shard.
     fn leads_more_after(&self, update: &AssignmentUpdate) -> bool {
-        let leads = |all: &BTreeMap<ShardId, Assignment>, shard: &ShardId| {
+        let leads = |all: &Assignments, shard: &ShardId| {
             all.get(shard).is_some_and(|assignment| assignment.role == Role::Primary)
         };
         update.changed.iter().any(|shard| leads(&update.all, shard) && !leads(&self.assignments, shard))
     }
 
+    /// Returns a copy of the installed assignments. Unless the host still holds the previous ones, it costs only their difference.
+    fn copy_assignments(&mut self) -> Assignments {
+        let previous =
+            self.previous.take().and_then(|(all, differing)| Some((Arc::into_inner(all)?, differing)));
+        let Some((mut all, differing)) = previous else { return self.assignments.as_ref().clone() };
+        for shard in differing {
+            all.remove(&shard);
+            all.extend(self.assignments.get(&shard).map(|assignment| (shard, assignment.clone())));
+        }
+        all
+    }
+
     /// Merges a response into the installed assignments and their splits. A delta from an older revision works too, since it has
     /// the latest state of each shard that it lists.
-    fn merge(&self, response: FullAssignments) -> (AssignmentUpdate, SplitsByShard) {
+    fn merge(&mut self, response: FullAssignments) -> (AssignmentUpdate, SplitsByShard) {
         let answer = response.assigned;
         let (mut all, mut splits) = match answer.full {
             true => (BTreeMap::new(), BTreeMap::new()),
-            false => (self.assignments.as_ref().clone(), self.splits.as_ref().clone()),
+            false => (self.copy_assignments(), self.splits.as_ref().clone()),
         };
         for shard in &answer.removed {
             all.remove(shard);
