@@ -19,19 +19,17 @@
 
 mod background;
 mod blocking;
+mod gathering;
 mod lateness;
 mod observed;
 mod rounds;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, FullHeartbeatResponse, Report, ReportResult, SuspectedNode, Symptom, Trouble,
-};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, Report, ReportResult, Trouble};
 use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeError, ReadError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -43,15 +41,11 @@ use crate::engine::coordinator::heartbeat::{
 use crate::engine::coordinator::routine::{LocalFacts, Observed};
 use crate::engine::leader_view::{HeardOf, LeaderView, Now, Timeliness};
 use crate::engine::metadata::{LogEntry, Metadata, Op, Outcome};
+use gathering::Gathering;
 use lateness::Lateness;
 use rounds::Driver;
 
 pub use blocking::aside;
-
-/// From this many data nodes on, their heartbeats are gathered for up to [`MAX_GATHER_MS`]. A round to the quorum for each
-/// heartbeat would cost more than the heartbeat itself.
-const GATHER_FROM_NODES: usize = 200;
-const MAX_GATHER_MS: u64 = 25;
 
 /// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
@@ -93,6 +87,11 @@ pub(crate) trait Host: Send + Sync + 'static {
 
     /// Waits for as long as a request that arrives now waits for a thread.
     async fn queue_like_a_request(&self) {}
+
+    /// Returns how many threads serve requests.
+    fn request_threads(&self) -> usize {
+        1
+    }
 }
 
 /// Why a heartbeat failed. No lease was extended.
@@ -148,6 +147,7 @@ struct Shared {
     /// Lock order: `leading` first.
     observed: Mutex<Observed>,
     lateness: Lateness,
+    gathering: Gathering,
 }
 
 struct Leading {
@@ -207,6 +207,7 @@ impl Coordinator {
         shutdown: CancellationToken,
         planner: Planner,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
+        let lateness = Lateness::new(host.request_threads());
         let shared = Arc::new(Shared {
             host,
             published,
@@ -216,7 +217,8 @@ impl Coordinator {
             reported: Notify::new(),
             heard_of: Mutex::default(),
             observed: Mutex::default(),
-            lateness: Lateness::new(),
+            lateness,
+            gathering: Gathering::default(),
         });
         let driver = Driver { shared: shared.clone(), planner, failed_proposals: Default::default() };
         let task = async move {
@@ -239,24 +241,9 @@ impl Coordinator {
             // Releasing a lease needs no quorum. So the failover starts now, even if this request fails or is dropped.
             self.observe_trouble(node, request.incarnation, request.trouble.clone());
         }
-        // A failover may wait for these.
-        let is_refused = |peer: &SuspectedNode| peer.symptom == Symptom::Refused;
-        if !request.trouble.stopped && !request.trouble.suspected.iter().any(is_refused) {
-            self.wait_for_other_heartbeats().await;
-        }
+        let period_ms = gathering::period_ms(&self.shared.state(), &request.trouble);
+        self.shared.gathering.wait(period_ms, self.shared.clock.boot_ms()).await;
         self.confirm_and_handle(|state, received| Heartbeat::new(state, node, request, received)).await
-    }
-
-    /// In a large cluster, makes the heartbeats of a short period share a round to the quorum.
-    async fn wait_for_other_heartbeats(&self) {
-        let period_ms = {
-            let state = self.shared.published.borrow();
-            let interval_ms = state.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
-            if state.num_nodes() < GATHER_FROM_NODES { 0 } else { MAX_GATHER_MS.min(interval_ms / 40) }
-        };
-        if let Some(passed_ms) = self.shared.clock.boot_ms().checked_rem(period_ms) {
-            tokio::time::sleep(Duration::from_millis(period_ms - passed_ms)).await;
-        }
     }
 
     /// The I/O around [`handle_heartbeat`]: the quorum's confirmation, the locks, the clock and the wake-ups.

@@ -44,8 +44,8 @@ use crate::security::{Security, handshakes};
 use crate::state_machine::{self, LogClock, Machine};
 pub use error::ServerError;
 use forwarding::Forwarding;
-use host::ControlNode;
 pub(crate) use host::Queue;
+use host::{ControlNode, Requests};
 pub use parts::Parts;
 pub(crate) use parts::transport;
 
@@ -125,21 +125,14 @@ pub(crate) async fn start_queued(
         Node::start(node_config, storage, Box::new(state_machine), parts.transport, forwarding.clone())
             .await?;
     metrics.observe_start(loaded_state(&node));
-    let checked = enforcement::check(security.as_deref(), &state.borrow());
-    if let Err(error) = checked {
-        node.shutdown().await;
-        return Err(ServerError::Setup(error.into()));
-    }
+    check_enforcement(&node, security.as_deref(), &state).await?;
     replace_dead_voters(&node, extras.replace_voter_after_ms, REPLACES_VOTERS);
     let ending = CancellationToken::new();
-    let queue = simulated.clone().or_else(|| parts.clients.clone().map(host::queue_of));
-    let host = Arc::new(ControlNode {
-        node: node.clone(),
-        clock: log_clock.clone(),
-        security: security.clone(),
-        queue,
-    });
-    let (coordinator, coordinating) = Coordinator::hosted(host, state.clone(), clock.clone(), ending.clone());
+    let requests = Requests::new(parts.clients.clone(), simulated.clone());
+    let host =
+        ControlNode { node: node.clone(), clock: log_clock.clone(), security: security.clone(), requests };
+    let (coordinator, coordinating) =
+        Coordinator::hosted(Arc::new(host), state.clone(), clock.clone(), ending.clone());
     let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
     let bootstrapping =
         bootstrap::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
@@ -185,6 +178,19 @@ pub(crate) async fn start_queued(
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);
     Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
+}
+
+/// Stops the node if its cluster enforces security, and it has none.
+async fn check_enforcement(
+    node: &Node,
+    security: Option<&Security>,
+    state: &watch::Receiver<Arc<Metadata>>,
+) -> Result<(), ServerError> {
+    let checked = enforcement::check(security, &state.borrow());
+    if checked.is_err() {
+        node.shutdown().await;
+    }
+    checked.map_err(|error| ServerError::Setup(error.into()))
 }
 
 /// Rejects options that need `security` if there is none.

@@ -307,19 +307,19 @@ impl App {
 
     /// Runs an assessment of health on a background thread. Its cost grows with the shards that have a problem. Assessments wait
     /// for their turn, so they are never refused, and leave the other cores to leases.
-    ///
-    /// # Errors
-    /// 500 if the work panicked, or this node stops.
-    pub(crate) async fn assess<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, HttpError> {
+    pub(crate) async fn assess<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = self.limits.assessing.clone().lock_owned().await;
         let work = move || {
             let _turn = turn;
             work()
         };
-        aside(work).await.map_err(|e| HttpError::new(ErrorCode::Internal, format!("assessing failed: {e}")))
+        // A failure must not pass for a report without findings.
+        match aside(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(assessed) => assessed,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => std::future::pending().await,
+        }
     }
 
     /// Returns the outcome that `state` has recorded for this idempotency key. Call it before any check or computation outside

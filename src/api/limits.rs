@@ -1,4 +1,4 @@
-//! Limits on the number of concurrent API requests. Requests over a limit get 429 instead of queueing.
+//! Limits on the number of concurrent API requests. Requests over a limit get 429, except where a field says that they wait.
 
 mod adaptive;
 
@@ -84,7 +84,7 @@ pub struct Limits {
     unknown_callers: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     node_bodies: Arc<Semaphore>,
-    /// Held during an assessment of health.
+    /// Assessments of health wait for this.
     pub(crate) assessing: Arc<Mutex<()>>,
     /// The bytes of reports that may be in flight. Further ones wait.
     reports: Semaphore,

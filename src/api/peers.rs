@@ -77,13 +77,24 @@ impl<'a> Peers<'a> {
         kind: Place,
         request: &Incoming<'_>,
     ) -> Result<Option<Response<Bytes>>, HttpError> {
-        // A repeated request that waits here is dropped when its sender gives it up, and then costs the leader nothing.
-        let _permit = match request.pattern {
-            HEARTBEAT_ROUTE => self.app.limits.forwarded_heartbeats.acquire().await.ok(),
-            _ if kind == Place::NodeWrite => self.app.limits.turn_for_reports(request.body.len()).await,
-            _ => None,
-        };
-        self.call_leader(leader, kind, codec::encode_forwarded(request)?).await
+        let message = codec::encode_forwarded(request)?;
+        if kind != Place::NodeWrite {
+            return self.call_leader(leader, kind, message).await;
+        }
+        // A repeated request that waits for its turn is dropped when its sender gives it up, and then costs the leader nothing.
+        let limits = &self.app.limits;
+        if request.pattern == HEARTBEAT_ROUTE {
+            let call = async {
+                let _turn = limits.forwarded_heartbeats.acquire().await;
+                self.call_leader(leader, kind, message).await
+            };
+            // Repeating a heartbeat is harmless, and a hung leader must not keep the turns.
+            return unless_deposed(self.app, leader, call).await.unwrap_or(Ok(None));
+        }
+        match unless_deposed(self.app, leader, limits.turn_for_reports(request.body.len())).await {
+            Some(_turn) => self.call_leader(leader, kind, message).await,
+            None => Ok(None),
+        }
     }
 
     /// `POST /v1/self`. Returns `None` if the member doesn't respond.
@@ -209,10 +220,9 @@ impl<'a> Peers<'a> {
         let result = match kind {
             Place::Write | Place::NodeWrite | Place::Registration => call.await,
             // Stop waiting for a hung leader once it is deposed.
-            Place::LeaderRead => tokio::select! {
-                biased;
-                result = call => result,
-                () = deposed(self.app, leader) => return Ok(None),
+            Place::LeaderRead => match unless_deposed(self.app, leader, call).await {
+                Some(result) => result,
+                None => return Ok(None),
             },
         };
         match result {
@@ -247,12 +257,16 @@ fn no_response(kind: Place) -> HttpError {
     }
 }
 
-/// Waits until `leader` is no longer the known leader.
-async fn deposed(app: &App, leader: u64) {
+/// Waits for `work`, or returns `None` as soon as `leader` no longer leads.
+async fn unless_deposed<T>(app: &App, leader: u64, work: impl Future<Output = T>) -> Option<T> {
     let mut leadership = app.node.leadership();
     let leads = |state: &LeadershipState| state.leader.as_ref().is_some_and(|info| info.raft_id == leader);
-    // The wait fails only when this control node shuts down.
-    drop(leadership.wait_for(|state| !leads(state)).await);
+    tokio::select! {
+        biased;
+        output = work => Some(output),
+        // The wait fails only when this control node shuts down.
+        _ = leadership.wait_for(|state| !leads(state)) => None,
+    }
 }
 
 /// Returns whether the response says that the target is not the leader or, from an older build, that it is stopping.

@@ -9,7 +9,6 @@ use std::time::Duration;
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use ruvector_cluster_protocol::wire::FullHeartbeat;
-use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::{info, warn};
 
@@ -17,6 +16,9 @@ use super::{Coordinator, Leading, Shared};
 use crate::engine::coordinator::heartbeat::admit;
 use crate::engine::leader_view::{Beat, PROBE_EVERY_MS, paused};
 use crate::engine::metadata::Metadata;
+
+/// So even a standing queue of assignments slows the nodes' timers down only about ten times.
+const MAX_PROBE_QUEUED: Duration = Duration::from_secs(1);
 
 /// A node's latest heartbeat.
 struct Arrival {
@@ -37,11 +39,10 @@ pub(super) struct Lateness {
 }
 
 impl Lateness {
-    pub(super) fn new() -> Self {
-        // One core is left to heartbeats.
-        let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+    /// `threads` serve the requests. Half of them are left to heartbeats and queries.
+    pub(super) fn new(threads: usize) -> Self {
         Self {
-            turns: Semaphore::new(threads.saturating_sub(1).max(1)),
+            turns: Semaphore::new((threads / 2).max(1)),
             arrivals: Mutex::default(),
             is_overloaded: AtomicBool::new(false),
             total_ms: AtomicU64::new(0),
@@ -105,7 +106,7 @@ pub(super) async fn keep_probing(shared: &Shared) {
     loop {
         tokio::time::sleep(Duration::from_millis(PROBE_EVERY_MS)).await;
         shared.host.queue_like_a_request().await;
-        drop(shared.lateness.turns.acquire().await);
+        drop(tokio::time::timeout(MAX_PROBE_QUEUED, shared.lateness.turns.acquire()).await);
         if let Some(leading) = shared.leading().as_mut() {
             let now_ms = shared.clock.boot_ms();
             shared.lateness.excuse_nodes(leading, now_ms);

@@ -23,17 +23,27 @@ pub(super) struct ControlNode {
     pub(super) node: Node,
     pub(super) clock: Arc<LogClock>,
     pub(super) security: Option<Arc<Security>>,
-    /// `None` if requests share the node's own runtime.
-    pub(super) queue: Option<Queue>,
+    pub(super) requests: Requests,
 }
 
 /// Waits for as long as a request that arrives now waits for a thread.
 pub(crate) type Queue = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Returns the queue of the runtime that serves clients.
-pub(super) fn queue_of(clients: Handle) -> Queue {
-    // A task from another runtime joins the global queue, which a busy runtime serves last.
-    Arc::new(move || clients.spawn(async {}).map(drop).boxed())
+/// Where a control node serves its requests.
+pub(super) struct Requests {
+    /// `None` if they share the node's own runtime.
+    queue: Option<Queue>,
+    threads: usize,
+}
+
+impl Requests {
+    pub(super) fn new(clients: Option<Handle>, simulated: Option<Queue>) -> Self {
+        let threads = clients.as_ref().map_or(1, |clients| clients.metrics().num_workers());
+        // A task from another runtime joins the global queue, which a busy runtime serves last.
+        let queue_of =
+            |clients: Handle| -> Queue { Arc::new(move || clients.spawn(async {}).map(drop).boxed()) };
+        Self { queue: simulated.or(clients.map(queue_of)), threads }
+    }
 }
 
 /// Makes each request of `router` wait in `queue` first.
@@ -85,8 +95,12 @@ impl Host for ControlNode {
         ruvector_cluster_raft::unstable::is_reachable(&self.node).await
     }
 
+    fn request_threads(&self) -> usize {
+        self.requests.threads
+    }
+
     async fn queue_like_a_request(&self) {
-        if let Some(queue) = &self.queue {
+        if let Some(queue) = &self.requests.queue {
             queue().await;
         }
     }

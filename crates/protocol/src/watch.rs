@@ -11,8 +11,8 @@
 //!
 //! After a fallback to the last two, the client starts over with a delay that doubles each time. Every method continues from the
 //! cached map, so no change is lost or applied twice. If the control nodes no longer retain the changes since the cached revision,
-//! the client reloads the whole map. Such a reload is also how the client notices that the cluster was restored from a backup: a
-//! restore raises the cluster's generation, which appears in the whole map but not in events.
+//! the client reloads the whole map. That happens after a restore from a backup too, which raises the cluster's generation. The
+//! whole map and differences have the generation, but events don't.
 //!
 //! All reads of the map are stale reads, which any control node serves from its local state. A stale map is better than none, and
 //! using it is safe, because data nodes reject requests with a stale epoch.
@@ -46,7 +46,7 @@ pub struct FollowOptions {
     pub steady_ms: u64,
     /// After this many consecutive stream failures while control nodes are reachable, the client falls back to polling.
     pub stream_failures: u32,
-    /// The timeout of a long poll.
+    /// The timeout of a long poll. One for a difference waits at most 5 s.
     pub long_poll_ms: u64,
     /// How often the map is fetched if neither streams nor long polls work.
     pub poll_every_ms: u64,
@@ -173,7 +173,11 @@ impl Follower {
         let wait_ms = if has_failed { 0 } else { self.options.long_poll_ms.min(DIFFERENCE_WAIT_MS) };
         // Unless this control node responds, the next one is tried.
         self.differences_at = Some(at.wrapping_add(1));
-        match self.reader.read_difference(wait_ms, at).await? {
+        let difference = match self.reader.read_difference(wait_ms, at).await {
+            Err(_) if has_failed && self.only_differences_fail(at).await => Difference::NotOffered,
+            result => result?,
+        };
+        match difference {
             Difference::Applied(by) => {
                 self.differences_at = Some(by);
                 Ok(self.after_poll(begun, before))
@@ -187,6 +191,11 @@ impl Follower {
                 Ok(Next::Now)
             }
         }
+    }
+
+    /// Returns whether differences fail while a watch works, as behind a proxy that drops the requests for unknown paths.
+    async fn only_differences_fail(&mut self, at: usize) -> bool {
+        self.reader.catch_up(0, self.turn).await.is_ok() && self.reader.read_difference(0, at).await.is_err()
     }
 
     /// Follows one stream to its end.

@@ -57,7 +57,7 @@ pub(crate) async fn assignments(
         app.shutdown.run_until_cancelled(tokio::time::timeout(wait, update)).await;
         waiting.node = None;
     }
-    subscription.build_in_turn(&app, since, |body| response::ok(body.assigned.revision, &body)).await
+    subscription.respond_in_turn(&app, since).await
 }
 
 /// A data node that waits for assignments. The server drops a request whose connection breaks, and that is a sign that the node
@@ -89,20 +89,14 @@ struct Subscription {
 impl Subscription {
     /// Builds and encodes the latest assignments. If a thousand nodes ask at once, heartbeats pass between their responses, and a
     /// request that is given up meanwhile costs nothing.
-    async fn build_in_turn<T>(
-        &self,
-        app: &App,
-        since: Revision,
-        encode: impl FnOnce(FullAssignments) -> Result<T, HttpError>,
-    ) -> Result<T, HttpError> {
+    async fn respond_in_turn(&self, app: &App, since: Revision) -> Result<Response, HttpError> {
         let _turn = app.coordinator.turn_for_assignments().await;
         let body = self.build(&app.published(), since)?;
-        let is_large = body.assigned.assignments.len() > QUICK_ASSIGNMENTS;
-        let encoded = encode(body);
-        if is_large {
+        let response = response::ok(body.assigned.revision, &body);
+        if body.assigned.assignments.len() > QUICK_ASSIGNMENTS {
             tokio::task::yield_now().await;
         }
-        encoded
+        response
     }
 
     fn build(&self, state: &Metadata, since: Revision) -> Result<FullAssignments, HttpError> {
@@ -155,8 +149,8 @@ impl Updates {
             let state = self.app.published();
             let behind = state.revision() < self.sent;
             if !behind && (self.first || has_update(&state, &self.subscription.node, self.sent)) {
-                drop(state);
-                let body = self.subscription.build_in_turn(&self.app, self.sent, Ok).await.ok()?;
+                // A stream takes no turn, since a stalled reader would keep it.
+                let body = self.subscription.build(&state, self.sent).ok()?;
                 self.first = false;
                 self.sent = body.assigned.revision;
                 return Some(body);

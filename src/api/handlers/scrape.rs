@@ -59,7 +59,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
             add_collection_health(&mut scrape, &state, &leader_view);
             scrape
         };
-        scrape = app.assess(adding).await?;
+        scrape = app.assess(adding).await;
         let (_, health) = health::assess_locally(&app).await;
         scrape.gauge(
             "control_failures_tolerated",

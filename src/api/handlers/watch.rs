@@ -2,7 +2,7 @@
 //! duplicates. A client that can't receive a stream can use a long poll instead.
 //!
 //! Each watcher gets every step of every change, so all watchers together can cost more than anything else. They share a limit on
-//! their rate. It slows them down, but never ends a watch or lets one fall silent.
+//! their rate. It slows them down, but refuses none, and lets none fall silent.
 
 use std::convert::Infallible;
 use std::pin::Pin;

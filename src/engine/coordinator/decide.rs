@@ -186,7 +186,7 @@ fn planned_changes(
     }
     if may_migrate {
         changes.extend(migrations(metadata, leader_view, &planned, now));
-        decision.backlog = Some(Backlog::of(metadata, planned));
+        decision.backlog = Some(Backlog::of(metadata, leader_view, now, planned));
     }
     changes
 }

@@ -68,7 +68,11 @@ pub(crate) fn must_wait(
             // The failover is about to be committed.
             _ if conditions.is_suspected(node) && !conditions.is_suspected(other) => true,
             // Counted from the report, since the primary may time out and send the proposal again.
-            Some(since_ms) => now_ms.saturating_sub(since_ms) < decides_within_ms.min(MAX_WAIT_MS),
+            // A late leader finds nothing out.
+            Some(since_ms) => {
+                let timely_ms = now_ms.saturating_sub(since_ms.max(suspicions.late_until_ms()));
+                timely_ms < decides_within_ms && now_ms.saturating_sub(since_ms) < MAX_WAIT_MS
+            }
             // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk.
             None => may_yet_report,
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, Move};
 
 use super::splits::is_dividing;
@@ -17,6 +17,9 @@ use crate::engine::placement::{Planned, Room};
 /// A starting node finds a new leader within this time.
 const FIRST_START_REPORT_MS: u64 = 10_000;
 
+/// A plan also depends on sizes and on the faults of single copies, which change no row.
+const MAX_BACKLOG_AGE_MS: u64 = 30_000;
+
 /// The moves of a plan that restore a rule, and have not started. Each shard has at most one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backlog {
@@ -24,11 +27,15 @@ pub(crate) struct Backlog {
     base: Revision,
     /// How many nodes there were.
     nodes: usize,
+    /// The nodes that took no copies because of a condition. That may be why their copies move.
+    impaired: Vec<NodeId>,
+    /// When it was planned, on the boot clock.
+    planned_ms: u64,
     moves: Vec<Move>,
 }
 
 impl Backlog {
-    pub(super) fn of(metadata: &Metadata, planned: Planned) -> Self {
+    pub(super) fn of(metadata: &Metadata, leader_view: &LeaderView, now: Now, planned: Planned) -> Self {
         let mut moves = planned.plan.moves;
         moves.truncate(planned.forced);
         let mut seen = BTreeSet::new();
@@ -37,7 +44,14 @@ impl Backlog {
         if moves.is_empty() {
             return Self::default();
         }
-        Self { base: metadata.revision(), nodes: metadata.num_nodes(), moves }
+        let impaired = impaired(metadata, leader_view);
+        Self {
+            base: metadata.revision(),
+            nodes: metadata.num_nodes(),
+            impaired,
+            planned_ms: now.boot_ms,
+            moves,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -45,8 +59,10 @@ impl Backlog {
     }
 
     /// Returns whether anything but single shards has changed since the plan, such as a node that has returned.
-    fn is_outdated(&self, metadata: &Metadata) -> bool {
-        metadata.paused()
+    fn is_outdated(&self, metadata: &Metadata, leader_view: &LeaderView, now: Now) -> bool {
+        now.boot_ms.saturating_sub(self.planned_ms) > MAX_BACKLOG_AGE_MS
+            || impaired(metadata, leader_view) != self.impaired
+            || metadata.paused()
             || metadata.is_suspended()
             || metadata.policy_revision().max(metadata.settings_revision()) > self.base
             || metadata.num_nodes() != self.nodes
@@ -61,7 +77,7 @@ impl Backlog {
         leader_view: &LeaderView,
         now: Now,
     ) -> Vec<Change> {
-        if self.is_outdated(metadata) {
+        if self.is_outdated(metadata, leader_view, now) {
             self.moves.clear();
         }
         let conditions = leader_view.conditions(metadata);
@@ -70,8 +86,8 @@ impl Backlog {
                 return false;
             };
             let is_open = |to| {
-                conditions.check(to, Scope::Node, Purpose::Receive).effect == Effect::Allow
-                    && conditions.allows(to, shard.id, Purpose::Receive)
+                let promotes = step.kind == MigrationKind::Promote;
+                conditions.allows(to, shard.id, if promotes { Purpose::Promote } else { Purpose::Receive })
             };
             let can_send = |primary| conditions.allows(primary, shard.id, Purpose::Send);
             step.to.iter().all(is_open) && shard.primary.iter().all(can_send)
@@ -96,6 +112,13 @@ impl Backlog {
         self.moves.retain(|step| !done.contains(&step.shard));
         changes
     }
+}
+
+fn impaired(metadata: &Metadata, leader_view: &LeaderView) -> Vec<NodeId> {
+    let conditions = leader_view.conditions(metadata);
+    let is_open =
+        |node: &NodeId| conditions.check(node, Scope::Node, Purpose::Receive).effect == Effect::Allow;
+    metadata.nodes().filter(|row| !row.is_down() && !is_open(&row.id)).map(|row| row.id.clone()).collect()
 }
 
 /// Returns migrations for the planned moves that get a slot, at most one per shard. Skips shards whose last migration failed

@@ -38,7 +38,7 @@ impl Liveness {
             // A node that has returned must not have to do so again, because the leader had no time to notice.
             lease.returned_ms = lease.returned_ms.map(|at_ms| paused(at_ms, late));
         }
-        self.suspicions.observe_lateness(late.end);
+        self.suspicions.observe_lateness(late, self.heartbeat_interval_ms);
     }
 }
 

@@ -27,6 +27,7 @@
 //! in this way again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{SuspectedNode, Symptom};
@@ -153,9 +154,9 @@ pub(crate) struct Suspicions {
     #[serde(default)]
     broken_links: BTreeMap<NodeId, BTreeSet<NodeId>>,
     quorum: Quorum,
-    /// When the leader was last late.
+    /// The last period in which the leader was late, including timely moments that were too short to find a heartbeat missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    late_ms: Option<u64>,
+    late: Option<Range<u64>>,
 }
 
 impl Suspicions {
@@ -214,10 +215,16 @@ impl Suspicions {
         self.quorum.until_ms = self.quorum.until_ms.max(at_ms);
     }
 
-    /// Records that the leader was late until `at_ms`.
-    pub(super) fn observe_lateness(&mut self, at_ms: u64) {
-        self.quorum.since_ms = self.quorum.since_ms.max(at_ms);
-        self.late_ms = Some(at_ms);
+    /// Records that the leader was late.
+    pub(super) fn observe_lateness(&mut self, late: &Range<u64>, interval_ms: u64) {
+        self.quorum.since_ms = self.quorum.since_ms.max(late.end);
+        let earlier = self.late.take().filter(|earlier| late.start < late_at_ms(earlier.end, interval_ms));
+        self.late = Some(earlier.map_or(late.start, |earlier| earlier.start)..late.end);
+    }
+
+    /// Returns until when the leader was last late, or 0.
+    pub(crate) fn late_until_ms(&self) -> u64 {
+        self.late.as_ref().map_or(0, |late| late.end)
     }
 
     /// Replaces the reports of the node `by`. Returns whether they changed.
@@ -262,18 +269,23 @@ impl Suspicions {
         });
         let mut confirmed = BTreeMap::new();
         for (node, reports) in &self.reports {
+            // The leader's own lateness withdraws no suspicion.
+            let stays_late = self.late.as_ref().is_some_and(|late| late.end == self.quorum.since_ms)
+                && self.nodes.get(node).is_some_and(|known| known.is_current() && !known.is_cut_off);
             if let Some(reporters) = metadata
                 .node(node)
-                .and_then(|row| confirm(row, reports, reach, &contact, (self.quorum, time.1)))
+                .and_then(|row| confirm(row, reports, reach, &contact, (self.quorum, time.1), stays_late))
             {
                 self.nodes.entry(node.clone()).or_default();
                 confirmed.insert(node, reporters);
             }
         }
-        // A heartbeat that has waited for a late leader may be from before its node died. So it doesn't show that the node works.
-        let timely_ms = self.late_ms.map_or(0, |ms| ms.saturating_add(REPORT_SPREAD_MS));
         let working = |node: &NodeId| {
-            contact(node).filter(|contact| contact.heard_ms >= timely_ms && !confirmed.contains_key(node))
+            let contact = contact(node).filter(|_| !confirmed.contains_key(node))?;
+            // A heartbeat that has waited for a late leader may be from before its node died.
+            let waited = self.late.as_ref().filter(|late| contact.heard_ms <= late.end + IN_FLIGHT_MS);
+            let heard_ms = waited.map_or(contact.heard_ms, |late| contact.heard_ms.min(late.start));
+            Some(Contact { heard_ms, ..contact })
         };
         let links = links_between(metadata, &self.reports, working);
         self.broken_links.clear();
@@ -295,13 +307,15 @@ impl Suspicions {
     }
 }
 
-/// Returns the reporters of a node if a second sign confirms their reports.
+/// Returns the reporters of a node if a second sign confirms their reports. With `stays_late`, its heartbeat is late even if that
+/// was due before the `quorum`'s period.
 fn confirm(
     row: &NodeRow,
     reports: &BTreeMap<NodeId, Report>,
     reach: &Reach,
     contact: impl Fn(&NodeId) -> Option<Contact>,
     (quorum, interval_ms): (Quorum, u64),
+    stays_late: bool,
 ) -> Option<Vec<NodeId>> {
     let is_late =
         |contact: Contact| quorum.until_ms >= late_at_ms(contact.heard_ms.max(quorum.since_ms), interval_ms);
@@ -320,8 +334,10 @@ fn confirm(
         .iter()
         .filter(|(_, report)| report.symptom == Symptom::Refused && stands(report.since_ms))
         .count();
-    let has_second_sign =
-        is_late(own) || refusals >= 2 || (refusals == 1 && own.poll_broke_ms.is_some_and(stands));
+    let has_second_sign = is_late(own)
+        || (stays_late && quorum.until_ms >= late_at_ms(own.heard_ms, interval_ms))
+        || refusals >= 2
+        || (refusals == 1 && own.poll_broke_ms.is_some_and(stands));
     (has_second_sign && !reports.is_empty()).then(|| reports.into_iter().map(|(by, _)| by.clone()).collect())
 }
 

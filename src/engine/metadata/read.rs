@@ -174,7 +174,8 @@ impl Metadata {
 
     /// Iterates in id order over the shards that are unassigned, unavailable or degraded. It costs nothing if there are none.
     pub(crate) fn incomplete_shards(&self) -> impl Iterator<Item = &ShardRow> {
-        let counts = self.shard_counts();
+        // Unlike `shard_counts`, these include the shards of an unused `default`.
+        let counts = self.counts;
         let count = usize::try_from(counts.total - counts.active - counts.migrating).unwrap_or(usize::MAX);
         let is_complete = |status| matches!(status, ShardStatus::Active | ShardStatus::Migrating);
         let incomplete = self.shard_statuses().filter(move |(_, status)| !is_complete(*status));

@@ -130,10 +130,10 @@ pub(crate) async fn start_build(
     program: &Path,
     flags: &[String],
 ) -> Result<Cluster> {
-    start_sized(client, processes, build, CONTROL_NODES, program, flags).await
+    start_sized(client, processes, build, (CONTROL_NODES, 0), program, flags).await
 }
 
-/// Like [`start_build`], with up to three control nodes.
+/// Like [`start_build`], with up to three control nodes of this niceness.
 ///
 /// # Errors
 /// If they don't start, or elect no leader.
@@ -141,7 +141,7 @@ pub(crate) async fn start_sized(
     client: &Client,
     processes: &mut Processes,
     build: usize,
-    size: u16,
+    (size, niceness): (u16, u8),
     program: &Path,
     flags: &[String],
 ) -> Result<Cluster> {
@@ -167,8 +167,18 @@ pub(crate) async fn start_sized(
             "--seeds",
             &seeds,
         ];
-        let args = args.map(str::to_owned).into_iter().chain(flags.iter().cloned()).collect();
-        processes.start_program(name, &listen, program, args)?;
+        let args = args.map(str::to_owned).into_iter().chain(flags.iter().cloned());
+        if niceness == 0 {
+            processes.start_program(name, &listen, program, args.collect())?;
+        } else {
+            let nice = ["-n".to_owned(), niceness.to_string(), program.display().to_string()];
+            processes.start_program(
+                name,
+                &listen,
+                Path::new("nice"),
+                nice.into_iter().chain(args).collect(),
+            )?;
+        }
     }
     find_leader(client, names, urls).await
 }

@@ -408,3 +408,18 @@ async fn upgraded_control_node_is_asked_for_differences() {
     followed.until_at(12).await;
     assert_eq!(streams.opened().len(), 1);
 }
+
+#[tokio::test]
+async fn differences_that_keep_failing_trigger_the_fallback() {
+    let streams = Streams::default();
+    let feed = streams.clone();
+    let node = Scripted::start(move |request| match request.path() {
+        "/v1/map" => Response::Json(200, map_at(1, 10)),
+        "/v1/watch" if request.wants_stream() => feed.open(request),
+        "/v1/watch" => no_changes(10),
+        _ => problem(502, "bad_gateway"),
+    })
+    .await;
+    let _followed = follow(&node, quick());
+    until("a stream", || streams.opened().len() == 1).await;
+}

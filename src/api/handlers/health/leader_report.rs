@@ -42,7 +42,7 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> Option<Leade
         let now = app.now();
         move || LeaderReport::new(&state, &leader_view, &drains, (&storage, &collections), now)
     };
-    let mut report = app.assess(assess).await.ok()?;
+    let mut report = app.assess(assess).await;
     if app.coordinator.is_overloaded() {
         report.findings.insert(0, overload::finding(app.node.name()));
     }

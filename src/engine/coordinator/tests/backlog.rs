@@ -47,10 +47,11 @@ fn one_plan_rebuilds_a_whole_node() {
 }
 
 #[test]
-fn backlog_ends_when_a_node_returns_or_an_operator_pauses() {
+fn backlog_ends_when_a_node_returns_or_an_operator_pauses_or_it_is_old() {
     let returns: fn(&mut World) = |world| world.join("d1", "r1");
     let pauses: fn(&mut World) = |world| _ = world.apply(Command::SetPaused { paused: true });
-    for change in [returns, pauses] {
+    let ages: fn(&mut World) = |world| (0..121).for_each(|_| _ = world.tick_in(&[Lane::Urgent]));
+    for change in [returns, pauses, ages] {
         let (mut world, backlog) = rebuilding();
         change(&mut world);
         assert_eq!(work_off(&mut world, backlog), 0);

@@ -87,6 +87,18 @@ fn while_the_leader_is_late_only_refused_connections_are_evidence() {
 }
 
 #[test]
+fn lateness_of_the_leader_withdraws_no_suspicion() {
+    let mut world = fenced();
+    report(&mut world, &NODES[1..], &["d1"], Symptom::Silent);
+    failover_ms(&mut world);
+    for _ in 0..20 {
+        world.leader_view.liveness.pause_timers(&(world.now_ms..world.now_ms + TICK_MS));
+        world.tick();
+        assert!(world.leader_view.conditions(&world.metadata).is_suspected(&id("d1")));
+    }
+}
+
+#[test]
 fn late_heartbeat_without_a_report_waits_for_the_lease() {
     assert_eq!(failover_ms(&mut fenced()), 4_250);
 }

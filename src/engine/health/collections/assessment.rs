@@ -71,6 +71,9 @@ impl Problem {
 /// The nodes that can't create or serve one collection's copies, each with the cause.
 type Errors<'a> = BTreeMap<&'a NodeId, &'a str>;
 
+/// Visiting fewer shards than this is cheaper than searching the whole cluster for those with a problem. Tests always search.
+const FEW_SHARDS: u64 = if cfg!(test) { 1 } else { 100 };
+
 /// Holds the inputs that all collections share.
 pub(crate) struct Assessor<'a> {
     state: &'a Metadata,
@@ -144,7 +147,16 @@ impl<'a> Assessor<'a> {
 
     fn of_shards(&self, row: &CollectionRow) -> Vec<Finding> {
         let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
-        for &shard in self.suspect.get_or_init(|| self.find_suspects()).get(&row.id).into_iter().flatten() {
+        // A primary's epoch can be ahead in any shard of a restored cluster.
+        let visits_all =
+            self.state.restored().is_some() || self.state.shard_counts_in(row.id).total < FEW_SHARDS;
+        let shards = match visits_all {
+            true => self.state.shards_in(row.id).collect(),
+            false => {
+                self.suspect.get_or_init(|| self.find_suspects()).get(&row.id).cloned().unwrap_or_default()
+            }
+        };
+        for shard in shards {
             if let Some(problem) = self.problem(row, shard) {
                 by_problem.entry(problem).or_default().push(shard);
             }
@@ -166,10 +178,6 @@ impl<'a> Assessor<'a> {
             if is_impaired {
                 shards.extend(state.shards_of(&row.id));
             }
-        }
-        // Only a restore can leave a primary with a higher epoch than its shard's.
-        if state.restored().is_some() {
-            shards.extend(state.shards().map(|row| row.id));
         }
         let mut by_collection = BTreeMap::<_, Vec<_>>::new();
         for row in shards.into_iter().filter_map(|id| state.shard(id)) {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ruvector_cluster_data_node::agent::{AssignmentUpdate, HostError, LeaseWatch, Reporter, ShardHost};
@@ -14,6 +14,7 @@ use ruvector_cluster_protocol::wire::{
     MemoryReport, NodeAddr, Phase, Report, ReportResult, Role, SearchTime, SplitReport, SuspectedNode,
     Symptom, Trouble,
 };
+use tokio::time::Instant;
 
 use super::tally::Tally;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use ruvector_cluster_data_node::agent::{Agent, AgentConfig, LeaseWatch, Outbox};
@@ -14,6 +14,7 @@ use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::watch::follow_map;
 use serde_json::json;
 use tokio::runtime::Runtime;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 

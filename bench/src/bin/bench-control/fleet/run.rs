@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
@@ -13,7 +13,7 @@ use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{FullShardMap, NodeStatus};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::host::TRANSFER;
@@ -32,6 +32,8 @@ const STARVED_FOR: Duration = Duration::from_secs(20);
 /// How long a steady state is measured.
 const STEADY_FOR: Duration = Duration::from_secs(15);
 const QUERY_EVERY: Duration = Duration::from_millis(20);
+/// Real data nodes have their own CPUs. The simulator's few threads would get a fifth of those that they share with the control nodes.
+const NICENESS: u8 = 4;
 /// Further lost primary roles all count as failovers.
 const MAX_LOOKUPS: usize = 500;
 
@@ -78,7 +80,7 @@ impl<'a> Run<'a> {
         let shards = options.shards.to_string();
         let flags =
             ["--num-shards", &shards, "--replication-factor", "3", "--gossip", "off"].map(str::to_owned);
-        let cluster = clusters::start_sized(&client, processes, 0, size, program, &flags).await?;
+        let cluster = clusters::start_sized(&client, processes, 0, (size, NICENESS), program, &flags).await?;
         let addrs = cluster.urls.iter().map(|url| url.replace("http://", "")).collect();
         let fleet = Fleet::new(options.nodes, options.follow, addrs)?;
         let limit = Duration::from_secs(options.limit);

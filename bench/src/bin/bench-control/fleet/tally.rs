@@ -2,9 +2,10 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use tokio::time::Instant;
 
 /// A number that many tasks update.
 #[derive(Default)]

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, FullAssignments};
+use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, FullAssignments, ShardStatus};
 
 use super::routers::Routers;
 use crate::engine::metadata::brought::BroughtCommand;
@@ -49,6 +49,9 @@ impl Checked {
         assert_eq!(check(&self.state), [], "{at}");
         assert_eq!(check_operation(&before, &self.state, &entry.op), [], "{at}");
         check_assignments(&before, &self.state, &entry.op, &at);
+        let is_complete = |status| matches!(status, ShardStatus::Active | ShardStatus::Migrating);
+        let incomplete = self.state.shards().filter(|row| !is_complete(self.state.shard_status(row)));
+        assert!(self.state.incomplete_shards().eq(incomplete), "{at}");
         self.routers.follow(&self.state, self.index, &effects.changes, &at);
 
         let followed = apply_for(Reader::Nobody, &mut self.restarted, self.index, time_ms, entry);
