@@ -207,6 +207,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: ruvector_cluster_leader_late_seconds_total{cluster="bad",instance="n1"}
+        values: 0+20x15
+      # One burst, such as the loss of a zone.
+      - series: ruvector_cluster_leader_late_seconds_total{cluster="good",instance="n1"}
+        values: 0 0 0 0 0 0 0 0 50x7
+    alert_rule_test:
+      - {alertname: RuvectorLeaderOverloaded, eval_time: 5m, exp_alerts: []}
+      - alertname: RuvectorLeaderOverloaded
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, instance: n1}
+            exp_annotations:
+              summary: "The leader n1 is overloaded, and declares dead nodes down later"
+              remedy: ruvector-cluster leader transfer
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#leader-overloaded
+
+  - interval: 1m
+    input_series:
       - series: ruvector_cluster_raft_log_sync_duration_seconds_bucket{cluster="bad",instance="n1",le="0.064"}
         values: 0+90x15
       - series: ruvector_cluster_raft_log_sync_duration_seconds_bucket{cluster="bad",instance="n1",le="0.256"}

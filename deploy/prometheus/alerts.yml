@@ -139,6 +139,15 @@ groups:
           remedy: ruvector-cluster members list
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#frequent-elections
 
+      - alert: RuvectorLeaderOverloaded
+        expr: rate(ruvector_cluster_leader_late_seconds_total[3m]) > 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader {{ $labels.instance }} is overloaded, and declares dead nodes down later"
+          remedy: ruvector-cluster leader transfer
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#leader-overloaded
+
       - alert: RuvectorSlowDisk
         expr: histogram_quantile(0.99, rate(ruvector_cluster_raft_log_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
