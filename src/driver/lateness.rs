@@ -28,7 +28,7 @@ struct Arrival {
 }
 
 pub(super) struct Lateness {
-    /// Responses with assignments wait for one of these, and so does the probe.
+    /// Assignments and large heartbeats wait for one of these, and so does the probe.
     turns: Semaphore,
     /// The heartbeats since the last probe or decision. Held only briefly, so that noting one waits for nothing else.
     /// Lock order: `leading` first.
@@ -90,7 +90,9 @@ impl Lateness {
 
     fn set_overloaded(&self, is_overloaded: bool) {
         match (self.is_overloaded.swap(is_overloaded, Relaxed), is_overloaded) {
-            (false, true) => warn!("the leader is overloaded: verdicts, watches and plans are delayed"),
+            (false, true) => warn!(
+                "the leader is overloaded: dead nodes are declared down later, and watches and plans are slower"
+            ),
             (true, false) => info!("the leader is no longer overloaded"),
             (false, false) | (true, true) => {}
         }
@@ -116,8 +118,8 @@ pub(super) async fn keep_probing(shared: &Shared) {
 }
 
 impl Coordinator {
-    /// Waits until a response with assignments may be built. A node is not blamed for the time that it waits here.
-    pub(crate) async fn turn_for_assignments(&self) -> Option<SemaphorePermit<'_>> {
+    /// Waits until a response with assignments may be built, or a large heartbeat may be parsed. A node is not blamed for the time that it waits here.
+    pub(crate) async fn turn_for_large_work(&self) -> Option<SemaphorePermit<'_>> {
         self.shared.lateness.turns.acquire().await.ok()
     }
 

@@ -73,6 +73,9 @@ const MAX_BACK_AFTER_MS: u64 = 600_000;
 /// The longest wait for a difference. The map is then confirmed as often as by a stream's bookmarks.
 const DIFFERENCE_WAIT_MS: u64 = 5_000;
 
+/// A control node gets about this many requests for differences in a row that find nothing.
+const IDLE_POLLS: u32 = 6;
+
 /// Keeps `cache` up to date until `shutdown`.
 pub async fn follow_map(control: ControlClient, cache: MapCache, shutdown: CancellationToken) {
     follow_map_by(FollowOptions::default(), control, cache, shutdown).await;
@@ -99,6 +102,8 @@ struct Follower {
     reader: Reader,
     /// The index of the control node to ask for differences. `None` while it doesn't offer them.
     differences_at: Option<usize>,
+    /// Counts the requests for differences that found no newer revision.
+    idle_polls: u32,
     /// How to follow the map without differences.
     way: Way,
     /// Number of consecutive stream failures.
@@ -116,6 +121,7 @@ impl Follower {
         let backoff = first_backoff();
         Self {
             differences_at: Some(control.preferred()),
+            idle_polls: 0,
             options,
             control,
             cache,
@@ -179,7 +185,10 @@ impl Follower {
         };
         match difference {
             Difference::Applied(by) => {
-                self.differences_at = Some(by);
+                // A control node that is cut off from the others has no changes either. So the next one is tried eventually.
+                self.idle_polls =
+                    if self.cache.version() == before { (self.idle_polls + 1) % IDLE_POLLS } else { 0 };
+                self.differences_at = Some(by.wrapping_add(usize::from(self.idle_polls == IDLE_POLLS - 1)));
                 Ok(self.after_poll(begun, before))
             }
             Difference::Behind(by) => {

@@ -90,7 +90,7 @@ impl Subscription {
     /// Builds and encodes the latest assignments. If a thousand nodes ask at once, heartbeats pass between their responses, and a
     /// request that is given up meanwhile costs nothing.
     async fn respond_in_turn(&self, app: &App, since: Revision) -> Result<Response, HttpError> {
-        let _turn = app.coordinator.turn_for_assignments().await;
+        let _turn = app.coordinator.turn_for_large_work().await;
         let body = self.build(&app.published(), since)?;
         let response = response::ok(body.assigned.revision, &body);
         if body.assigned.assignments.len() > QUICK_ASSIGNMENTS {

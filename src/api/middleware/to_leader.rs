@@ -12,6 +12,7 @@ use http::{HeaderName, Uri};
 
 use super::authorization::Authorization;
 use super::body::RequestBody;
+use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::limits::Place;
@@ -23,6 +24,9 @@ use crate::api::route::Route;
 
 /// A request header that forbids forwarding.
 const X_NO_FORWARD: HeaderName = HeaderName::from_static("x-no-forward");
+
+/// A data node's request of up to this size is parsed within a millisecond.
+const QUICK_BODY_BYTES: usize = 128 << 10;
 
 /// Returns `false` for a read that is served locally. Stale reads need no leader, and long polls wait locally before they query
 /// it.
@@ -48,6 +52,9 @@ pub(super) async fn serve(
     let deadline = LeaderWait::deadline();
     let mut failed_attempt = None;
     if leads {
+        if kind == Place::NodeWrite && request.body.len() > QUICK_BODY_BYTES {
+            Box::pin(wait_for_turn(app)).await;
+        }
         check_admissible(request, recheck)?;
         let response = route.start(request)?.await;
         if !has_lost_leadership(&response) {
@@ -57,6 +64,13 @@ pub(super) async fn serve(
     }
     let wait = LeaderWait::until(app, deadline);
     Box::pin(forward_or_retry(route, request, kind, recheck, wait, failed_attempt)).await
+}
+
+/// Lets other requests pass between the large heartbeats that a new leader gets from all nodes at once. Otherwise all would time out
+/// together, and be repeated.
+async fn wait_for_turn(app: &App) {
+    let _turn = app.coordinator.turn_for_large_work().await;
+    tokio::task::yield_now().await;
 }
 
 /// The slow path: this node is not the leader, or has just lost leadership during `failed_attempt`.

@@ -41,7 +41,7 @@ pub(crate) fn is_heartbeat(message: &Bytes) -> bool {
 }
 
 fn is_heartbeat_path(path: &str) -> bool {
-    path.starts_with("/v1/nodes/") && path.ends_with("/heartbeat")
+    path.strip_prefix("/v1/nodes/").is_some_and(|rest| rest.ends_with("/heartbeat"))
 }
 
 fn path_is(message: &Bytes, matches: impl FnOnce(&str) -> bool) -> bool {

@@ -18,11 +18,9 @@ pub(crate) const PROBE_EVERY_MS: u64 = 100;
 /// at the default interval (`suspicion.rs`).
 const TOLERANCE_MS: u64 = 150;
 
-/// The leader counts as overloaded once this much lateness has accumulated. A single stall of less than a second is no overload.
+/// The leader counts as overloaded from when this much lateness has accumulated, which is also the limit, until none is left. A
+/// single stall of less than a second is no overload.
 const OVERLOADED_FROM_MS: u64 = 1_000;
-
-/// No more than this accumulates.
-const MAX_ACCUMULATED_MS: u64 = 2_000;
 
 /// What each probe takes off the accumulated lateness. So the leader becomes overloaded if it keeps being late for more than a third
 /// of the time, and is no longer after at most 2 s of timely service.
@@ -36,6 +34,7 @@ pub(crate) struct Timeliness {
     /// The lateness up to this time has been returned.
     counted_until_ms: u64,
     accumulated_ms: u64,
+    is_overloaded: bool,
     /// Whether a heartbeat has arrived since the last probe.
     has_heard: bool,
     /// Whether the last probe was late, and no heartbeat has arrived since the one before it.
@@ -45,7 +44,14 @@ pub(crate) struct Timeliness {
 impl Timeliness {
     pub(crate) fn new(now_ms: u64) -> Self {
         let due_ms = now_ms.saturating_add(PROBE_EVERY_MS);
-        Self { due_ms, counted_until_ms: now_ms, accumulated_ms: 0, has_heard: false, is_deaf: false }
+        Self {
+            due_ms,
+            counted_until_ms: now_ms,
+            accumulated_ms: 0,
+            is_overloaded: false,
+            has_heard: false,
+            is_deaf: false,
+        }
     }
 
     /// Records that a heartbeat has arrived.
@@ -64,7 +70,8 @@ impl Timeliness {
         }
         self.counted_until_ms = now_ms;
         self.accumulated_ms =
-            self.accumulated_ms.saturating_add(late.end - late.start).min(MAX_ACCUMULATED_MS);
+            self.accumulated_ms.saturating_add(late.end - late.start).min(OVERLOADED_FROM_MS);
+        self.is_overloaded |= self.accumulated_ms == OVERLOADED_FROM_MS;
         Some(late)
     }
 
@@ -74,6 +81,7 @@ impl Timeliness {
         self.has_heard = false;
         self.due_ms = now_ms.saturating_add(PROBE_EVERY_MS);
         self.accumulated_ms = self.accumulated_ms.saturating_sub(RECOVERED_PER_PROBE_MS);
+        self.is_overloaded &= self.accumulated_ms > 0;
     }
 
     fn is_late(&self, now_ms: u64) -> bool {
@@ -82,7 +90,7 @@ impl Timeliness {
 
     /// Returns whether the leader has been late for much of the recent past.
     pub(crate) fn is_overloaded(&self) -> bool {
-        self.accumulated_ms >= OVERLOADED_FROM_MS
+        self.is_overloaded
     }
 }
 

@@ -15,7 +15,7 @@ use std::ops::Range;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::Role;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::shard::ShardRow;
 use super::state::Metadata;
@@ -30,12 +30,31 @@ const MAX_UNKNOWN_SHARDS: usize = 100_000;
 /// A copy raises its shard's epoch at most to this, which keeps epochs exact in JSON, with room to grow.
 const MAX_BROUGHT_EPOCH: u64 = 1 << 52;
 
+/// The wire type ignores unknown fields, which no part of a command may do.
+fn strict_positions<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<(ShardId, Position)>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Strict {
+        epoch: Epoch,
+        n: u64,
+    }
+    let copies = Vec::<(ShardId, Strict)>::deserialize(deserializer)?;
+    Ok(copies.into_iter().map(|(shard, Strict { epoch, n })| (shard, Position { epoch, n })).collect())
+}
+
 /// A change of the copies that were brought along. Each list has at most `MAX_BATCH` entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum BroughtCommand {
     /// Records copies that the node has listed, each with its last write.
-    Record { node: NodeId, incarnation: Incarnation, copies: Vec<(ShardId, Position)> },
+    Record {
+        node: NodeId,
+        incarnation: Incarnation,
+        #[serde(deserialize_with = "strict_positions")]
+        copies: Vec<(ShardId, Position)>,
+    },
     /// The first complete lists of these nodes are recorded, so their stores are no longer new.
     Listed(Vec<(NodeId, Incarnation)>),
     /// An attached server no longer lists these copies.

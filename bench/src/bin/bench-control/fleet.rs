@@ -18,7 +18,6 @@ use ruvector_cluster_bench::program::at_least;
 use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 
 use crate::Common;
-use link::Follow;
 use run::{LEASE, Outcome, Run, Usage};
 
 /// The part `large` has this many times the shards.
@@ -38,7 +37,7 @@ pub(crate) struct Options {
     /// The number of shards, with three copies each.
     #[arg(long, default_value_t = 100_000, value_parser = at_least::<1>)]
     shards: usize,
-    /// How the data nodes follow the map.
+    /// How the data nodes follow the map after their first start.
     #[arg(long, value_enum, default_value = "changes")]
     follow: Follow,
     /// The seconds after which an event counts as endless.
@@ -53,6 +52,15 @@ impl Options {
     fn wants(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|wanted| wanted == name)
     }
+}
+
+/// How the nodes follow the map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Follow {
+    /// `/v1/map/changes`, if the control nodes have it.
+    Changes,
+    /// `/v1/watch`, as data nodes before 0.1.17 do.
+    Watch,
 }
 
 /// The events, in the order in which they happen.
@@ -120,7 +128,7 @@ async fn measure_events(
     program: &Path,
     build: &str,
 ) -> Result<Vec<Outcome>> {
-    let mut run = Run::begin(processes, program, CONTROL_NODES, options).await?;
+    let mut run = Run::begin(processes, program, CONTROL_NODES, options, "5s").await?;
     let mut outcomes = Vec::new();
     let mut usages = Vec::new();
     for &event in Event::value_variants() {
@@ -131,12 +139,16 @@ async fn measure_events(
             usages.push(usage_row("idle", &run.usage(false).await?));
             usages.push(usage_row("serving", &run.usage(true).await?));
         }
+        run.set_serving(true);
         let outcome = run.measure(event).await?;
         eprintln!("{}", outcome_row(&outcome).join(" | "));
         let has_ended = outcome.quiet_after_s.is_some();
         outcomes.push(outcome);
         if !has_ended {
             break;
+        }
+        if event == Event::Start && options.follow == Follow::Watch {
+            run.follow_watch().await;
         }
     }
     run.end()?;
@@ -157,7 +169,8 @@ async fn measure_large(
     let factor = LARGE_FACTOR as u64;
     let options =
         Options { shards: options.shards * LARGE_FACTOR, limit: options.limit * factor, ..options.clone() };
-    let mut run = Run::begin(processes, program, 1, &options).await?;
+    // The simulator needs longer than a default lease to install so many first assignments.
+    let mut run = Run::begin(processes, program, 1, &options, "60s").await?;
     let start = run.measure(Event::Start).await?;
     table(&title(&options, "one control node", build), &OUTCOME_HEAD, &[outcome_row(&start)]);
     if start.quiet_after_s.is_some() {

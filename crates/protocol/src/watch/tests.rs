@@ -423,3 +423,27 @@ async fn differences_that_keep_failing_trigger_the_fallback() {
     let _followed = follow(&node, quick());
     until("a stream", || streams.opened().len() == 1).await;
 }
+
+#[tokio::test]
+async fn control_node_that_is_cut_off_is_not_followed_for_good() {
+    let node = async |revision| {
+        Scripted::start(move |request| match request.path() {
+            "/v1/map" => Response::Json(200, map_at(1, 10)),
+            "/v1/map/changes" => difference(1, revision),
+            _ => problem(404, "not_found"),
+        })
+        .await
+    };
+    let (cut_off, current) = (node(10).await, node(11).await);
+    let control =
+        ControlClient::new(ControlOptions::new(vec![cut_off.addr.to_string(), current.addr.to_string()]))
+            .unwrap();
+    let cache = MapCache::new();
+    let mut follower = Follower::new(quick(), control, cache.clone());
+    follower.reader.read_map().await.unwrap();
+    follower.differences_at = Some(0);
+    for _ in 0..IDLE_POLLS {
+        follower.difference(follower.differences_at.unwrap()).await.unwrap();
+    }
+    assert_eq!(cache.version().unwrap().revision, Revision(11));
+}

@@ -56,8 +56,8 @@ fn overload_takes_a_second_of_lateness_and_ends_within_two_timely_ones() {
     assert!(timeliness.is_overloaded());
     for now_ms in (60_100..=62_000).step_by(100) {
         probe(&mut timeliness, now_ms);
+        assert_eq!(timeliness.is_overloaded(), now_ms < 61_900, "{now_ms}");
     }
-    assert!(!timeliness.is_overloaded());
 }
 
 #[test]

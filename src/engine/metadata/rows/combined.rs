@@ -70,10 +70,12 @@ pub(super) struct CombinedPolicy {
     splits: Option<SplitPolicy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_shard: Option<ShardId>,
-    /// The next two fields hold state of later versions. They appear only for a program that stores rows by
+    /// The next three fields hold state of later versions. They appear only for a program that stores rows by
     /// their released keys (`metadata/compat.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     limits: Option<LimitsRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slow_nodes: Option<(bool, Revision)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     other_rows: Vec<Row>,
     /// Only read. Early builds of version 8 stored it here.
@@ -85,8 +87,7 @@ pub(super) struct CombinedPolicy {
 impl CombinedPolicy {
     pub(super) fn of(state: &Metadata) -> Self {
         let (PolicyRow { policy, paused, revision }, tables) = (state.policy.as_ref().clone(), &state.tables);
-        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes: _ } =
-            state.runtime_settings();
+        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes } = state.runtime_settings();
         let others = tables.all().filter(|table| !COMBINED.contains(&table.name()));
         Self {
             policy,
@@ -97,6 +98,7 @@ impl CombinedPolicy {
             splits,
             last_shard: tables.last_shard.row().copied(),
             limits,
+            slow_nodes,
             other_rows: others.flat_map(|table| table.encode_all()).collect(),
             integrity: None,
             revision,
@@ -105,10 +107,9 @@ impl CombinedPolicy {
 
     /// Returns the rows that are left to load.
     pub(super) fn load_into(self, state: &mut Metadata) -> Vec<Row> {
-        let Self { policy, paused, revision, replication, splits, limits, .. } = self;
+        let Self { policy, paused, revision, replication, splits, limits, slow_nodes, .. } = self;
         state.policy = Arc::new(PolicyRow { policy, paused, revision });
-        let settings =
-            RuntimeSettingsRow { quorum: self.settings, replication, splits, limits, slow_nodes: None };
+        let settings = RuntimeSettingsRow { quorum: self.settings, replication, splits, limits, slow_nodes };
         // An empty value must not replace the table's own row, which may be loaded already.
         state.tables.settings.fill((settings != RuntimeSettingsRow::default()).then_some(((), settings)));
         state.tables.members.fill(self.members.map(|row| ((), row)));

@@ -15,20 +15,10 @@ use serde_json::json;
 
 use super::tally::Tally;
 
-/// How the nodes follow the map.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Follow {
-    /// `/v1/map/changes`, if the control nodes have it.
-    Changes,
-    /// `/v1/watch`, as data nodes before 0.1.17 do.
-    Watch,
-}
-
 pub(super) struct Link {
     pub(super) http: Http,
     /// Receives the map without decompressing it. `None` for a node that decodes the map.
     pub(super) undecoded: Option<reqwest::Client>,
-    pub(super) follow: Follow,
     pub(super) has_lease: AtomicBool,
     pub(super) tally: Arc<Tally>,
 }
@@ -37,7 +27,7 @@ pub(super) struct Link {
 impl Exchange for Link {
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Body>, ExchangeError> {
         let path = request.uri().path();
-        if path == "/v1/map/changes" && self.follow == Follow::Watch {
+        if path == "/v1/map/changes" && self.tally.follows_watch.load(Relaxed) {
             let refusal = Response::builder().status(StatusCode::NOT_FOUND).header("x-cluster-revision", 0);
             return refusal.body(body_of(Bytes::new())).map_err(failed);
         }

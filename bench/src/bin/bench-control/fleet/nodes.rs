@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::host::Host;
-use super::link::{Follow, Link};
+use super::link::Link;
 use super::tally::Tally;
 
 /// A rack has 5% of the nodes.
@@ -42,7 +42,6 @@ pub(super) struct Fleet {
     pub(super) running: BTreeMap<usize, Node>,
     pub(super) tally: Arc<Tally>,
     size: usize,
-    follow: Follow,
     control_addrs: Vec<String>,
     map_client: reqwest::Client,
     /// Apart from the benchmark's, whose measurements must not wait for the nodes. Only `drop` takes it.
@@ -54,7 +53,7 @@ impl Fleet {
     /// The node that decodes the map. No event loses it.
     pub(super) const WITNESS: usize = 0;
 
-    pub(super) fn new(size: usize, follow: Follow, control_addrs: Vec<String>) -> Result<Self> {
+    pub(super) fn new(size: usize, control_addrs: Vec<String>) -> Result<Self> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().thread_name("fleet").enable_all().build()?;
         let tally = Arc::new(Tally::new());
@@ -63,7 +62,6 @@ impl Fleet {
             running: BTreeMap::new(),
             tally,
             size,
-            follow,
             control_addrs,
             map_client: reqwest::Client::builder().no_proxy().build()?,
             handle: runtime.handle().clone(),
@@ -86,7 +84,6 @@ impl Fleet {
         let link = Link {
             http: Http::new(options.attempt_timeout_ms)?,
             undecoded: (number != Self::WITNESS).then(|| self.map_client.clone()),
-            follow: self.follow,
             has_lease: AtomicBool::new(false),
             tally: self.tally.clone(),
         };

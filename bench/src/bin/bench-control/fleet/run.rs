@@ -75,14 +75,24 @@ impl<'a> Run<'a> {
         program: &Path,
         size: u16,
         options: &Options,
+        failure_timeout: &str,
     ) -> Result<Self> {
         let client = Client::new()?;
         let shards = options.shards.to_string();
-        let flags =
-            ["--num-shards", &shards, "--replication-factor", "3", "--gossip", "off"].map(str::to_owned);
+        let flags = [
+            "--num-shards",
+            &shards,
+            "--replication-factor",
+            "3",
+            "--gossip",
+            "off",
+            "--failure-timeout",
+            failure_timeout,
+        ]
+        .map(str::to_owned);
         let cluster = clusters::start_sized(&client, processes, 0, (size, NICENESS), program, &flags).await?;
         let addrs = cluster.urls.iter().map(|url| url.replace("http://", "")).collect();
-        let fleet = Fleet::new(options.nodes, options.follow, addrs)?;
+        let fleet = Fleet::new(options.nodes, addrs)?;
         let limit = Duration::from_secs(options.limit);
         let run = Self { processes, client, cluster, fleet, shards: options.shards, limit };
         // A rebuild would overlap the next event.
@@ -103,9 +113,18 @@ impl<'a> Run<'a> {
         policy["max_migrations"].as_u64().context("the policy has no max_migrations")
     }
 
+    pub(super) fn set_serving(&self, is_serving: bool) {
+        self.fleet.tally.is_serving.store(is_serving, Relaxed);
+    }
+
+    /// Makes the nodes fall back to the watch, as soon as their long polls have ended.
+    pub(super) async fn follow_watch(&self) {
+        self.fleet.tally.follows_watch.store(true, Relaxed);
+        sleep(2 * LEASE).await;
+    }
+
     pub(super) async fn measure(&mut self, event: Event) -> Result<Outcome> {
         let tally = self.fleet.tally.clone();
-        tally.is_serving.store(true, Relaxed);
         self.cluster.update_leader(&self.client).await?;
         let term = clusters::term(&self.client, &self.cluster).await?;
         for count in [&tally.map_bytes, &tally.map_loads, &tally.lag_ms] {
@@ -229,7 +248,7 @@ impl<'a> Run<'a> {
 
     /// Measures the leader while the nodes serve requests, or while they don't.
     pub(super) async fn usage(&mut self, is_serving: bool) -> Result<Usage> {
-        self.fleet.tally.is_serving.store(is_serving, Relaxed);
+        self.set_serving(is_serving);
         sleep(2 * QUIET_FOR).await;
         let pid = self.processes.pid(&self.cluster.names[0])?;
         let cpu_before = machine::cpu_time(pid)?;

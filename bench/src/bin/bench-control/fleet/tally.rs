@@ -34,6 +34,8 @@ pub(super) struct Tally {
     began: Instant,
     /// Whether the copies serve searches and writes.
     pub(super) is_serving: AtomicBool,
+    /// Whether the nodes find `/v1/map/changes` missing, and follow `/v1/watch`.
+    pub(super) follows_watch: AtomicBool,
     /// The bytes of maps and of their changes, as received.
     pub(super) map_bytes: Count,
     /// Downloads of the whole map.
@@ -55,6 +57,7 @@ impl Tally {
         Self {
             began: Instant::now(),
             is_serving: AtomicBool::new(false),
+            follows_watch: AtomicBool::new(false),
             map_bytes: Count::default(),
             map_loads: Count::default(),
             refused_leases: Count::default(),

@@ -33,6 +33,11 @@ impl Routers {
             noted.iter().for_each(|change| change.add_to(changed));
             if index.is_multiple_of(period) {
                 let response = view::map_changes(state, map.revision, std::mem::take(changed));
+                if response.generation > map.generation {
+                    // The router reads the whole map.
+                    *map = whole.clone();
+                    continue;
+                }
                 let response = serde_json::from_slice(&serde_json::to_vec(&response).unwrap()).unwrap();
                 *map = with_changes(map, &response);
                 assert_eq!(map.to_full(), whole.to_full(), "a router that asks every {period} entries, {at}");
