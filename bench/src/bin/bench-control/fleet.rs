@@ -18,7 +18,7 @@ use ruvector_cluster_bench::program::at_least;
 use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 
 use crate::Common;
-use run::{LEASE, Outcome, Run, Usage};
+use run::{LEASE, Outcome, Run, STEADY_FOR, Usage};
 
 /// The part `large` has this many times the shards.
 const LARGE_FACTOR: usize = 10;
@@ -136,8 +136,8 @@ async fn measure_events(
             continue;
         }
         if event == Event::Idle {
-            usages.push(usage_row("idle", &run.usage(false).await?));
-            usages.push(usage_row("serving", &run.usage(true).await?));
+            usages.push(usage_row("idle", &run.usage(false, STEADY_FOR).await?));
+            usages.push(usage_row("serving", &run.usage(true, STEADY_FOR).await?));
         }
         run.set_serving(true);
         let outcome = run.measure(event).await?;
@@ -169,12 +169,18 @@ async fn measure_large(
     let factor = LARGE_FACTOR as u64;
     let options =
         Options { shards: options.shards * LARGE_FACTOR, limit: options.limit * factor, ..options.clone() };
-    // The simulator needs longer than a default lease to install so many first assignments.
-    let mut run = Run::begin(processes, program, 1, &options, "60s").await?;
+    // The simulator and the control node can't handle so many first assignments at once on the CPUs that they share.
+    let mut run = Run::begin(processes, program, 1, &options, "30s").await?;
+    run.install_gently();
     let start = run.measure(Event::Start).await?;
     table(&title(&options, "one control node", build), &OUTCOME_HEAD, &[outcome_row(&start)]);
     if start.quiet_after_s.is_some() {
-        table("The leader's usage", &USAGE_HEAD, &[usage_row("idle", &run.usage(false).await?)]);
+        // Within a minute, each node lists all its copies once.
+        table(
+            "The leader's usage",
+            &USAGE_HEAD,
+            &[usage_row("idle", &run.usage(false, 4 * STEADY_FOR).await?)],
+        );
         let rate = run.rebuild_rate().await?;
         let limit = if rate >= 0.8 { "the policy" } else { "the leader" };
         println!(

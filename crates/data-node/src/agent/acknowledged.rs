@@ -10,6 +10,10 @@ use tokio::time::Instant;
 
 /// How often a heartbeat lists all copies, in milliseconds.
 const FULL_EVERY_MS: u64 = 60_000;
+/// A node with this many copies lists them up to [`FULL_SPREAD_MS`] earlier. Otherwise all nodes that have started together, or
+/// have met a new leader, would keep sending their long lists at the same moment.
+pub(super) const MANY_COPIES: usize = 500;
+const FULL_SPREAD_MS: u64 = 20_000;
 
 /// The state of this node's copies that the control nodes have acknowledged. Heartbeats list only what differs from it.
 #[derive(Default)]
@@ -70,7 +74,7 @@ impl Acknowledged {
     fn needs_full(&self, now: &[HeldShard]) -> bool {
         let is_gone = |shard: &ShardId| now.binary_search_by_key(shard, |held| held.id).is_err();
         self.want_all
-            || self.full_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(FULL_EVERY_MS))
+            || self.full_at.is_none_or(|at| at.elapsed() >= full_period(now))
             || self.unknown.iter().any(is_gone)
             || differing(&self.copies, now, |held| held.id).any(|held| is_gone(&held.id))
     }
@@ -92,6 +96,12 @@ impl Acknowledged {
         self.index_sizes = response.takes_partial_index_sizes.then_some(listed.index_sizes);
         self.want_all = response.lease.want_all;
     }
+}
+
+fn full_period(copies: &[HeldShard]) -> Duration {
+    // The sum differs from node to node.
+    let sum: u64 = copies.iter().map(|held| u64::from(held.id.0)).sum();
+    Duration::from_millis(FULL_EVERY_MS - if copies.len() < MANY_COPIES { 0 } else { sum % FULL_SPREAD_MS })
 }
 
 /// Returns the entries of `list` that `other` doesn't have in the same form. Both are sorted by `shard`.
@@ -135,6 +145,16 @@ mod tests {
             request.index_sizes.iter().map(|(shard, bytes)| (shard.0, *bytes)).collect(),
             request.partial_index_sizes,
         )
+    }
+
+    #[test]
+    fn only_long_lists_are_spread_over_time() {
+        let period_ms = |ids: std::ops::Range<u32>| {
+            let copies: Vec<_> =
+                ids.map(|id| HeldShard { id: ShardId(id), ..HeldShard::default() }).collect();
+            full_period(&copies).as_millis()
+        };
+        assert_eq!([0..499, 0..500, 7..507].map(period_ms), [60_000, 55_250, 51_750]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::acknowledged::Acknowledged;
+use super::acknowledged::{Acknowledged, MANY_COPIES};
 use super::{AgentError, Session, SessionEnd, is_unknown};
 
 /// A heartbeat for new primaries is delayed this long, so that it covers all primaries that start within that time.
@@ -157,9 +157,13 @@ impl Session<'_> {
         let (attempt_ms, call_ms) = self.timeouts_ms();
         // Even a single control node gets two intervals to respond, which is half of a default lease.
         let call_ms = call_ms.max(self.heartbeat_interval_ms.saturating_mul(2));
+        // A long list may wait behind those of all other nodes, and giving it up only means sending it again.
+        let parts = 1 + (request.copies().len().max(request.index_sizes.len()) / MANY_COPIES) as u64;
+        let call_ms = call_ms.saturating_mul(parts);
         // A leader that is slow for everybody would only get each heartbeat again through its followers.
         let usual_ms = std::mem::take(&mut acknowledged.took_ms).saturating_mul(2);
-        let attempt_ms = usual_ms.clamp(attempt_ms, attempt_ms.saturating_mul(3));
+        let attempt_ms =
+            usual_ms.max(attempt_ms.saturating_mul(parts)).clamp(attempt_ms, attempt_ms.saturating_mul(3));
         let node = &self.agent.config.node;
         let answered = match self.agent.control.send_heartbeat(node, &request, attempt_ms, call_ms).await {
             Ok(answered) => answered,

@@ -211,6 +211,7 @@ impl ShardHost for Host {
     }
 
     async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError> {
+        self.tally.wait_to_install(update.changed.len()).await;
         self.tally.note_activity();
         let mut state = self.state();
         state.assignments = update.all.clone();

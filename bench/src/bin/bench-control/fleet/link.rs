@@ -45,6 +45,7 @@ impl Exchange for Link {
 
 impl Link {
     async fn send_heartbeat(&self, request: Request<Bytes>) -> Result<Response<Body>, ExchangeError> {
+        let _in_flight = self.tally.heartbeats.clone();
         let (parts, body) = self.http.exchange(request).await?.into_parts();
         let body = read_body(body, u64::MAX).await?;
         if parts.status.is_success() {

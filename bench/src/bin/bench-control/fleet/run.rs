@@ -30,7 +30,7 @@ const QUIET_FOR: Duration = Duration::from_millis(1_500);
 const NOTICED_AFTER: Duration = Duration::from_secs(1);
 const STARVED_FOR: Duration = Duration::from_secs(20);
 /// How long a steady state is measured.
-const STEADY_FOR: Duration = Duration::from_secs(15);
+pub(super) const STEADY_FOR: Duration = Duration::from_secs(15);
 const QUERY_EVERY: Duration = Duration::from_millis(20);
 /// Real data nodes have their own CPUs. The simulator's few threads would get a fifth of those that they share with the control nodes.
 const NICENESS: u8 = 4;
@@ -111,6 +111,10 @@ impl<'a> Run<'a> {
         policy["down_grace_ms"] = json!(grace.as_millis() as u64);
         self.client.call(Method::PUT, &url, Some(&policy)).await?;
         policy["max_migrations"].as_u64().context("the policy has no max_migrations")
+    }
+
+    pub(super) fn install_gently(&self) {
+        self.fleet.tally.installs_gently.store(true, Relaxed);
     }
 
     pub(super) fn set_serving(&self, is_serving: bool) {
@@ -247,13 +251,13 @@ impl<'a> Run<'a> {
     }
 
     /// Measures the leader while the nodes serve requests, or while they don't.
-    pub(super) async fn usage(&mut self, is_serving: bool) -> Result<Usage> {
+    pub(super) async fn usage(&mut self, is_serving: bool, duration: Duration) -> Result<Usage> {
         self.set_serving(is_serving);
         sleep(2 * QUIET_FOR).await;
         let pid = self.processes.pid(&self.cluster.names[0])?;
         let cpu_before = machine::cpu_time(pid)?;
-        sleep(STEADY_FOR).await;
-        let cores = (machine::cpu_time(pid)? - cpu_before).div_duration_f64(STEADY_FOR);
+        sleep(duration).await;
+        let cores = (machine::cpu_time(pid)? - cpu_before).div_duration_f64(duration);
         let resident_bytes = machine::resident_bytes(pid)?;
         let began = Instant::now();
         self.client.text(&format!("{}/metrics", self.cluster.urls[0])).await?;

@@ -1,11 +1,16 @@
 //! What all simulated data nodes share: the counters that the benchmark reads, and the switches that it sets.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use tokio::time::Instant;
+
+const LARGE_UPDATE: usize = 32;
+const PAUSE_PER_ASSIGNMENT: Duration = Duration::from_micros(8);
+/// A thousand nodes normally have up to 25 heartbeats in flight.
+const CALM_HEARTBEATS: usize = 150;
 
 /// A number that many tasks update.
 #[derive(Default)]
@@ -36,6 +41,11 @@ pub(super) struct Tally {
     pub(super) is_serving: AtomicBool,
     /// Whether the nodes find `/v1/map/changes` missing, and follow `/v1/watch`.
     pub(super) follows_watch: AtomicBool,
+    /// Whether installations wait for their turn.
+    pub(super) installs_gently: AtomicBool,
+    installing: tokio::sync::Mutex<()>,
+    /// Each heartbeat in flight holds a reference.
+    pub(super) heartbeats: Arc<()>,
     /// The bytes of maps and of their changes, as received.
     pub(super) map_bytes: Count,
     /// Downloads of the whole map.
@@ -58,6 +68,9 @@ impl Tally {
             began: Instant::now(),
             is_serving: AtomicBool::new(false),
             follows_watch: AtomicBool::new(false),
+            installs_gently: AtomicBool::new(false),
+            installing: tokio::sync::Mutex::default(),
+            heartbeats: Arc::default(),
             map_bytes: Count::default(),
             map_loads: Count::default(),
             refused_leases: Count::default(),
@@ -65,6 +78,19 @@ impl Tally {
             transfers: Count::default(),
             lag_ms: Count::default(),
             active_ms: Count::default(),
+        }
+    }
+
+    /// Makes the nodes install large updates one after another, and only while their heartbeats get through.
+    pub(super) async fn wait_to_install(&self, assignments: usize) {
+        if assignments < LARGE_UPDATE || !self.installs_gently.load(Relaxed) {
+            return;
+        }
+        let _turn = self.installing.lock().await;
+        tokio::time::sleep(PAUSE_PER_ASSIGNMENT * assignments as u32).await;
+        while Arc::strong_count(&self.heartbeats) > CALM_HEARTBEATS {
+            self.note_activity();
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
