@@ -36,13 +36,18 @@ async fn routers_get_only_what_routing_needs() {
 async fn poll_waits_for_a_change_of_the_map(served: &Served) {
     let from = served.revision().await;
     let labelled = patch_d1(served, json!({"labels": {"colour": "red"}})).await;
-    // Neither a change that the map doesn't show, nor a control node that is behind, ends the wait.
-    for from in [from, labelled + 1_000] {
+    // A change that the map doesn't show advances only the revision, but ends the wait too.
+    let only_revision = json!({"generation": 1, "revision": labelled});
+    let advanced = tokio::time::timeout(DEADLINE, changes(served, from, 55_000)).await.unwrap();
+    assert_eq!(advanced, only_revision);
+    // The second is ahead of the control node.
+    for from in [labelled, labelled + 1_000] {
         let began = Instant::now();
-        assert_eq!(changes(served, from, 200).await, json!({"generation": 1, "revision": labelled}));
+        assert_eq!(changes(served, from, 200).await, only_revision);
         assert!(began.elapsed() >= Duration::from_millis(200));
     }
-    let (woken, moved) = tokio::join!(changes(served, from, 50_000), patch_d1(served, json!({"rack": "r9"})));
+    let (woken, moved) =
+        tokio::join!(changes(served, labelled, 50_000), patch_d1(served, json!({"rack": "r9"})));
     assert_eq!((&woken["revision"], &woken["nodes"]["d1"]["rack"]), (&json!(moved), &json!("r9")));
 }
 

@@ -158,7 +158,7 @@ class RealCluster(unittest.TestCase):
             update()
             fetched = HeldMap()
             fetched.install(self.admin.map(), "n1")
-            # An entry that doesn't change the map doesn't end a long poll, so the revision may lag.
+            # Without `follow`, the revision may lag while the map is unchanged.
             return content(client._router.held)[1:] == content(fetched)[1:]
 
         wait_for("the cached map to equal the control node's", is_equal)

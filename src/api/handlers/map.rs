@@ -53,7 +53,7 @@ pub(crate) async fn changes(
     if !wait.is_zero() {
         let mut rounds = app.map_feed.rounds(&app.coordinator, &app.shutdown);
         // The rounds also end when this control node stops.
-        let waited = tokio::time::timeout(wait, rounds.wait_for(|state| state.map_revision() > from)).await;
+        let waited = tokio::time::timeout(wait, rounds.wait_for(|state| state.revision() > from)).await;
         round = waited.ok().and_then(Result::ok).map(|state| state.clone());
     }
     let mut encoded = app.map_feed.difference(from, round.unwrap_or_else(|| app.published())).await?;

@@ -184,16 +184,29 @@ async fn send_rounds(
     is_overloaded: impl Fn() -> bool,
 ) {
     let pace = Pace::new(ALLOWANCE, MAX_PAUSE);
+    // A client may wait for its map to reach the revision of any write. Such rounds must not delay those with changes.
+    let pace_without_changes = Pace::new(ALLOWANCE, MAX_PAUSE);
     loop {
-        let sent = rounds.borrow().map_revision();
-        let changed =
-            published.wait_for(|state| state.map_revision() > sent).await.map(|state| state.clone());
-        let Ok(state) = changed else { return };
+        let sent = rounds.borrow().revision();
+        if published.wait_for(|state| state.revision() > sent).await.is_err() {
+            return;
+        }
         // One receiver is the feed's own.
         let routers = u32::try_from(rounds.receiver_count().saturating_sub(1)).unwrap_or(u32::MAX);
+        let cost = COST_PER_ROUTER * routers * if is_overloaded() { OVERLOAD_FACTOR } else { 1 };
+        let has_changes = |state: &Arc<Metadata>| state.map_revision() > sent;
+        if !has_changes(&published.borrow()) {
+            let delay = pace_without_changes.charge(cost);
+            if !delay.is_zero() {
+                drop(tokio::time::timeout(delay, published.wait_for(has_changes)).await);
+            }
+        }
+        let state = published.borrow().clone();
+        let is_charged = has_changes(&state);
         rounds.send_replace(state);
-        let factor = if is_overloaded() { OVERLOAD_FACTOR } else { 1 };
-        pace.wait(COST_PER_ROUTER * routers * factor).await;
+        if is_charged {
+            pace.wait(cost).await;
+        }
     }
 }
 

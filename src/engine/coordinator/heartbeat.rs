@@ -99,7 +99,9 @@ impl<'a> Heartbeat<'a> {
         let is_incomplete = view.record_heartbeat(node, request, id_bound, received.wall_ms);
         let times = request.search_times.as_deref().unwrap_or_default();
         view.observe_timed_load(state, node, times, received.boot_ms);
-        is_incomplete || view.is_at_odds(state, node)
+        // A node that has yet to install its assignments must differ from them. A full list each time would only slow it down.
+        let is_installing = state.assignments_changed(node, request.installed_revision);
+        is_incomplete || (!is_installing && view.is_at_odds(state, node))
     }
 
     /// Decides the grant, and records the node's faults. Also returns whether those have changed.

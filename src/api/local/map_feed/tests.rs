@@ -130,3 +130,22 @@ async fn lone_changes_start_a_round_at_once_and_a_burst_is_merged() {
     assert!((8..=11).contains(&count), "{count} rounds in 5 s");
     rounds.wait_for(|state| state.revision() == Revision(cluster.index)).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn rounds_without_changes_delay_none_with_changes() {
+    let mut cluster = Cluster::founded();
+    let (sender, mut rounds) = watch::channel(cluster.feed.published.borrow().clone());
+    let _routers = vec![rounds.clone(); 300];
+    tokio::spawn(send_rounds(cluster.feed.published.clone(), sender, || false));
+    let mut count = 0;
+    for turn in 0..100 {
+        cluster.apply(Command::SetPaused { paused: turn % 2 == 0 });
+        sleep(Duration::from_millis(10)).await;
+        count += usize::from(rounds.borrow_and_update().has_changed());
+    }
+    assert!((3..=5).contains(&count), "{count} rounds in 1 s");
+    let began = Instant::now();
+    cluster.join(1);
+    rounds.wait_for(|state| state.num_nodes() == 1).await.unwrap();
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}

@@ -210,6 +210,7 @@ fn response_has_only_the_instructions_for_its_node() {
         leader.send(reporter, &suspecting("d1:1")).unwrap();
     }
     leader.world.leader_view.observe_state(&leader.world.metadata, leader.world.now_ms);
+    let installing = leader.world.metadata.node(&id("d1")).unwrap().assignments_revision;
     let stored = |id: u32, created: u64| json!({"collections": {"stored": [{"id": id, "created": created}]}});
     for (node, fields, instructions) in [
         ("d2", json!({}), json!({})),
@@ -222,6 +223,11 @@ fn response_has_only_the_instructions_for_its_node() {
         ("d1", json!({"partial": true}), json!({"verify": verify, "want_all": true})),
         ("d1", json!({}), json!({"verify": verify})),
         ("d1", json!({"shards": []}), json!({"verify": verify, "want_all": true})),
+        (
+            "d1",
+            json!({"shards": [], "installed_revision": 0}),
+            json!({"verify": verify, "pending_revision": installing}),
+        ),
         ("d1", stop(), json!({"verify": verify, "lease_ms": 0})),
     ] {
         let state = &leader.world.metadata;

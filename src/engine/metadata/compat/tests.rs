@@ -40,6 +40,11 @@ fn entry_with_a_command_is_encoded_as_its_envelope() {
     }
 }
 
+fn can_verify(state: &Metadata, index: u64) -> bool {
+    let verify = serde_json::from_value::<Extension>(json!({"integrity": {"verify": {"shard": 0}}})).unwrap();
+    apply_entry(&mut state.clone(), index, 0, &Entry::new("client", None, verify)).outcome.result.is_ok()
+}
+
 /// Such a program follows the log of a current cluster, and stores the rows that `Applied` names.
 #[test]
 fn released_row_keys_reach_all_state_of_the_current_version() {
@@ -57,7 +62,9 @@ fn released_row_keys_reach_all_state_of_the_current_version() {
             apply_and_store(state, &mut storage, index, &entry);
             if state.requires_splits() && !state.is_suspended() {
                 assert_eq!(digest(&Metadata::from_rows(&storage).unwrap()), digest(state));
-                last = state.clone();
+                if can_verify(state, index + 1) {
+                    last = state.clone();
+                }
             }
         }
         Line::Outcome(_) | Line::Digest(_) => {}

@@ -20,9 +20,9 @@ pub(crate) const WATCHERS: usize = 1_000;
 /// Number of watchers started at once.
 const STARTING: usize = 50;
 /// Number of sequential changes.
-const CHANGES: usize = 100;
-/// The delay between two changes.
-const PAUSE: Duration = Duration::from_millis(20);
+const CHANGES: usize = 15;
+/// The delay between two changes. Control nodes would merge more frequent ones for so many routers.
+const PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for a watcher's first map, and for a change to reach all watchers.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
