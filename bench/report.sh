@@ -10,6 +10,7 @@ report_runs=(
     "tls --rounds 4 --seconds 3"
     "scale --shards 10000,100000 --only sizes"
     "scale --shards 100000 --only mass-failover --rounds 3"
+    "fleet"
     "search --only indexing,cpu,exact-hnsw"
     "search --only i8-memory,i8-disk --disk-dimensions 384"
     "sidecar --vectors 1000,10000 --queries 1000"
