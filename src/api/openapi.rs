@@ -115,9 +115,11 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
     if let Query::Only(names) = route.query {
         for &name in names {
             let (schema, description) = query(route, name, generator).unwrap_or_default();
+            let is_required = route.name == "map::changes" && name == "from";
+            // An empty value counts as absent.
             all.push(json!({
                 "name": name, "in": "query", "description": description, "schema": schema,
-                "required": false, "allowEmptyValue": true,
+                "required": is_required, "allowEmptyValue": !is_required,
             }));
         }
     }
