@@ -43,8 +43,8 @@
 #                                   (availability)
 #                                 or of start, idle, starved, leader, restart, rack, zone and large (fleet)
 #                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
-#                                 or of counts, collections, strategies, skew, join, noise, week, what-if, and plan-time, which needs
-#                                   --compare (planner)
+#                                 or of counts, collections, strategies, skew, unequal, repairs, patching, join, noise, week, what-if,
+#                                   and plan-time, which needs --compare (planner)
 #                                 or of splits, traffic, growth and replication (split)
 #                                 or of one-node, three-nodes and their rows; data only prepares the vectors (search)
 #                                   one-node: indexing, cpu, exact (exact-flat, exact-hnsw), i8-disk, i8-memory, i8-recall
@@ -57,6 +57,8 @@
 #   --follow changes|watch        whether the data nodes follow /v1/map/changes, or /v1/watch as those before 0.1.17 do (fleet)
 #   --limit SECONDS               when an event counts as endless, by default 180 (fleet)
 #   --seeds N                     the number of seeds of each simulation, by default 20; a day or a week gets a tenth (planner)
+#   --first-seed N                the first of those seeds, by default 1000; the planner was tuned on lower ones (planner)
+#   --data FILE                   real sizes and loads, as bench/README.md describes them (planner)
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #                                 or pgvector or none (tenants)
 #   --dimensions N                the dimensions of the vectors, by default 128 (tenants)
@@ -121,7 +123,8 @@ while [ $# -gt 0 ]; do
         # The benchmark program validates these.
         "fleet "*) fleet+=("$1" "$2") ;;
         "scale --only") scale+=("$1" "$2") ;;
-        "planner --seeds") planner+=("$1" "$2") ;;
+        "planner --seeds" | "planner --first-seed") planner+=("$1" "$2") ;;
+        "planner --data") planner+=("$1" "$path") ;;
         "planner --only")
             only=$2
             # Another program measures plan-time.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 use ruvector_cluster_raft::{Node, ProposeError};
 use serde_json::{Value, json};
@@ -14,8 +15,9 @@ pub use crate::engine::coordinator::decide::{Decision, Lane, decide};
 pub use crate::engine::coordinator::heartbeat::{
     Heartbeat, HeartbeatOutcome, HeartbeatRefusal, handle_heartbeat,
 };
+use crate::engine::coordinator::maintenance::stop_safety;
 pub use crate::engine::coordinator::routine::Observed;
-use crate::engine::leader_view::LeaderView;
+use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
 pub use crate::engine::metadata::for_tools::*;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
@@ -103,6 +105,17 @@ pub fn create_collection(name: &str, shards: u32, split_bytes: u64, required: Op
         config: "{}".to_owned(),
         placement: Rules { require: require.collect(), ..Rules::default() },
     }))
+}
+
+/// Returns the time left that `status` shows.
+pub fn time_left_ms(state: &Metadata, view: &LeaderView, _now: Now) -> Option<u64> {
+    crate::engine::health::drains::moving(state, view).eta_ms
+}
+
+/// Returns whether the node is in maintenance or drained, and may be stopped now.
+pub fn is_safe_to_stop(state: &Metadata, view: &LeaderView, node: &NodeId, now: Now) -> bool {
+    let safety = state.node(node).and_then(|row| stop_safety(state, Some(view), row, now));
+    safety.is_some_and(|safety| safety.safe)
 }
 
 /// Computes a what-if plan without a time limit. `now_ms` is in milliseconds since 1970.

@@ -33,7 +33,7 @@ pub(crate) fn print(settled: &[Settled], goals: &mut Goals) {
         }
         for zones in [&ZONES[..], &ZONES[..1]] {
             let (mut copied, mut memory) = (Vec::new(), Vec::new());
-            for (mut simulation, seed) in runs.iter().cloned().zip(0..) {
+            for (seed, mut simulation) in runs.iter().cloned() {
                 simulation.tally = Tally::default();
                 let share_bytes = add_nodes(&mut simulation, zones);
                 simulation.settle();

@@ -12,23 +12,30 @@ mod cluster;
 mod collections;
 mod goals;
 mod join;
+mod machines;
 mod noise;
+mod patching;
+mod real_data;
+mod repairs;
 mod simulation;
 mod skew;
 mod solver;
 mod strategies;
+mod unequal;
 mod usage;
 mod week;
 mod what_if;
 mod workload;
 
 use std::hint::black_box;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use cluster::{Cluster, Condition, NOW_MS, Node};
 use goals::Goals;
+use real_data::RealData;
 use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
@@ -199,6 +206,12 @@ struct Options {
     /// The number of seeds of each simulation. A day of noise and the week get a tenth of them, rounded up.
     #[arg(long, default_value_t = 20, value_parser = at_least::<1>)]
     seeds: usize,
+    /// The first seed. The planner's weights were chosen with the seeds below the default.
+    #[arg(long, default_value_t = 1_000)]
+    first_seed: u32,
+    /// A JSON file with real sizes and loads, for `unequal` and `repairs`.
+    #[arg(long, value_name = "FILE", value_parser = RealData::read)]
+    data: Option<RealData>,
     /// Adds a million shards on ten thousand nodes to `counts`.
     #[arg(long)]
     large: bool,
@@ -214,6 +227,12 @@ enum Part {
     Strategies,
     /// The balance of memory and load in six skewed scenarios.
     Skew,
+    /// The balance of the scarcest resource on equal and unequal machines.
+    Unequal,
+    /// The times of rebuilds and drains, and their estimates.
+    Repairs,
+    /// The primaries on a node while all machines are patched.
+    Patching,
     /// The bytes that a join copies.
     Join,
     /// Moves in an even cluster, and on a day with only noise.
@@ -222,6 +241,11 @@ enum Part {
     Week,
     /// The disk use of what-if plans, beside what then happens.
     WhatIf,
+}
+
+/// Returns the first of `seeds`: one in `every`, rounded up.
+fn one_in(every: u64, seeds: &Range<u64>) -> Range<u64> {
+    seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(every)
 }
 
 fn main() -> ExitCode {
@@ -236,16 +260,29 @@ fn main() -> ExitCode {
     if wants(Part::Strategies) {
         strategies::table();
     }
-    let (seeds, mut goals) = (options.seeds as u64, Goals::default());
-    let needs_settled = [Part::Skew, Part::Join, Part::Noise].into_iter().any(wants);
-    if needs_settled || wants(Part::Week) || wants(Part::WhatIf) {
-        println!(
-            "\nSimulated clusters, with --seeds {seeds}. Cells have the median, and the worst seed in parentheses."
-        );
+    let seeds = &(u64::from(options.first_seed)..u64::from(options.first_seed) + options.seeds as u64);
+    let mut goals = Goals::default();
+    let is_single_plan = |part: &Part| matches!(part, Part::Counts | Part::Collections | Part::Strategies);
+    if options.only.is_empty() || !options.only.iter().all(is_single_plan) {
+        let Range { start, end } = seeds;
+        println!("\nSimulated clusters, with the seeds {start} to {}.", end - 1);
+        println!("Cells have the median, and the worst seed in parentheses.");
     }
+    let needs_settled = [Part::Skew, Part::Join, Part::Noise].into_iter().any(wants);
     let settled = if needs_settled { skew::settle_all(seeds, &mut goals) } else { Vec::new() };
+    let real = options.data.clone().unwrap_or_default();
+    let sources = unequal::sources(&real, seeds);
     if wants(Part::Skew) {
         skew::print(&settled, &mut goals);
+    }
+    if wants(Part::Unequal) {
+        unequal::print(&sources, &mut goals);
+    }
+    if wants(Part::Repairs) {
+        repairs::print(&sources, &mut goals);
+    }
+    if wants(Part::Patching) {
+        patching::print(seeds, &mut goals);
     }
     if wants(Part::Join) {
         join::print(&settled, &mut goals);

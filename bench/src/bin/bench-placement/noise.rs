@@ -1,5 +1,7 @@
 //! Counts needless moves: those in an even cluster, and those on a day on which only the reports change.
 
+use std::ops::Range;
+
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use ruvector_cluster_bench::figures::table;
@@ -20,22 +22,22 @@ fn moves_in(simulation: &mut Simulation, duration_ms: u64, seed: u64) -> f64 {
     simulation.tally.moves as f64
 }
 
-pub(crate) fn print(settled: &[Settled], seeds: u64, goals: &mut Goals) {
+pub(crate) fn print(settled: &[Settled], seeds: &Range<u64>, goals: &mut Goals) {
     let mut rows = Vec::new();
     let mut add_row = |case: String, moves: Vec<f64>| {
         let total: f64 = moves.iter().sum();
         rows.push(vec![case, moves.len().to_string(), total.to_string(), goals.at_most(0.0, &moves)]);
     };
     let even = |seed| moves_in(&mut Simulation::new(&Scenario::Even.workload(seed)), HOUR_MS, seed);
-    add_row("even, its first hour".to_owned(), (0..seeds).map(even).collect());
+    add_row("even, its first hour".to_owned(), seeds.clone().map(even).collect());
     for Settled { scenario, runs } in settled {
-        let day = |(seed, run): (u64, &Simulation)| {
+        let day = |(seed, (_, run)): (u64, &(u64, Simulation))| {
             let mut simulation = run.clone();
             // Noise may take a cluster that settled just below a threshold across it, once.
             moves_in(&mut simulation, HOUR_MS, seed);
             moves_in(&mut simulation, DAY_MS, seed)
         };
-        let moves = (0..seeds.div_ceil(SEEDS_PER_DAY)).zip(runs).map(day).collect();
+        let moves = crate::one_in(SEEDS_PER_DAY, seeds).zip(runs).map(day).collect();
         add_row(format!("{}, a day", scenario.name()), moves);
     }
     let title = "Moves with only noise: 20% in rates and 0.5% in sizes, in each heartbeat";

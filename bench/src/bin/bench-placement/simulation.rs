@@ -4,11 +4,12 @@
 //! In each round, every node sends a heartbeat and its reports, and then the leader decides. Rounds are a second apart
 //! while the log grows, and [`IDLE_STEP_MS`] otherwise. Heartbeats come first, so no lease ends during a long step.
 //!
-//! Caveats: a transfer takes a few rounds whatever its size, and a split needs no extra space. An idle round's heartbeat
-//! stands for those of the 10 s that the leader counts it for, and reports their mean. The nodes don't time
-//! their searches, so load is counted in requests.
+//! Caveats: a transfer's time depends only on its bytes (`transfers.rs`), and a split needs no extra space. An idle round's
+//! heartbeat stands for those of the 10 s that the leader counts it for, and reports their mean. The nodes don't time their
+//! searches, so load is counted in requests.
 
 mod data_node;
+mod transfers;
 
 use std::collections::BTreeMap;
 
@@ -16,12 +17,14 @@ use rand::rngs::StdRng;
 use ruvector_cluster::coordinator::plan_split_steps;
 use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::load::SHORT_MS;
-use ruvector_cluster::metadata::{Answer, Change, Command, Metadata, Register, Rejection, Settings};
+use ruvector_cluster::metadata::{Answer, Change, Command, Metadata, Register, Rejection, Settings, Wish};
 use ruvector_cluster::unstable::{self, Lane, LogEntry, Op, apply_log_entry, decide};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId, Thousandths};
 
 use crate::workload::{COPIES, Collection, Machine, Shard, Workload};
-use data_node::DataNode;
+pub(crate) use data_node::DataNode;
+pub(crate) use transfers::BYTES_PER_S;
+use transfers::Transfers;
 
 pub(crate) const HOUR_MS: u64 = 3_600_000;
 pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
@@ -35,7 +38,7 @@ const BUSY_MS: u64 = 4_000;
 /// A cluster has settled after this long without a log entry. It exceeds the cooldowns and the load watch's delay together.
 const SETTLED_MS: u64 = 900_000;
 /// Bounds the wait for a cluster that keeps moving.
-const MAX_SETTLING_ROUNDS: usize = 5_000;
+const MAX_SETTLING_ROUNDS: usize = 20_000;
 
 /// What the coordinator has done.
 #[derive(Clone, Copy, Default)]
@@ -43,6 +46,7 @@ pub(crate) struct Tally {
     /// Migrations of all kinds, including handovers.
     pub(crate) moves: u64,
     pub(crate) transfers: u64,
+    /// Including those of transfers that were cancelled.
     pub(crate) copied_bytes: f64,
     /// Transfers to a node that gave up the same shard less than a day before.
     pub(crate) returns: u64,
@@ -64,6 +68,7 @@ pub(crate) struct Simulation {
     /// If set, heartbeats report sizes and rates with random errors.
     pub(crate) noise: Option<StdRng>,
     pub(crate) tally: Tally,
+    transfers: Transfers,
     /// In the order of `collections`.
     collection_ids: Vec<CollectionId>,
     log_index: u64,
@@ -85,6 +90,7 @@ impl Simulation {
             shards: BTreeMap::new(),
             noise: None,
             tally: Tally::default(),
+            transfers: Transfers::default(),
             collection_ids: Vec::new(),
             log_index: 0,
             heartbeats: 1,
@@ -131,6 +137,12 @@ impl Simulation {
 
     /// Registers an empty node.
     pub(crate) fn join(&mut self, id: NodeId, machine: Machine) {
+        self.start(DataNode::new(id, machine));
+    }
+
+    /// Registers a node with the copies that it has.
+    pub(crate) fn start(&mut self, node: DataNode) {
+        let DataNode { id, machine, .. } = &node;
         let register = Register {
             node: id.clone(),
             addr: format!("{id}:7100"),
@@ -145,7 +157,12 @@ impl Simulation {
             if_match: None,
         };
         self.apply(unstable::register_named_only(register)).unwrap();
-        self.nodes.push(DataNode::new(id, machine));
+        self.nodes.push(node);
+    }
+
+    /// Requests or ends a drain or a maintenance.
+    pub(crate) fn request(&mut self, node: &NodeId, wish: Wish) {
+        self.apply(Command::SetIntent { node: node.clone(), if_match: None, wish }).unwrap();
     }
 
     /// Discards all soft state. The new leader gets the nodes' lists of copies only after one to three partial heartbeats.
@@ -191,11 +208,18 @@ impl Simulation {
         }
     }
 
+    /// Runs one round of a second, even if the cluster is idle.
+    pub(crate) fn run_second(&mut self) {
+        self.active_ms = self.now_ms;
+        self.round();
+    }
+
     /// Runs one round, and returns the time by which it advanced the clock.
     pub(crate) fn round(&mut self) -> u64 {
         let step_ms = if self.now_ms - self.active_ms < BUSY_MS { HEARTBEAT_MS } else { IDLE_STEP_MS };
         self.now_ms += step_ms;
         self.heartbeats = (step_ms.min(SHORT_MS) / HEARTBEAT_MS) as u32;
+        self.advance_transfers(step_ms);
         for number in 0..self.nodes.len() {
             self.run_node(number);
         }
@@ -236,7 +260,7 @@ impl Simulation {
         }
     }
 
-    fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         Now { boot_ms: self.now_ms, wall_ms: self.now_ms }
     }
 

@@ -1,5 +1,7 @@
 //! Measures the balance that the coordinator reaches in the skewed scenarios, beside a lower bound and a solver.
 
+use std::ops::Range;
+
 use ruvector_cluster_bench::figures::table;
 
 use crate::goals::{Goals, spread};
@@ -16,20 +18,20 @@ const LOAD_TARGET: f64 = 1.1;
 /// A scenario after the coordinator has balanced it.
 pub(crate) struct Settled {
     pub(crate) scenario: Scenario,
-    /// One for each seed, from 0.
-    pub(crate) runs: Vec<Simulation>,
+    /// Each with its seed.
+    pub(crate) runs: Vec<(u64, Simulation)>,
 }
 
 /// Runs each skewed scenario until it has settled.
-pub(crate) fn settle_all(seeds: u64, goals: &mut Goals) -> Vec<Settled> {
+pub(crate) fn settle_all(seeds: &Range<u64>, goals: &mut Goals) -> Vec<Settled> {
     let settle = |scenario: Scenario| {
         let run = |seed: u64| {
             let mut simulation = Simulation::new(&scenario.workload(seed));
             simulation.settle();
             goals.require_settled(scenario.name(), seed, simulation.tally);
-            simulation
+            (seed, simulation)
         };
-        Settled { scenario, runs: (0..seeds).map(run).collect() }
+        Settled { scenario, runs: seeds.clone().map(run).collect() }
     };
     Scenario::SKEWED.into_iter().map(settle).collect()
 }
@@ -61,7 +63,7 @@ impl Balance {
 pub(crate) fn print(settled: &[Settled], goals: &mut Goals) {
     let (mut memory_rows, mut load_rows) = (Vec::new(), Vec::new());
     for Settled { scenario, runs } in settled {
-        let balances: Vec<Balance> = runs.iter().zip(0..).map(|(run, seed)| Balance::of(run, seed)).collect();
+        let balances: Vec<Balance> = runs.iter().map(|(seed, run)| Balance::of(run, *seed)).collect();
         let all = |figure: fn(&Balance) -> f64| balances.iter().map(figure).collect::<Vec<f64>>();
         let possible = balances.iter().filter(|balance| balance.memory_bound <= MEMORY_TARGET);
         let memory: Vec<f64> = possible.map(|balance| balance.memory).collect();

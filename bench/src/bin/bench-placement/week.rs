@@ -2,6 +2,7 @@
 //! changes.
 
 use std::f64::consts::TAU;
+use std::ops::Range;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -85,8 +86,8 @@ fn row(seed: u64, goals: &mut Goals) -> Vec<String> {
     ]
 }
 
-pub(crate) fn print(seeds: u64, goals: &mut Goals) {
-    let rows: Vec<Vec<String>> = (0..seeds.div_ceil(SEEDS_PER_WEEK)).map(|seed| row(seed, goals)).collect();
+pub(crate) fn print(seeds: &Range<u64>, goals: &mut Goals) {
+    let rows: Vec<Vec<String>> = crate::one_in(SEEDS_PER_WEEK, seeds).map(|seed| row(seed, goals)).collect();
     let head = [
         "Seed",
         "Splits",

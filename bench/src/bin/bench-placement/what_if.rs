@@ -3,6 +3,8 @@
 //! The target applies to the fullest disk, since that decides whether the data fits. The largest error of any single node
 //! is printed too. It includes the ties that a what-if plan and the coordinator break differently.
 
+use std::ops::Range;
+
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use ruvector_cluster::unstable;
@@ -85,14 +87,14 @@ fn errors(before: &Simulation, event: Event) -> (f64, f64, Tally) {
     ((fullest_predicted - fullest).abs(), largest_error, after.tally)
 }
 
-pub(crate) fn print(seeds: u64, goals: &mut Goals) {
+pub(crate) fn print(seeds: &Range<u64>, goals: &mut Goals) {
     let mut rows = Vec::new();
     for scenario in [Scenario::Plain, Scenario::Teams] {
-        let runs: Vec<Simulation> = (0..seeds).map(|seed| settled(scenario, seed)).collect();
+        let runs: Vec<Simulation> = seeds.clone().map(|seed| settled(scenario, seed)).collect();
         for (event, name) in EVENTS {
             let case = format!("{}, {name}", scenario.name());
             let (mut fullest, mut any_node) = (Vec::new(), Vec::new());
-            for (run, seed) in runs.iter().zip(0..) {
+            for (run, seed) in runs.iter().zip(seeds.clone()) {
                 let (of_fullest, of_any_node, tally) = errors(run, event);
                 goals.require_settled(&case, seed, tally);
                 fullest.push(of_fullest);

@@ -10,14 +10,14 @@ pub(crate) const ZONES: [&str; 3] = ["a", "b", "c"];
 /// The replication factor.
 pub(crate) const COPIES: f64 = ZONES.len() as f64;
 const NODES_PER_ZONE: usize = 4;
-const NODES: usize = ZONES.len() * NODES_PER_ZONE;
+pub(crate) const NODES: usize = ZONES.len() * NODES_PER_ZONE;
 
 /// The stored bytes of a vector of 768 dimensions. This and the two ratios are from docs/vector-node/sizing.md.
 pub(crate) const VECTOR_BYTES: f64 = 3_092.0;
-const F32_MEMORY_RATIO: f64 = 3_580.0 / VECTOR_BYTES;
+pub(crate) const F32_MEMORY_RATIO: f64 = 3_580.0 / VECTOR_BYTES;
 const I8_MEMORY_RATIO: f64 = 1_276.0 / VECTOR_BYTES;
 /// The share of the cluster's memory that the copies fill, as that page advises.
-const FILL: f64 = 0.55;
+pub(crate) const FILL: f64 = 0.55;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Machine {
@@ -102,9 +102,7 @@ impl Scenario {
 
     /// Draws the workload. None of its shards is large enough to split.
     pub(crate) fn workload(self, seed: u64) -> Workload {
-        let machines = (0..NODES).map(|number| self.machine(number)).collect();
-        let mut workload =
-            Workload { machines, collections: Vec::new(), shards: Vec::new(), split_bytes: 1 << 45 };
+        let mut workload = Workload::on((0..NODES).map(|number| self.machine(number)).collect());
         let rng = &mut StdRng::seed_from_u64(seed);
         let equal = || (1.0, 100.0, 0.1);
         match self {
@@ -136,7 +134,7 @@ impl Scenario {
         workload
     }
 
-    fn machine(self, number: usize) -> Machine {
+    pub(crate) fn machine(self, number: usize) -> Machine {
         let in_zone = number % NODES_PER_ZONE;
         let is_small = matches!(self, Self::Mixed | Self::MixedWeighted) && in_zone == 0;
         let memory_gib = if is_small { 32.0 } else { 64.0 };
@@ -153,8 +151,13 @@ impl Scenario {
 }
 
 impl Workload {
+    /// Returns a workload without collections, whose shards will never split.
+    pub(crate) fn on(machines: Vec<Machine>) -> Self {
+        Self { machines, collections: Vec::new(), shards: Vec::new(), split_bytes: 1 << 45 }
+    }
+
     /// Adds a collection. `draw` returns a shard's relative size, its reads per second, and its writes per read.
-    fn add(
+    pub(crate) fn add(
         &mut self,
         memory_ratio: f64,
         tier: Option<&'static str>,

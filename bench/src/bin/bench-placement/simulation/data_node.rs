@@ -1,4 +1,4 @@
-//! A simulated data node. It stores nothing, and does its part of a migration or a split at once.
+//! A simulated data node. It stores nothing. Apart from copying, it does its part of a migration or a split at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +75,6 @@ impl Simulation {
                 node.deleted_ms.get(shard).is_some_and(|deleted_ms| self.now_ms - deleted_ms < DAY_MS);
             self.tally.transfers += 1;
             self.tally.returns += u64::from(is_return);
-            self.tally.copied_bytes += self.shards[shard].bytes;
         }
         let held: BTreeSet<ShardId> =
             roles.iter().filter(|(_, role)| *role != Role::Retiring).map(|(shard, _)| *shard).collect();
@@ -86,6 +85,8 @@ impl Simulation {
     }
 
     fn heartbeat(&mut self, number: usize) -> FullHeartbeat {
+        let DataNode { id, held, .. } = &self.nodes[number];
+        let sizes: Vec<f64> = held.iter().map(|shard| self.held_bytes(id, *shard)).collect();
         let Self { metadata, nodes, collections, collection_ids, shards, noise, heartbeats, .. } = self;
         let node = &mut nodes[number];
         let mut noisy = |value: f64, error: f64| match noise.as_mut() {
@@ -97,10 +98,10 @@ impl Simulation {
         };
         let (mut memory_bytes, mut disk_bytes) = (BASE_MEMORY_BYTES, node.machine.other_files_bytes);
         let (mut copies, mut held_collections) = (Vec::new(), BTreeSet::new());
-        for id in &node.held {
+        for (id, bytes) in node.held.iter().zip(sizes) {
             let (shard, row) = (shards[id], metadata.shard(*id).unwrap());
             let collection = collections[shard.collection];
-            let bytes = noisy(shard.bytes, SIZE_NOISE);
+            let bytes = noisy(bytes, SIZE_NOISE);
             let reads_per_s = if row.primary.as_ref() == Some(&node.id) { shard.reads_per_s } else { 0.0 };
             memory_bytes += bytes * collection.memory_ratio;
             disk_bytes += bytes * collection.disk_ratio;
@@ -149,7 +150,7 @@ impl Simulation {
                 reports.push(Report { retired: true, ..Report::new(*id, shard.epoch) });
                 continue;
             }
-            reports.extend(migration_report(&self.metadata, node, shard));
+            reports.extend(self.migration_report(node, shard));
             if *role == Role::Primary {
                 reports.extend(self.in_sync_report(shard));
             }
@@ -179,24 +180,33 @@ impl Simulation {
             ..Report::new(shard.id, shard.epoch)
         })
     }
-}
 
-/// Reports the phase of the shard's migration as done, if it waits for `node`.
-fn migration_report(metadata: &Metadata, node: &NodeId, shard: &ShardRow) -> Option<Report> {
-    let row = metadata.migration(shard.migration?)?;
-    let (is_target, is_primary) = (row.to.as_ref() == Some(node), shard.primary.as_ref() == Some(node));
-    let is_awaited = match row.phase {
-        Phase::Preparing => (is_target && !row.target_ready) || (is_primary && !row.primary_ready),
-        Phase::Copying => is_target,
-        Phase::HandingOver => is_primary,
-        Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
-    };
-    is_awaited.then(|| Report {
-        migration: Some(row.id),
-        phase: Some(row.phase),
-        done: true,
-        ..Report::new(shard.id, row.epoch)
-    })
+    /// Reports on the phase of the shard's migration, if that waits for `node`.
+    fn migration_report(&self, node: &NodeId, shard: &ShardRow) -> Option<Report> {
+        let row = self.metadata.migration(shard.migration?)?;
+        let is_target = row.to.as_ref() == Some(node);
+        let is_primary = shard.primary.as_ref() == Some(node);
+        let is_awaited = match row.phase {
+            Phase::Preparing => (is_target && !row.target_ready) || (is_primary && !row.primary_ready),
+            Phase::Copying => is_target,
+            Phase::HandingOver => is_primary,
+            Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
+        };
+        let mut report = Report {
+            migration: Some(row.id),
+            phase: Some(row.phase),
+            done: true,
+            ..Report::new(shard.id, row.epoch)
+        };
+        if row.phase == Phase::Copying {
+            let total_bytes = self.shards[&shard.id].bytes as u64;
+            let copied_bytes = total_bytes.min(self.copied_by(row.id).ceil() as u64);
+            report.bytes_total = Some(total_bytes);
+            report.bytes_done = Some(copied_bytes);
+            report.done = copied_bytes == total_bytes;
+        }
+        is_awaited.then_some(report)
+    }
 }
 
 /// Reports the halves of the copy that the node divides as built.
