@@ -29,7 +29,7 @@ pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
 pub use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
-pub(crate) use crate::engine::liveness::{Beat, Cause, Condition, Conditions, Effect, Purpose, Scope};
+pub(crate) use crate::engine::liveness::{Beat, Cause, Condition, Conditions, Effect, Need, Scope};
 pub(crate) use crate::engine::liveness::{PROBE_EVERY_MS, Timeliness, paused};
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{Soft, SoftNode};

@@ -58,7 +58,7 @@ use suspicion::Contact;
 use trouble::Troubles;
 use waits::Waits;
 
-pub(crate) use conditions::{Cause, Condition, Conditions, Effect, Purpose, Scope};
+pub(crate) use conditions::{Cause, Condition, Conditions, Effect, Need, Scope};
 pub(crate) use reach::Complaint;
 pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicions};
 pub(crate) use timeliness::{PROBE_EVERY_MS, Timeliness, paused};

@@ -33,7 +33,7 @@ use budget::Budget;
 use removal::Hold;
 pub use waits::{Cooling, cooling, retry_waits};
 
-use crate::engine::leader_view::{Cause, Conditions, LeaderView, Now, Purpose};
+use crate::engine::leader_view::{Cause, Conditions, LeaderView, Need, Now};
 use crate::engine::metadata::view::awaited;
 use crate::engine::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
 
@@ -314,7 +314,7 @@ fn start(
         return give_up(answering, row, leader_view, now);
     }
     let is_unfit =
-        |primary: &NodeId| answering.conditions(leader_view).refuses(primary, shard.id, Purpose::KeepPrimary);
+        |primary: &NodeId| answering.conditions(leader_view).refuses(primary, shard.id, Need::KeepPrimary);
     if row.kind == MigrationKind::Promote && shard.primary.as_ref().is_some_and(is_unfit) {
         // This promotion is a repair. It transfers nothing, so it does not wait for a slot.
         return Some(Step::Start);
@@ -326,7 +326,7 @@ fn start(
 /// Returns why a live target is refused. Once a migration has started, its target retries a failing store by itself.
 fn unfit_target(answering: &Answering<'_>, leader_view: &LeaderView, row: &MigrationRow) -> Option<String> {
     let to = row.to.as_ref()?;
-    let refusal = answering.conditions(leader_view).refusal(to, row.shard, Purpose::Receive)?;
+    let refusal = answering.conditions(leader_view).refusal(to, row.shard, Need::Receive)?;
     (row.phase == Phase::Queued || refusal.cause != Cause::Storage)
         .then(|| format!("{to} {}", refusal.sentence()))
 }

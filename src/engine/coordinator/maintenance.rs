@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::operator::StopSafety;
 use ruvector_cluster_protocol::wire::{CollectionState, Intent, Phase};
 
 use super::release::delays_drain;
-use crate::engine::leader_view::{Cause, LeaderView, Now, Purpose};
+use crate::engine::leader_view::{Cause, LeaderView, Need, Now};
 use crate::engine::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
 use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, Op};
 use crate::engine::text::counted;
@@ -124,7 +124,7 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
     let failed = conditions.refused_primaries().map(|(row, _)| row).filter(|row| {
         row.primary.as_ref() == Some(id)
             && conditions.has_failed(id, row.id)
-            && row.in_sync.iter().all(|node| conditions.refuses(node, row.id, Purpose::Promote))
+            && row.in_sync.iter().all(|node| conditions.refuses(node, row.id, Need::Promote))
     });
     let failed = failed.count() as u64;
     match state.primaries_of(id).saturating_sub(failed) + in_flight as u64 {
@@ -201,7 +201,7 @@ impl<'a> WorkingCopies<'a> {
             let impaired = obstacle.map(|condition| Absence::Impaired(condition.sentence()));
             impaired.or_else(|| self.unheard.contains(node).then_some(Absence::Unheard))
         };
-        let has_failed = |shard: ShardId| conditions.refuses(stopping, shard, Purpose::HoldRows);
+        let has_failed = |shard: ShardId| conditions.refuses(stopping, shard, Need::HoldRows);
         self.state.shortfall_without(stopping, |node| self.granted.contains(node), has_failed, objection)
     }
 }

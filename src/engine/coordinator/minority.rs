@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Report;
 
-use crate::engine::leader_view::{LeaderView, Purpose};
+use crate::engine::leader_view::{LeaderView, Need};
 use crate::engine::liveness::{IN_FLIGHT_MS, Suspicions};
 use crate::engine::metadata::{Metadata, ShardRow};
 
@@ -53,7 +53,7 @@ pub(crate) fn must_wait(
         metadata.is_alive(other)
             && metadata.is_fenced_by_copies(other)
             && !suspicions.is_suspected_without(node, other)
-            && !conditions.refuses(other, shard.id, Purpose::KeepPrimary)
+            && !conditions.refuses(other, shard.id, Need::KeepPrimary)
     };
     // A new leader has no reports until the primary's first heartbeat.
     let may_yet_report = !leader_view.nodes.contains_key(node)
@@ -89,7 +89,7 @@ pub(super) fn majority_among<'a>(
     unreached: &BTreeSet<NodeId>,
 ) -> Option<Vec<&'a NodeId>> {
     let suspicions = leader_view.liveness.suspicions();
-    let is_fit = |node: &&NodeId| !leader_view.conditions(metadata).refuses(node, shard.id, Purpose::Promote);
+    let is_fit = |node: &&NodeId| !leader_view.conditions(metadata).refuses(node, shard.id, Need::Promote);
     let copies: Vec<_> =
         shard.full_copies().filter(|node| unreached.contains(*node)).filter(is_fit).collect();
     let reaches_all = |by: &&NodeId| copies.iter().all(|of| suspicions.reported_since_ms(by, of).is_none());

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, Move};
 
 use super::splits::is_dividing;
-use crate::engine::leader_view::{Effect, LeaderView, Now, Purpose, Scope};
+use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
 use crate::engine::metadata::{Change, Metadata, NewMigration};
 use crate::engine::migration::{self, Parties, Slots, Turn};
 use crate::engine::placement::{Planned, Room};
@@ -87,9 +87,9 @@ impl Backlog {
             };
             let is_open = |to| {
                 let promotes = step.kind == MigrationKind::Promote;
-                conditions.allows(to, shard.id, if promotes { Purpose::Promote } else { Purpose::Receive })
+                conditions.allows(to, shard.id, if promotes { Need::Promote } else { Need::Receive })
             };
-            let can_send = |primary| conditions.allows(primary, shard.id, Purpose::Send);
+            let can_send = |primary| conditions.allows(primary, shard.id, Need::Send);
             step.to.iter().all(is_open) && shard.primary.iter().all(can_send)
         };
         let now_ms = now.wall_ms.max(metadata.log_time_ms());
@@ -116,8 +116,7 @@ impl Backlog {
 
 fn impaired(metadata: &Metadata, leader_view: &LeaderView) -> Vec<NodeId> {
     let conditions = leader_view.conditions(metadata);
-    let is_open =
-        |node: &NodeId| conditions.check(node, Scope::Node, Purpose::Receive).effect == Effect::Allow;
+    let is_open = |node: &NodeId| conditions.check(node, Scope::Node, Need::Receive).effect == Effect::Allow;
     metadata.nodes().filter(|row| !row.is_down() && !is_open(&row.id)).map(|row| row.id.clone()).collect()
 }
 

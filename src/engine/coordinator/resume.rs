@@ -22,7 +22,7 @@ use ruvector_cluster_protocol::wire::HeldShard;
 
 use super::batches::MAX_BATCH_BYTES;
 use super::restored_cuts::copies_after_cuts;
-use crate::engine::leader_view::{Conditions, LeaderView, Purpose};
+use crate::engine::leader_view::{Conditions, LeaderView, Need};
 use crate::engine::metadata::{Choice, HeardNode, MAX_BATCH, Metadata, NodeRow, ShardRow};
 
 /// An upper bound on a command's JSON size without its lists. It includes an actor and a key of 256 bytes.
@@ -160,7 +160,7 @@ fn choice(
     // Among equal copies, prefer fit ones, and then those that keep their current role.
     reported.sort_by_key(|reported| {
         let position = (reported.held.epoch, reported.held.position);
-        let effect = conditions.check(reported.node, row.id, Purpose::Serve).effect;
+        let effect = conditions.check(reported.node, row.id, Need::Serve).effect;
         let leads = row.primary.as_ref() == Some(reported.node);
         let known = row.role_of(reported.node).is_some();
         (

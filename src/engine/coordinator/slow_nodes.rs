@@ -6,7 +6,7 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 
-use crate::engine::leader_view::{LeaderView, Now, Purpose, Scope};
+use crate::engine::leader_view::{LeaderView, Need, Now, Scope};
 use crate::engine::metadata::slow_nodes::SlowNodeCommand;
 use crate::engine::metadata::{AsideObstacle, Metadata};
 
@@ -16,7 +16,7 @@ pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowN
     if let Some((node, row)) = state.set_aside() {
         let conditions = view.conditions(state);
         let obstacle = state.obstacle_to_staying_aside(node, |other, shard| {
-            conditions.refusal(other, Scope::Copy(shard), Purpose::Serve).is_some()
+            conditions.refusal(other, Scope::Copy(shard), Need::Serve).is_some()
         });
         let is_over = obstacle.is_some() || slowness.fast_for_ms(now.boot_ms) >= row.wait_ms;
         return is_over.then(|| SlowNodeCommand::Readmit { node: node.clone(), obstacle });
@@ -35,9 +35,7 @@ pub(crate) fn obstacle(state: &Metadata, view: &LeaderView, node: &NodeId) -> Op
     }
     let conditions = view.conditions(state);
     let is_impaired = |other: &NodeId, scope| {
-        [Purpose::Promote, Purpose::HoldRows]
-            .into_iter()
-            .any(|purpose| !conditions.allows(other, scope, purpose))
+        [Need::Promote, Need::HoldRows].into_iter().any(|need| !conditions.allows(other, scope, need))
     };
     state.obstacle_to_setting_aside(node, |other, shard| is_impaired(other, Scope::Copy(shard))).or_else(
         || {

@@ -15,7 +15,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
 use crate::engine::leader_view::{
-    Divisibility, Effect, LeaderView, MIN_KEYS, Now, Purpose, SplitLimits, scaled,
+    Divisibility, Effect, LeaderView, MIN_KEYS, Need, Now, SplitLimits, scaled,
 };
 use crate::engine::metadata::{
     ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep,
@@ -111,8 +111,7 @@ fn interruption(state: &Metadata, view: &LeaderView, shard: &ShardRow) -> Option
 
 /// Describes the shard's worst node, if its effect on a split is at least `least`.
 fn impaired(state: &Metadata, view: &LeaderView, shard: &ShardRow, least: Effect) -> Option<String> {
-    let judged =
-        shard.copies().map(|node| (node, view.conditions(state).check(node, shard.id, Purpose::Split)));
+    let judged = shard.copies().map(|node| (node, view.conditions(state).check(node, shard.id, Need::Split)));
     let (node, worst) = judged.min_by_key(|(_, judgement)| Reverse(judgement.rank()))?;
     let condition = worst.condition.filter(|_| worst.effect >= least)?;
     Some(format!("{node}, which {}", condition.sentence()))

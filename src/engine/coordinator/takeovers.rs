@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 
 use super::verdicts::{MAX_FAILOVERS, Verdicts};
-use crate::engine::leader_view::{Effect, LeaderView, Now, Purpose, Scope};
+use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
 use crate::engine::metadata::attached::TakeOver;
 use crate::engine::metadata::{MAX_BATCH, Metadata, NodeRow, Op};
 
@@ -50,7 +50,7 @@ pub(super) fn due(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Ve
     let live = metadata.nodes_in_use().filter(|row| is_alive(&row.id)).map(|row| {
         // A node whose server fails to open shards would fail with this one too.
         let ranks =
-            [Purpose::Promote, Purpose::Receive].map(|to| conditions.check(&row.id, Scope::Node, to).rank());
+            [Need::Promote, Need::Receive].map(|to| conditions.check(&row.id, Scope::Node, to).rank());
         Candidate::new(row, ranks[0].max(ranks[1]), metadata.primaries_of(&row.id))
     });
     let mut candidates: BTreeSet<Candidate<'_>> = live.collect();

@@ -1,6 +1,6 @@
 //! Hands the role of an *unfit* primary over to another in-sync copy.
 //!
-//! An unfit primary is on a live node, but the table of conditions refuses it for `Purpose::KeepPrimary`, for example because its
+//! An unfit primary is on a live node, but the table of conditions refuses it for `Need::KeepPrimary`, for example because its
 //! storage fails. The handover is a repair, so it starts at once and needs no plan. The handover also
 //! ignores three things that delay other migrations: an operator's pause, the waiting time after the shard's last move, and the
 //! limits on concurrent migrations.

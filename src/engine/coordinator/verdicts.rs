@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
 use super::minority::majority_among;
-use crate::engine::leader_view::{LeaderView, Now, Purpose};
+use crate::engine::leader_view::{LeaderView, Need, Now};
 use crate::engine::metadata::{Change, MAX_BATCH, Metadata, ShardRow};
 use crate::engine::migration::Answering;
 
@@ -146,7 +146,7 @@ pub(super) fn best_primary<'a>(
     let rank = |node: &&'a NodeId| {
         let position = leader_view.nodes.get(*node).and_then(|last| last.position(shard.id));
         let is_target = target == Some(*node);
-        let judgement = conditions.check(node, shard.id, Purpose::Promote);
+        let judgement = conditions.check(node, shard.id, Need::Promote);
         let preference = (transfers_role && is_target, position.unwrap_or_default(), is_target);
         (judgement.rank(), std::cmp::Reverse(preference), count(node), *node)
     };

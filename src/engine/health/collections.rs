@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Collection, CollectionState, Intent};
 
 use crate::engine::coordinator::collections::{CollectionReports, unsettled_primaries};
-use crate::engine::leader_view::{LeaderView, Purpose};
+use crate::engine::leader_view::{LeaderView, Need};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow, view};
 use crate::engine::placement::Room;
@@ -59,11 +59,11 @@ fn can_still_be_created(state: &Metadata, view: &LeaderView, row: &CollectionRow
             is_open
                 && state.exclusion(row.id, node).is_none()
                 && state.retiring_in(shard.id).all(|copy| copy.node != node.id)
-                && conditions.allows(&node.id, shard.id, Purpose::Receive)
+                && conditions.allows(&node.id, shard.id, Need::Receive)
         })
     };
     let can_start = |shard: &ShardRow| {
-        let works = |node: &NodeId| conditions.allows(node, shard.id, Purpose::Promote);
+        let works = |node: &NodeId| conditions.allows(node, shard.id, Need::Promote);
         // Only nodes that are fenced by copies replace a live primary.
         let can_fail_over = || shard.copies().all(|node| state.is_fenced_by_copies(node));
         if shard.primary.is_none() || conditions.must_start_elsewhere(shard) {

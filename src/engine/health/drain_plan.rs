@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{Intent, Plan};
 
 use super::collections::{argument, has_named, label};
 use crate::engine::coordinator::release;
-use crate::engine::leader_view::{LeaderView, Purpose};
+use crate::engine::leader_view::{LeaderView, Need};
 use crate::engine::metadata::collections::Exclusion;
 use crate::engine::metadata::{Metadata, NodeRow, RejectionCode, ShardRow};
 use crate::engine::placement::{self, LoadMoves, PlanOptions, Room, Size};
@@ -181,13 +181,12 @@ impl<'a> Shortage<'a> {
         }
         let conditions = self.leader_view.conditions(self.state);
         let has_candidate = conditions.candidates(shard).next().is_some();
-        let is_unreached =
-            |node: &NodeId| is_alive(node) && conditions.refuses(node, shard.id, Purpose::Send);
+        let is_unreached = |node: &NodeId| is_alive(node) && conditions.refuses(node, shard.id, Need::Send);
         if shard.primary.as_ref().is_some_and(is_unreached) && !has_candidate {
             return self.unreachable.push(shard.id);
         }
         let stays = |node: &NodeId| {
-            is_alive(node) && !(has_candidate && conditions.refuses(node, shard.id, Purpose::KeepPrimary))
+            is_alive(node) && !(has_candidate && conditions.refuses(node, shard.id, Need::KeepPrimary))
         };
         if shard.founding || !shard.primary.as_ref().is_some_and(stays) {
             return self.busy.push(shard.id);
@@ -218,7 +217,7 @@ impl<'a> Shortage<'a> {
             Intent::Maintenance => TargetObstacle::Maintenance,
             Intent::Schedulable if node.is_down() => TargetObstacle::Down,
             Intent::Schedulable
-                if !self.leader_view.conditions(self.state).allows(&node.id, shard.id, Purpose::Receive) =>
+                if !self.leader_view.conditions(self.state).allows(&node.id, shard.id, Need::Receive) =>
             {
                 TargetObstacle::Unhealthy
             }

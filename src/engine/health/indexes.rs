@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
-use crate::engine::leader_view::{Cause, LeaderView, Purpose};
+use crate::engine::leader_view::{Cause, LeaderView, Need};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::some;
 
@@ -57,7 +57,7 @@ pub(super) fn with_remedy(mut finding: Finding, state: &Metadata, leader_view: &
             let Some(row) = failing_row(node, shard.id) else { continue };
             let has_indexed = |other: &NodeId| {
                 leader_view.report(other).indexes.is_some()
-                    && conditions.allows(other, shard.id, Purpose::Promote)
+                    && conditions.allows(other, shard.id, Need::Promote)
                     && conditions.confirmed(other, shard.id, Cause::Cold).is_none()
             };
             if shard.in_sync.iter().any(has_indexed) {

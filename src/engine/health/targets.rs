@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::Intent;
 
-use crate::engine::leader_view::{LeaderView, Purpose, Scope};
+use crate::engine::leader_view::{LeaderView, Need, Scope};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, NodeRow};
 use crate::engine::placement::Room;
@@ -22,7 +22,7 @@ impl Targets {
         let (room, conditions) =
             (Room::of(state, leader_view, state.policy()), leader_view.conditions(state));
         let open = state.nodes().filter(|row| row.intent == Intent::Schedulable && row.capacity.0 > 0);
-        let fit = open.filter(|row| conditions.allows(&row.id, Scope::Node, Purpose::Receive));
+        let fit = open.filter(|row| conditions.allows(&row.id, Scope::Node, Need::Receive));
         let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
         // A failing copy keeps its node only from the copies of the same collection.
         let failing: BTreeSet<_> =

@@ -9,7 +9,7 @@
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, MigrationKind, Phase};
 
-use super::{Cause, LeaderView, Purpose};
+use super::{Cause, LeaderView, Need};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
 use crate::engine::node_report::NodeReport;
 use crate::engine::text;
@@ -59,7 +59,7 @@ impl LeaderView {
             }
             None => return None,
         };
-        let fault = self.conditions(metadata).obstacle(to, shard, Purpose::Serve);
+        let fault = self.conditions(metadata).obstacle(to, shard, Need::Serve);
         let fault = fault.map(|fault| format!(", and {to} {}", fault.sentence()));
         Some(format!("the index of shard {shard} on {to} is not ready: {state}{}", fault.unwrap_or_default()))
     }
@@ -103,8 +103,8 @@ impl LeaderView {
         }
         let conditions = self.conditions(metadata);
         if row.kind == MigrationKind::Promote {
-            return conditions.refuses(from, shard.id, Purpose::KeepPrimary)
-                && conditions.allows(to, shard.id, Purpose::Promote);
+            return conditions.refuses(from, shard.id, Need::KeepPrimary)
+                && conditions.allows(to, shard.id, Need::Promote);
         }
         // A row that breaks every index would otherwise block a drain.
         let fault =

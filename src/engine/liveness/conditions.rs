@@ -1,7 +1,7 @@
 //! Judges data nodes and their copies. Every decision that chooses a node, or relies on one, asks this module.
 //!
 //! A *condition* is something that is wrong with a node or a copy. The other modules of `liveness` detect the conditions, and
-//! decide when one is *confirmed*. `table.rs` gives each condition's effect on each purpose. No decision reads the detectors.
+//! decide when one is *confirmed*. `table.rs` gives each condition's effect on each need. No decision reads the detectors.
 //!
 //! Invariants:
 //! - No lease depends on a judgement. A wrong one costs only a needless change, or a delay.
@@ -23,7 +23,7 @@ use super::suspicion::Suspicion;
 use super::trouble::Failing;
 use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::engine::node_report::NodeReport;
-pub(crate) use table::{Cause, Effect, Purpose};
+pub(crate) use table::{Cause, Effect, Need};
 
 /// A disk with a longer recent wait may be about to stall. Data nodes count a call as slow from the same time on.
 const SLOW_DISK_MS: u64 = 500;
@@ -69,7 +69,7 @@ enum Evidence<'a> {
     Suspicion(&'a Suspicion),
 }
 
-/// How well a node suits a purpose.
+/// How well a node meets a need.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Judgement<'a> {
     /// The worst effect of its conditions.
@@ -114,44 +114,39 @@ impl<'a> Conditions<'a> {
         Self { verdicts: Some((going_down, returning)), ..self }
     }
 
-    /// Judges the node for `purpose`.
-    pub(crate) fn check(self, node: &NodeId, scope: impl Into<Scope>, purpose: Purpose) -> Judgement<'a> {
-        self.judge(node, scope.into(), purpose, Effect::Avoid)
+    /// Judges the node for `need`.
+    pub(crate) fn check(self, node: &NodeId, scope: impl Into<Scope>, need: Need) -> Judgement<'a> {
+        self.judge(node, scope.into(), need, Effect::Avoid)
     }
 
-    /// Returns the worst condition because of which `purpose` has to wait or is refused.
+    /// Returns the worst condition because of which `need` has to wait or is refused.
     pub(crate) fn obstacle(
         self,
         node: &NodeId,
         scope: impl Into<Scope>,
-        purpose: Purpose,
+        need: Need,
     ) -> Option<Condition<'a>> {
-        self.judge(node, scope.into(), purpose, Effect::Wait).condition
+        self.judge(node, scope.into(), need, Effect::Wait).condition
     }
 
-    /// Returns the worst condition that refuses `purpose`.
-    pub(crate) fn refusal(
-        self,
-        node: &NodeId,
-        scope: impl Into<Scope>,
-        purpose: Purpose,
-    ) -> Option<Condition<'a>> {
-        self.judge(node, scope.into(), purpose, Effect::Refuse).condition
+    /// Returns the worst condition that refuses `need`.
+    pub(crate) fn refusal(self, node: &NodeId, scope: impl Into<Scope>, need: Need) -> Option<Condition<'a>> {
+        self.judge(node, scope.into(), need, Effect::Refuse).condition
     }
 
-    /// Returns whether the node may be used for `purpose`, if only as a last resort.
-    pub(crate) fn allows(self, node: &NodeId, scope: impl Into<Scope>, purpose: Purpose) -> bool {
-        self.obstacle(node, scope, purpose).is_none()
+    /// Returns whether the node may be used for `need`, if only as a last resort.
+    pub(crate) fn allows(self, node: &NodeId, scope: impl Into<Scope>, need: Need) -> bool {
+        self.obstacle(node, scope, need).is_none()
     }
 
-    /// Returns whether a condition refuses `purpose`.
-    pub(crate) fn refuses(self, node: &NodeId, scope: impl Into<Scope>, purpose: Purpose) -> bool {
-        self.refusal(node, scope, purpose).is_some()
+    /// Returns whether a condition refuses `need`.
+    pub(crate) fn refuses(self, node: &NodeId, scope: impl Into<Scope>, need: Need) -> bool {
+        self.refusal(node, scope, need).is_some()
     }
 
     /// Returns whether the copy may neither stay primary nor serve. One on a node that is set aside still serves, if it has to.
     pub(crate) fn has_failed(self, node: &NodeId, shard: ShardId) -> bool {
-        self.refuses(node, shard, Purpose::KeepPrimary) && self.refuses(node, shard, Purpose::Serve)
+        self.refuses(node, shard, Need::KeepPrimary) && self.refuses(node, shard, Need::Serve)
     }
 
     /// Returns what keeps the copy on `staying` from standing in for the one on `leaving`. It need not serve better than that.
@@ -162,9 +157,9 @@ impl<'a> Conditions<'a> {
         leaving: &NodeId,
         shard: ShardId,
     ) -> Option<Condition<'a>> {
-        self.obstacle(staying, shard, Purpose::HoldRows).or_else(|| {
-            let serves = self.check(staying, shard, Purpose::Serve);
-            serves.condition.filter(|_| serves.effect > self.check(leaving, shard, Purpose::Serve).effect)
+        self.obstacle(staying, shard, Need::HoldRows).or_else(|| {
+            let serves = self.check(staying, shard, Need::Serve);
+            serves.condition.filter(|_| serves.effect > self.check(leaving, shard, Need::Serve).effect)
         })
     }
 
@@ -184,16 +179,16 @@ impl<'a> Conditions<'a> {
     }
 
     /// Ignores the effects that are better than `least`.
-    fn judge(self, node: &NodeId, scope: Scope, purpose: Purpose, least: Effect) -> Judgement<'a> {
+    fn judge(self, node: &NodeId, scope: Scope, need: Need, least: Effect) -> Judgement<'a> {
         let subject = self.subject(node, scope);
         let mut judgement = Judgement { effect: Effect::Allow, condition: None, causes: 0 };
         for (cause, row) in table::TABLE {
-            let confirmed = row[purpose as usize];
+            let confirmed = row[need as usize];
             let Some(condition) = (confirmed >= least).then(|| self.detect(&subject, *cause)).flatten()
             else {
                 continue;
             };
-            let effect = if condition.is_confirmed { confirmed } else { table::in_doubt(confirmed, purpose) };
+            let effect = if condition.is_confirmed { confirmed } else { table::in_doubt(confirmed, need) };
             if effect >= least {
                 judgement.causes |= (1 << 31) >> *cause as u32;
                 if effect > judgement.effect {
@@ -313,7 +308,7 @@ impl<'a> Conditions<'a> {
 
     /// Returns the in-sync copies that may replace the shard's refused primary.
     pub(crate) fn candidates(self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
-        shard.heirs(move |node| self.allows(node, shard.id, Purpose::Promote))
+        shard.heirs(move |node| self.allows(node, shard.id, Need::Promote))
     }
 
     /// Returns the nodes that have a confirmed condition with this cause, sorted by id. They may be down.
@@ -363,7 +358,7 @@ impl<'a> Conditions<'a> {
     pub(crate) fn must_start_elsewhere(self, shard: &ShardRow) -> bool {
         let primary = shard.primary.as_ref().filter(|_| self.metadata.may_start_elsewhere(shard));
         let is_first_attempt = || shard.epoch.0 <= self.metadata.epoch_floor().0.saturating_add(1);
-        let refusal = primary.and_then(|node| self.refusal(node, shard.id, Purpose::KeepPrimary));
+        let refusal = primary.and_then(|node| self.refusal(node, shard.id, Need::KeepPrimary));
         refusal.is_some_and(|refusal| refusal.cause != Cause::Unusable || is_first_attempt())
     }
 
@@ -424,7 +419,7 @@ impl<'a> Conditions<'a> {
 
     /// Returns the shards whose live primary may not keep its role, each with the reason, sorted by id.
     pub(crate) fn refused_primaries(self) -> impl Iterator<Item = (&'a ShardRow, Condition<'a>)> {
-        let is_refused = |node: &&NodeId| self.refuses(node, Scope::Node, Purpose::KeepPrimary);
+        let is_refused = |node: &&NodeId| self.refuses(node, Scope::Node, Need::KeepPrimary);
         let on_nodes =
             self.detected().into_iter().filter(is_refused).flat_map(|node| self.metadata.shards_of(node));
         let shards: BTreeSet<ShardId> = on_nodes
@@ -434,7 +429,7 @@ impl<'a> Conditions<'a> {
         shards.into_iter().filter_map(move |id| {
             let shard = self.metadata.shard(id).filter(|shard| !shard.lost)?;
             let primary = shard.primary.as_ref().filter(|node| !self.is(node, Cause::Down))?;
-            Some((shard, self.refusal(primary, id, Purpose::KeepPrimary)?))
+            Some((shard, self.refusal(primary, id, Need::KeepPrimary)?))
         })
     }
 }

@@ -4,7 +4,7 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::MigrationKind;
 
-use crate::engine::leader_view::{LeaderView, Now, Purpose};
+use crate::engine::leader_view::{LeaderView, Need, Now};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
 
 /// Why a queued removal must not start.
@@ -25,9 +25,8 @@ pub(crate) fn hold(
     now: Now,
 ) -> Option<Hold> {
     let conditions = leader_view.conditions(metadata);
-    let has_rows = |node: &&NodeId| {
-        shard.in_sync.contains(node) && !conditions.refuses(node, shard.id, Purpose::HoldRows)
-    };
+    let has_rows =
+        |node: &&NodeId| shard.in_sync.contains(node) && !conditions.refuses(node, shard.id, Need::HoldRows);
     let from = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove).filter(has_rows)?;
     let stands_in = |node: &&NodeId| {
         *node != from

@@ -55,7 +55,7 @@ impl<'s> Targets<'s> {
             .map(|(node, (usage, spec))| {
                 let high = if usage.gives() { shares.high(node, upto_thousandths) } else { u64::MAX };
                 let (floor, ceil) = (shares.floor(node), shares.ceil(node));
-                if usage.takes() && spec.weight > 0 {
+                if usage.takes() && spec.capacity > 0 {
                     (Marks { low: shares.low(node, upto_thousandths), high }, floor, ceil)
                 } else {
                     // Its share is capped by its count, so going below the share would lower it.

@@ -15,7 +15,7 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind, RebalancePolicy, Sh
 use super::free_space::Room;
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
 use super::space::{Machine, Size};
-use crate::engine::leader_view::{Cause, Conditions, Effect, LastHeartbeat, LeaderView, Purpose, Scope};
+use crate::engine::leader_view::{Cause, Conditions, Effect, LastHeartbeat, LeaderView, Need, Scope};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow, Verdict};
 use gathered::Gathered;
@@ -55,7 +55,7 @@ pub(super) fn is_mass_cut_off(
     policy: &RebalancePolicy,
 ) -> bool {
     let cut_off = metadata.nodes_in_use().filter(|node| {
-        let condition = leader_view.conditions(metadata).obstacle(&node.id, Scope::Node, Purpose::HoldRows);
+        let condition = leader_view.conditions(metadata).obstacle(&node.id, Scope::Node, Need::HoldRows);
         condition
             .and_then(|condition| condition.age_ms)
             .is_some_and(|age_ms| age_ms < policy.mass_failure_hold_ms)
@@ -145,8 +145,8 @@ impl Built {
         };
         let standby = (0..nodes.len()).filter(is_standby).collect();
         let is_avoided = |node: &NodeIndex| {
-            let effect = || source.conditions().check(&nodes[*node], Scope::Node, Purpose::Receive).effect;
-            (specs[*node].usage == NodeUse::Full && effect() == Effect::Avoid)
+            let effect = || source.conditions().check(&nodes[*node], Scope::Node, Need::Receive).effect;
+            (specs[*node].usage == NodeUse::Closed && effect() == Effect::Avoid)
                 || (is_standby(node) && effect() <= Effect::Avoid)
         };
         let last_resort = (0..nodes.len()).filter(is_avoided).collect();
@@ -243,12 +243,12 @@ impl<'a> Source<'a> {
             (Verdict::Alive, Intent::Schedulable | Intent::Maintenance) if is_draining => NodeUse::Draining,
             (Verdict::Alive, Intent::Maintenance) => NodeUse::Maintenance,
             (Verdict::Alive, Intent::Schedulable) => {
-                let usual = if is_full { NodeUse::Full } else { NodeUse::Open };
+                let usual = if is_full { NodeUse::Closed } else { NodeUse::Open };
                 self.use_despite_condition(&node.id, is_held_back).unwrap_or(usual)
             }
         };
         NodeSpec {
-            weight: node.capacity.0,
+            capacity: node.capacity.0,
             rack,
             usage,
             space: room.map(|room| room.space(node)).unwrap_or_default(),
@@ -258,14 +258,14 @@ impl<'a> Source<'a> {
     /// Returns the use of a live node that has a condition which keeps new copies away.
     fn use_despite_condition(&self, node: &NodeId, is_held_back: bool) -> Option<NodeUse> {
         let conditions = self.conditions();
-        if conditions.check(node, Scope::Node, Purpose::Receive).effect == Effect::Allow {
+        if conditions.check(node, Scope::Node, Need::Receive).effect == Effect::Allow {
             return None;
         }
-        let lost = conditions.refusal(node, Scope::Node, Purpose::HoldRows);
+        let lost = conditions.refusal(node, Scope::Node, Need::HoldRows);
         Some(match lost.filter(|lost| lost.age_ms >= Some(self.policy.down_grace_ms) && !is_held_back) {
             Some(lost) if lost.cause == Cause::Stalled => NodeUse::Stalled,
             Some(_) => NodeUse::CutOff,
-            None if conditions.allows(node, Scope::Node, Purpose::Promote) => NodeUse::Full,
+            None if conditions.allows(node, Scope::Node, Need::Promote) => NodeUse::Closed,
             None => NodeUse::Away,
         })
     }
@@ -329,12 +329,11 @@ impl<'a> Source<'a> {
         let usage = self.shard_use(shard);
         let conditions = self.conditions();
         let copy = |node: &NodeId| {
-            let in_sync = shard.in_sync.contains(node) && conditions.allows(node, shard.id, Purpose::Serve);
+            let in_sync = shard.in_sync.contains(node) && conditions.allows(node, shard.id, Need::Serve);
             Some(Copy { node: index(nodes, node)?, in_sync })
         };
         let mut copies: Copies = shard.full_copies().filter_map(copy).collect();
-        let failing =
-            shard.learners.iter().filter(|node| !conditions.allows(node, shard.id, Purpose::Promote));
+        let failing = shard.learners.iter().filter(|node| !conditions.allows(node, shard.id, Need::Promote));
         let barred = failing.chain(conditions.barred(shard)).filter_map(|node| index(nodes, node)).collect();
         let mut idle: Vec<NodeIndex> = shard.learners.iter().filter_map(|node| index(nodes, node)).collect();
         if let Some(migration) = shard.migration.and_then(|id| self.metadata.migration(id)) {
@@ -353,7 +352,7 @@ impl<'a> Source<'a> {
         let Some(primary) = &shard.primary else { return ShardUse::Unassigned };
         let alive = |node: &NodeId| self.metadata.is_alive(node);
         let conditions = self.conditions();
-        let is_reached = |node: &NodeId| !conditions.refuses(node, shard.id, Purpose::Send);
+        let is_reached = |node: &NodeId| !conditions.refuses(node, shard.id, Need::Send);
         if shard.founding {
             // If none of its nodes can initialize it, reassign it: it has never accepted a write.
             let stays = shard.copies().any(alive) && !conditions.must_start_elsewhere(shard);
@@ -362,7 +361,7 @@ impl<'a> Source<'a> {
         if shard.lost || !shard.in_sync.iter().any(is_reached) {
             return ShardUse::Unavailable;
         }
-        let is_unfit = conditions.refuses(primary, shard.id, Purpose::KeepPrimary);
+        let is_unfit = conditions.refuses(primary, shard.id, Need::KeepPrimary);
         let has_candidate = || conditions.candidates(shard).next().is_some();
         // A pending promotion of another copy comes first.
         let needs_new_primary = !is_reached(primary) || (is_unfit && has_candidate());
@@ -371,7 +370,7 @@ impl<'a> Source<'a> {
             self.assume_draining == Some(primary)
                 || self.metadata.node(primary).is_some_and(|row| row.intent == Intent::Draining)
         };
-        let has_no_source = !conditions.allows(primary, shard.id, Purpose::Send) && !is_draining();
+        let has_no_source = !conditions.allows(primary, shard.id, Need::Send) && !is_draining();
         let waits =
             shard.migration.is_some() || needs_new_primary || has_no_source || self.is_surplus_unready(shard);
         if waits { ShardUse::Pinned } else { ShardUse::Open }
@@ -387,13 +386,11 @@ impl<'a> Source<'a> {
                 .metadata
                 .node(node)
                 .is_some_and(|row| !row.is_down() && row.intent == Intent::Schedulable && is_eligible(row));
-            keeps
-                && !shard.in_sync.contains(node)
-                && self.conditions().allows(node, shard.id, Purpose::Promote)
+            keeps && !shard.in_sync.contains(node) && self.conditions().allows(node, shard.id, Need::Promote)
         };
         let is_in_doubt = |node: &NodeId| {
             shard.in_sync.contains(node)
-                && self.conditions().check(node, shard.id, Purpose::HoldRows).effect == Effect::Wait
+                && self.conditions().check(node, shard.id, Need::HoldRows).effect == Effect::Wait
         };
         shard.full_copies().count() > self.metadata.replication_factor_of(shard.id)
             && shard.full_copies().any(|node| catches_up(node) || is_in_doubt(node))

@@ -14,7 +14,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use super::layout::{Counting, Layout, Scope, Unit};
+use super::layout::{CountScope, Counting, Layout, Unit};
 use super::problem::NodeIndex;
 
 /// The fixed-point scale of a node's load, which is its copies per thousandth of weight.
@@ -55,8 +55,8 @@ pub(crate) fn primary_load(layout: &Layout<'_>, node: NodeIndex) -> Load {
 }
 
 fn load_of(layout: &Layout<'_>, held: &[u64], unit: Unit, node: NodeIndex) -> Load {
-    let of = |held: &[u64]| scaled(held[node] + 1, layout.problem.nodes[node].weight);
-    (of(held), if layout.scope == Scope::Totals { 0 } else { of(layout.total(unit)) })
+    let of = |held: &[u64]| scaled(held[node] + 1, layout.problem.nodes[node].capacity);
+    (of(held), if layout.scope == CountScope::Totals { 0 } else { of(layout.total(unit)) })
 }
 
 /// Returns a deterministic tie-breaker that differs by node and round (the finalizer of splitmix64).
@@ -74,7 +74,7 @@ fn scaled(copies: u64, weight: u64) -> u128 {
 impl Candidates {
     /// Prepares to choose targets for this number of shards.
     pub(crate) fn of(layout: &Layout<'_>, shards: usize) -> Self {
-        Self((layout.scope == Scope::Totals || shards > MAX_SCANNED).then(|| Index::of(layout)))
+        Self((layout.scope == CountScope::Totals || shards > MAX_SCANNED).then(|| Index::of(layout)))
     }
 
     /// Updates the node's rank after its count changed.
@@ -139,7 +139,7 @@ impl<'l, 'a> Order<'l, 'a> {
             {
                 let (copies, weight) = &mut racks[spec.rack];
                 *copies += layout.total(Unit::Copies)[node];
-                *weight = weight.saturating_add(spec.weight);
+                *weight = weight.saturating_add(spec.capacity);
             }
         }
         Self {
@@ -151,7 +151,7 @@ impl<'l, 'a> Order<'l, 'a> {
 
     fn compare(&self, one: NodeIndex, other: NodeIndex) -> Ordering {
         let (layout, nodes) = (self.layout, &self.layout.problem.nodes);
-        let cross = |held: u64, node: NodeIndex| u128::from(held + 1) * u128::from(nodes[node].weight);
+        let cross = |held: u64, node: NodeIndex| u128::from(held + 1) * u128::from(nodes[node].capacity);
         let by = |held: &[u64]| cross(held[one], other).cmp(&cross(held[other], one));
         let for_new_shard = || {
             let by_primaries = by(layout.primaries()).then_with(|| by(layout.total(Unit::Primaries)));

@@ -42,7 +42,7 @@ impl Caps {
 
 /// Returns whether a node counts when the caps of a class are computed.
 pub(crate) fn is_usable(problem: &Problem, class: usize, node: NodeIndex) -> bool {
-    problem.usage_in(class, node).keeps() && problem.nodes[node].weight > 0
+    problem.usage_in(class, node).keeps() && problem.nodes[node].capacity > 0
 }
 
 #[cfg(test)]
@@ -57,7 +57,8 @@ mod tests {
             for nodes in *racks {
                 let rack = problem.zone_of_rack.len();
                 problem.zone_of_rack.push(zone);
-                let node = NodeSpec { weight: 1_000, rack, usage: NodeUse::Open, space: Default::default() };
+                let node =
+                    NodeSpec { capacity: 1_000, rack, usage: NodeUse::Open, space: Default::default() };
                 problem.nodes.extend(std::iter::repeat_n(node, *nodes));
             }
         }

@@ -8,7 +8,7 @@ use super::bound::Marks;
 use super::goal::Goal;
 use super::layout::{Layout, Unit};
 use super::problem::NodeIndex;
-use super::relief::{Change, Means};
+use super::relief::{Change, ChangeKind};
 
 pub(crate) enum CountLimits {
     /// A node takes at most twice its rounded-up share of a collection, so that an idle one doesn't gather there. This has each
@@ -35,8 +35,8 @@ impl CountLimits {
     }
 
     pub(crate) fn allow(&self, layout: &Layout<'_>, change: Change) -> bool {
-        let Change { means, shard, from, to, back } = change;
-        let moved = i64::from(means == Means::Move);
+        let Change { kind, shard, from, to, back } = change;
+        let moved = i64::from(kind == ChangeKind::Move);
         let led = |shard: usize, node: NodeIndex| i64::from(layout.leads(shard, node));
         // The copies and primaries that go from `from` to `to`.
         let there = (moved, led(shard, from));

@@ -17,7 +17,7 @@ use super::free_space::Room;
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{Action, Blocked, Copy, NodeIndex, NodeUse};
 use super::solve::Solution;
-use crate::engine::leader_view::{Cause, Condition, Conditions, Effect, LeaderView, Purpose, Scope};
+use crate::engine::leader_view::{Cause, Condition, Conditions, Effect, LeaderView, Need, Scope};
 use crate::engine::metadata::view::time;
 use crate::engine::metadata::{Metadata, NodeRow, Verdict};
 use crate::engine::text::{bytes, bytes_needed, share, start_progress};
@@ -36,7 +36,7 @@ const SEEN_BY_GOSSIP_EFFECT: &str =
 const EXCLUDED: &str = "excluded";
 
 /// A code and its explanation.
-pub(super) type Finding = (&'static str, String);
+pub(super) type CodedText = (&'static str, String);
 
 /// The context needed to describe a problem.
 #[derive(Clone, Copy, Debug)]
@@ -83,12 +83,12 @@ impl<'a> Describer<'a> {
 
     /// Returns what keeps a live node's copy from serving.
     pub(super) fn fault(&self, node: &NodeId, shard: ShardId) -> Option<Condition<'a>> {
-        self.conditions().obstacle(node, shard, Purpose::Serve).filter(|fault| fault.cause != Cause::Down)
+        self.conditions().obstacle(node, shard, Need::Serve).filter(|fault| fault.cause != Cause::Down)
     }
 
     /// Describes the condition that keeps new copies off a live node.
-    pub(super) fn impairment(&self, node: &NodeId) -> Option<Finding> {
-        let judgement = self.conditions().check(node, Scope::Node, Purpose::Receive);
+    pub(super) fn impairment(&self, node: &NodeId) -> Option<CodedText> {
+        let judgement = self.conditions().check(node, Scope::Node, Need::Receive);
         let condition = judgement.condition?;
         let consequence = match condition.cause {
             Cause::Down => return None,
@@ -141,7 +141,7 @@ impl<'a> Describer<'a> {
         let since_ms = match row.verdict {
             Verdict::Down { since_ms } => self.metadata.timeout_start_ms(since_ms),
             Verdict::Alive => {
-                let age_ms = self.conditions().refusal(&row.id, Scope::Node, Purpose::HoldRows)?.age_ms?;
+                let age_ms = self.conditions().refusal(&row.id, Scope::Node, Need::HoldRows)?.age_ms?;
                 self.now_ms.saturating_sub(age_ms)
             }
         };
@@ -152,7 +152,7 @@ impl<'a> Describer<'a> {
     }
 
     /// Describes the node's state, unless it is simply open.
-    pub(super) fn use_of(&self, node: NodeIndex) -> Option<Finding> {
+    pub(super) fn use_of(&self, node: NodeIndex) -> Option<CodedText> {
         let spec = &self.built.problem.nodes[node];
         let row = self.row(node)?;
         let down = match row.verdict {
@@ -197,11 +197,13 @@ impl<'a> Describer<'a> {
                 let assumed = self.impairment(&row.id).filter(|_| row.intent == Intent::Schedulable);
                 assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
             }
-            NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),
-            NodeUse::Full => {
+            NodeUse::Open | NodeUse::Closed if spec.capacity == 0 => {
+                ("no_capacity", "has capacity 0".to_owned())
+            }
+            NodeUse::Closed => {
                 // A watermark keeps more copies away than a condition that is only avoided.
                 let is_over = spec.space.least() == Some(0)
-                    && self.conditions().allows(&row.id, Scope::Node, Purpose::Receive);
+                    && self.conditions().allows(&row.id, Scope::Node, Need::Receive);
                 self.impairment(&row.id).filter(|_| !is_over).unwrap_or_else(|| {
                     match self.memory_limit(row) {
                         Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
@@ -214,7 +216,7 @@ impl<'a> Describer<'a> {
     }
 
     /// Like [`Describer::use_of`], but names the rule if that is what keeps the shard's collection off the node.
-    pub(super) fn use_for(&self, shard: usize, node: NodeIndex) -> Option<Finding> {
+    pub(super) fn use_for(&self, shard: usize, node: NodeIndex) -> Option<CodedText> {
         let problem = &self.built.problem;
         if let Some(error) =
             self.conditions().confirmed(self.name(node), self.built.shards[shard], Cause::Unusable)
@@ -252,20 +254,18 @@ impl<'a> Describer<'a> {
     }
 
     /// Describes what keeps `node` from taking a copy of `shard`, ignoring zones and racks. Returns `None` if nothing does.
-    pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<Finding> {
+    pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<CodedText> {
         match eligibility(layout, shard, node) {
             Eligibility::Closed => self.use_for(shard, node),
-            Eligibility::Deleting
-                if self.metadata.keeps_brought(self.built.shards[shard], self.name(node)) =>
-            {
+            Eligibility::Barred if self.metadata.keeps_brought(self.built.shards[shard], self.name(node)) => {
                 Some((
                     "brought_copy",
                     "brought its own copy of this shard along, which is never overwritten".to_owned(),
                 ))
             }
-            Eligibility::Deleting => {
+            Eligibility::Barred => {
                 let judgement =
-                    self.conditions().check(self.name(node), self.built.shards[shard], Purpose::Receive);
+                    self.conditions().check(self.name(node), self.built.shards[shard], Need::Receive);
                 if let Some(condition) = judgement.condition {
                     return Some((condition.code(), condition.sentence()));
                 }
@@ -452,7 +452,7 @@ impl<'a> Describer<'a> {
     }
 
     /// Lists nodes, grouped by their problem.
-    fn listed(&self, nodes: impl Iterator<Item = (NodeIndex, Finding)>) -> String {
+    fn listed(&self, nodes: impl Iterator<Item = (NodeIndex, CodedText)>) -> String {
         let mut groups: Vec<(&'static str, String, Vec<NodeIndex>)> = Vec::new();
         for (node, (code, text)) in nodes {
             match groups.iter_mut().find(|(of, rule, _)| *of == code && (code != EXCLUDED || *rule == text)) {

@@ -15,8 +15,8 @@ pub(crate) enum Eligibility {
     Idle,
     /// Takes no copy of the shard's collection, because of its state, its weight or the collection's rules.
     Closed,
-    /// Is still deleting an earlier copy, or has a condition that concerns only this shard.
-    Deleting,
+    /// Has brought a copy along, is still deleting an earlier one, or has a condition that concerns only this shard.
+    Barred,
     /// The copy does not fit.
     NoSpace,
     /// Its rack or zone is at its cap, and none of the copies there can be replaced by this one.
@@ -54,7 +54,7 @@ pub(crate) fn eligibility(layout: &Layout<'_>, shard: usize, node: NodeIndex) ->
         return Eligibility::Closed;
     }
     if !layout.may_take(shard, node) {
-        return if layout.is_barred(shard, node) { Eligibility::Deleting } else { Eligibility::NoSpace };
+        return if layout.is_barred(shard, node) { Eligibility::Barred } else { Eligibility::NoSpace };
     }
     let places = places(layout, shard, node);
     if !places.is_none() {

@@ -17,9 +17,9 @@ use ruvector_cluster_protocol::wire::{
     CopyExplained, Infeasible, Move, NodeExplained, Reason, RebalancePolicy, Strategy,
 };
 
-use super::describe::{Describer, Finding, HEARD_BY_OTHERS, counted};
+use super::describe::{CodedText, Describer, HEARD_BY_OTHERS, counted};
 use super::eligibility::{Eligibility, Places, eligibility};
-use super::layout::{Counting, Crowd, Layout, Scope, Unit};
+use super::layout::{CountScope, Counting, Crowd, Layout, Unit};
 use super::plan::{LoadMoves, PlanOptions, Planned, Solved};
 use super::problem::{Action, NodeIndex, Step};
 use super::shares::Shares;
@@ -127,15 +127,15 @@ impl<'a> Case<'a> {
 
     /// Returns the words that limit a count to the shard's collection, if there are others.
     fn in_scope(&self) -> &'static str {
-        if self.layout.scope == Scope::Totals { "" } else { " of this collection" }
+        if self.layout.scope == CountScope::Totals { "" } else { " of this collection" }
     }
 
     /// Describes the node's number of copies and its share.
     fn share(&self, node: NodeIndex) -> String {
         let held = counted(self.layout.count()[node], "copy", "copies") + self.in_scope();
         let Some(shares) = &self.shares else { return format!("it holds {held}") };
-        let totals = self.solved.solution.measures.get(Scope::Totals.index());
-        let in_total = totals.filter(|_| self.layout.scope != Scope::Totals).map(|totals| {
+        let totals = self.solved.solution.measures.get(CountScope::Totals.index());
+        let in_total = totals.filter(|_| self.layout.scope != CountScope::Totals).map(|totals| {
             let all = self.layout.total(Unit::Copies)[node];
             format!(" (of all collections it holds {all}, with a share of {})", rounded(&totals.copies, node))
         });
@@ -143,7 +143,7 @@ impl<'a> Case<'a> {
     }
 
     fn node(&self, node: NodeIndex) -> NodeExplained {
-        let explained = |may_take: bool, places: Places, (code, detail): Finding| NodeExplained {
+        let explained = |may_take: bool, places: Places, (code, detail): CodedText| NodeExplained {
             node: self.describer.name(node).clone(),
             may_take,
             in_place_of: places.instead_of.iter().map(|from| self.describer.name(*from).clone()).collect(),
@@ -155,14 +155,14 @@ impl<'a> Case<'a> {
             let from = coming.0.into_iter().collect();
             return explained(true, Places { instead_of: from, is_missing: false }, ("takes_next", coming.1));
         }
-        let closed = |(code, text): Finding| (code, format!("{name} {text}"));
-        let finding: Finding = match eligibility(&self.layout, self.shard, node) {
+        let closed = |(code, text): CodedText| (code, format!("{name} {text}"));
+        let finding: CodedText = match eligibility(&self.layout, self.shard, node) {
             Eligibility::Fits(places) => {
                 let finding = self.fits(node, &places);
                 return explained(true, places, finding);
             }
             Eligibility::Holds | Eligibility::Idle => self.holds(node),
-            Eligibility::Closed | Eligibility::Deleting | Eligibility::NoSpace => {
+            Eligibility::Closed | Eligibility::Barred | Eligibility::NoSpace => {
                 let why = self.describer.closed(&self.layout, self.shard, node);
                 why.map_or_else(|| ("closed", format!("{name} accepts no new copies")), closed)
             }
@@ -203,7 +203,7 @@ impl<'a> Case<'a> {
         })
     }
 
-    fn fits(&self, node: NodeIndex, places: &Places) -> Finding {
+    fn fits(&self, node: NodeIndex, places: &Places) -> CodedText {
         let all = self.layout.copies[self.shard].len();
         let whose = match (&places.instead_of[..], places.is_missing) {
             (_, true) => "a missing copy".to_owned(),
@@ -228,7 +228,7 @@ impl<'a> Case<'a> {
     }
 
     /// Explains a node that already has a copy.
-    fn holds(&self, node: NodeIndex) -> Finding {
+    fn holds(&self, node: NodeIndex) -> CodedText {
         let name = self.describer.name(node);
         let pending = self.row.migration.and_then(|id| self.describer.metadata.migration(id));
         match pending.filter(|migration| migration.to.as_ref() == Some(name)) {

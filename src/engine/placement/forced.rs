@@ -179,10 +179,10 @@ impl Force<'_, '_> {
     fn why_not(&self, leaving: Option<NodeIndex>) -> Blocked {
         let (layout, shard) = (&*self.layout, self.shard);
         let is_free = |node: &NodeIndex| {
-            self.usage(*node).keeps() && layout.problem.nodes[*node].weight > 0 && !layout.has(shard, *node)
+            self.usage(*node).keeps() && layout.problem.nodes[*node].capacity > 0 && !layout.has(shard, *node)
         };
         let free: Vec<NodeIndex> = (0..layout.problem.nodes.len()).filter(is_free).collect();
-        let is_full = |node: NodeIndex| self.usage(node) == NodeUse::Full || !layout.has_space(shard, node);
+        let is_full = |node: NodeIndex| self.usage(node) == NodeUse::Closed || !layout.has_space(shard, node);
         let is_spread = |node: NodeIndex| layout.is_spread(shard, node, leaving, Counting::Staying);
         if free.iter().any(|node| is_spread(*node) && is_full(*node)) {
             return Blocked::NoSpace;

@@ -76,7 +76,7 @@ impl<'a> Orders<'a> {
             Strategy::Balanced => return None,
             Strategy::Ketama => {
                 let usable: Vec<NodeIndex> = usable.collect();
-                let weighted = usable.iter().map(|node| (&nodes[*node], problem.nodes[*node].weight));
+                let weighted = usable.iter().map(|node| (&nodes[*node], problem.nodes[*node].capacity));
                 Hashing::Ketama(Ring::weighted(weighted), usable)
             }
             Strategy::Jump => Hashing::Jump(Buckets::of(problem, joined_ms)),
@@ -98,10 +98,11 @@ impl<'a> Orders<'a> {
 
 impl Buckets {
     fn of(problem: &Problem, joined_ms: &[u64]) -> Self {
-        let weight = |node: NodeIndex| Some(problem.nodes[node].weight).filter(|_| is_usable(problem, node));
+        let weight =
+            |node: NodeIndex| Some(problem.nodes[node].capacity).filter(|_| is_usable(problem, node));
         let mut nodes: Vec<_> = (0..problem.nodes.len()).map(|node| (node, weight(node))).collect();
         nodes.sort_by_key(|(node, _)| (joined_ms.get(*node), *node));
-        let heaviest = problem.nodes.iter().map(|node| node.weight).max().unwrap_or(0);
+        let heaviest = problem.nodes.iter().map(|node| node.capacity).max().unwrap_or(0);
         Self { nodes, heaviest }
     }
 
@@ -130,7 +131,7 @@ impl Buckets {
 
 /// Whether the node appears in the orders. They are the same for all collections, and each skips the nodes that it excludes.
 fn is_usable(problem: &Problem, node: NodeIndex) -> bool {
-    problem.overall_usage(node).keeps() && problem.nodes[node].weight > 0
+    problem.overall_usage(node).keeps() && problem.nodes[node].capacity > 0
 }
 
 /// Moves copies to where the orders want them.

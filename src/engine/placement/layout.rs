@@ -19,7 +19,7 @@ use super::problem::{
 use super::space::Space;
 use resources::Guard;
 use scope::Tally;
-pub(crate) use scope::{Scope, Unit};
+pub(crate) use scope::{CountScope, Unit};
 
 /// Which copies of a shard count towards the zone and rack caps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) enum Crowd {
 pub(crate) struct Layout<'a> {
     pub(crate) problem: &'a Problem,
     /// The shards that counts and shares refer to.
-    pub(crate) scope: Scope,
+    pub(crate) scope: CountScope,
     /// By scope.
     tallies: Vec<Tally>,
     class_caps: Vec<Caps>,
@@ -79,7 +79,7 @@ impl<'a> Layout<'a> {
         let usage_in = |class: usize| nodes.clone().map(|node| problem.usage_in(class, node)).collect();
         Self {
             problem,
-            scope: Scope::Totals,
+            scope: CountScope::Totals,
             tallies: Tally::all(problem),
             class_caps: classes.clone().map(|class| Caps::of(problem, class)).collect(),
             class_usage: classes.map(usage_in).collect(),
@@ -105,7 +105,7 @@ impl<'a> Layout<'a> {
 
     /// Whether new copies of the shard's collection may be put on `node` at all.
     pub(crate) fn accepts(&self, shard: usize, node: NodeIndex) -> bool {
-        self.problem.usage(shard, node).takes() && self.problem.nodes[node].weight > 0
+        self.problem.usage(shard, node).takes() && self.problem.nodes[node].capacity > 0
     }
 
     /// Whether `node` has space for the shard, and is neither barred from it nor avoided for it.
@@ -280,8 +280,8 @@ impl<'a> Layout<'a> {
 
     /// Whether `node` may take a required copy that no other node can take, ignoring zones and racks.
     pub(crate) fn may_take_at_last(&self, shard: usize, node: NodeIndex) -> bool {
-        let NodeSpec { usage, weight, space, .. } = self.problem.nodes[node];
-        let is_open = usage.is_up() && weight > 0 && space.least() != Some(0);
+        let NodeSpec { usage, capacity, space, .. } = self.problem.nodes[node];
+        let is_open = usage.is_up() && capacity > 0 && space.least() != Some(0);
         is_open && self.problem.usage(shard, node) == usage && self.could_hold(shard, node)
     }
 

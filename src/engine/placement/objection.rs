@@ -13,7 +13,7 @@ use super::describe::Describer;
 use super::eligibility::{Eligibility, eligibility, is_spread_instead};
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};
-use crate::engine::leader_view::{Cause, LeaderView, Purpose};
+use crate::engine::leader_view::{Cause, LeaderView, Need};
 use crate::engine::metadata::{Metadata, ShardRow};
 
 /// The only shard of the problem.
@@ -35,7 +35,7 @@ pub fn objection(
 ) -> Option<String> {
     if shard.primary.as_ref() == Some(from) && shard.in_sync.contains(to) {
         let [source, target] =
-            [from, to].map(|node| leader_view.conditions(metadata).check(node, shard.id, Purpose::Serve));
+            [from, to].map(|node| leader_view.conditions(metadata).check(node, shard.id, Need::Serve));
         // Apply rejects a target that is down with its own message.
         let fault = target.condition.filter(|_| target.effect > source.effect && metadata.is_alive(to));
         return fault.map(|fault| format!("{to} {}, so it can't become the primary", fault.sentence()));
@@ -79,18 +79,15 @@ impl<'a> WantedMove<'a> {
         let describer = Describer { metadata, leader_view, policy, now_ms, built: self.built };
         let spec = &self.built.problem.nodes[self.to];
         let named = |(_, why): (&str, String)| (format!("{} {why}", describer.name(self.to)), true);
-        let obstacle = describer.conditions().obstacle(
-            describer.name(self.to),
-            self.built.shards[SHARD],
-            Purpose::Receive,
-        );
+        let obstacle =
+            describer.conditions().obstacle(describer.name(self.to), self.built.shards[SHARD], Need::Receive);
         let is_impaired = obstacle.is_some_and(|obstacle| obstacle.cause != Cause::Down);
         match eligibility(&self.layout, SHARD, self.to) {
-            Eligibility::Closed if (spec.usage == NodeUse::Full && spec.weight > 0) || is_impaired => {
+            Eligibility::Closed if (spec.usage == NodeUse::Closed && spec.capacity > 0) || is_impaired => {
                 describer.use_for(SHARD, self.to).map(named)
             }
             // Apply rejects these cases with its own message.
-            Eligibility::Closed | Eligibility::Deleting | Eligibility::Holds | Eligibility::Idle => None,
+            Eligibility::Closed | Eligibility::Barred | Eligibility::Holds | Eligibility::Idle => None,
             Eligibility::NoSpace => describer.closed(&self.layout, SHARD, self.to).map(named),
             Eligibility::Crowded(_) | Eligibility::NoSource | Eligibility::Fits(_) => {
                 let crowd = self.crowd()?;

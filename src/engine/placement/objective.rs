@@ -91,7 +91,7 @@ pub(crate) fn as_gain(ratio: i64) -> i128 {
 
 /// Whether the node takes part in balancing.
 pub(crate) fn counts(problem: &Problem, node: NodeIndex) -> bool {
-    problem.overall_usage(node).gives() && problem.nodes[node].weight > 0
+    problem.overall_usage(node).gives() && problem.nodes[node].capacity > 0
 }
 
 /// What the nodes use in a placement, and their shares.
@@ -350,7 +350,7 @@ impl Objective {
 /// Returns each node's weight, by resource. An explicit capacity wins over the machines' sizes. A machine of unknown size counts
 /// as an average one.
 fn weights(problem: &Problem, machines: &[Machine]) -> [Vec<u64>; 3] {
-    let capacities: Vec<u64> = problem.nodes.iter().map(|node| node.weight).collect();
+    let capacities: Vec<u64> = problem.nodes.iter().map(|node| node.capacity).collect();
     // A node that is away for a while counts, so that its absence doesn't change the weights of the others.
     let stays = |node: &NodeIndex| problem.overall_usage(*node).keeps() && capacities[*node] > 0;
     let staying: Vec<NodeIndex> = (0..capacities.len()).filter(stays).collect();

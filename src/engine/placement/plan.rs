@@ -328,9 +328,9 @@ fn after(solution: &Solution, steps: &[Step]) -> Vec<u64> {
 /// Measures how evenly copies are distributed over the nodes that should hold some.
 fn balance(problem: &Problem, counts: &[u64]) -> Balance {
     let nodes = problem.nodes.iter().zip(counts).enumerate();
-    let nodes = nodes.filter(|(index, (node, _))| problem.overall_usage(*index).keeps() && node.weight > 0);
+    let nodes = nodes.filter(|(index, (node, _))| problem.overall_usage(*index).keeps() && node.capacity > 0);
     let nodes: Vec<(u128, u128)> =
-        nodes.map(|(_, (node, count))| (u128::from(node.weight), u128::from(*count))).collect();
+        nodes.map(|(_, (node, count))| (u128::from(node.capacity), u128::from(*count))).collect();
     let weight: u128 = nodes.iter().map(|(weight, _)| weight).sum();
     let copies: u128 = nodes.iter().map(|(_, count)| count).sum();
     let over_mean = nodes.iter().map(|(own, count)| count * weight * 1_000 / (own * copies.max(1))).max();

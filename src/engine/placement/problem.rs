@@ -32,7 +32,7 @@ pub(crate) enum NodeUse {
     /// May take and give copies, and hold primaries.
     Open,
     /// Over a watermark, without capacity, or impaired. May keep and give copies and hold primaries, but takes no copy.
-    Full,
+    Closed,
     /// In maintenance. Keeps its copies, and hands its primaries over.
     Maintenance,
     /// Temporarily down, unreachable or stalled. Its copies are expected to return.
@@ -52,7 +52,7 @@ impl NodeUse {
     pub(crate) fn takes(self) -> bool {
         match self {
             Self::Open => true,
-            Self::Full
+            Self::Closed
             | Self::Maintenance
             | Self::Away
             | Self::Draining
@@ -65,7 +65,7 @@ impl NodeUse {
     /// Whether copies that are there may stay.
     pub(crate) fn keeps(self) -> bool {
         match self {
-            Self::Open | Self::Full | Self::Maintenance | Self::Away => true,
+            Self::Open | Self::Closed | Self::Maintenance | Self::Away => true,
             Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => false,
         }
     }
@@ -73,7 +73,7 @@ impl NodeUse {
     /// Whether balancing may move copies off it.
     pub(crate) fn gives(self) -> bool {
         match self {
-            Self::Open | Self::Full => true,
+            Self::Open | Self::Closed => true,
             Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => {
                 false
             }
@@ -83,7 +83,7 @@ impl NodeUse {
     /// Whether primaries may be handed to it.
     pub(crate) fn leads(self) -> bool {
         match self {
-            Self::Open | Self::Full => true,
+            Self::Open | Self::Closed => true,
             Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => {
                 false
             }
@@ -93,7 +93,7 @@ impl NodeUse {
     /// Returns the use of such a node for a collection that excludes it. Its copies are replaced, and stay until then.
     fn excluded(self) -> Self {
         match self {
-            Self::Open | Self::Full | Self::Maintenance | Self::Draining => Self::Draining,
+            Self::Open | Self::Closed | Self::Maintenance | Self::Draining => Self::Draining,
             // There is no reason to wait for its return.
             Self::Away | Self::Dead => Self::Dead,
             Self::CutOff | Self::Stalled => self,
@@ -103,7 +103,7 @@ impl NodeUse {
     /// Whether its process is expected to respond.
     pub(crate) fn is_up(self) -> bool {
         match self {
-            Self::Open | Self::Full | Self::Maintenance | Self::Draining => true,
+            Self::Open | Self::Closed | Self::Maintenance | Self::Draining => true,
             Self::Away | Self::Dead | Self::CutOff | Self::Stalled => false,
         }
     }
@@ -112,8 +112,8 @@ impl NodeUse {
 /// A node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeSpec {
-    /// Share of copies relative to other nodes, in thousandths.
-    pub(crate) weight: u64,
+    /// Its `capacity`, in thousandths.
+    pub(crate) capacity: u64,
     /// Its rack, numbered over all zones.
     pub(crate) rack: usize,
     /// How the planner may use it, unless a [`Class`] says otherwise.

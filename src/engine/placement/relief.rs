@@ -68,7 +68,7 @@ pub(crate) struct Search<'s> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Means {
+pub(crate) enum ChangeKind {
     HandOver,
     Move,
 }
@@ -76,7 +76,7 @@ pub(crate) enum Means {
 /// A handover or move, or an exchange of two.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
-    pub(crate) means: Means,
+    pub(crate) kind: ChangeKind,
     pub(crate) shard: usize,
     pub(crate) from: NodeIndex,
     pub(crate) to: NodeIndex,
@@ -193,7 +193,7 @@ impl<'l, 'a> Relief<'l, 'a> {
     /// Whether `changes` transfer a copy for load, although handovers will gain a good part of that after their cool-down.
     fn awaits_hand_over(&mut self, from: NodeIndex, changes: &[Rated], search: Search<'_>) -> bool {
         let is_for_load =
-            |rated: &Rated| rated.change.means == Means::Move && rated.resource == Resource::Load;
+            |rated: &Rated| rated.change.kind == ChangeKind::Move && rated.resource == Resource::Load;
         let worth = |changes: &[Rated]| changes.iter().map(|rated| rated.worth).sum::<i128>();
         let may_wait =
             !search.looks_ahead && !self.goal.is_complete && self.layout.puts_resources_first(self.goal);
@@ -212,9 +212,10 @@ impl<'l, 'a> Relief<'l, 'a> {
             return None;
         }
         let (own, mut firsts) = (self.sample(from, search), Vec::new());
-        for (to, given) in self.targets(from, &own, Means::HandOver, search) {
-            let rate =
-                |one: &Candidate| self.best((from, to), Means::HandOver, (&[*one], None), search, i128::MIN);
+        for (to, given) in self.targets(from, &own, ChangeKind::HandOver, search) {
+            let rate = |one: &Candidate| {
+                self.best((from, to), ChangeKind::HandOver, (&[*one], None), search, i128::MIN)
+            };
             firsts.extend(given.iter().filter(|(_, amounts, _)| *amounts != [0; 3]).filter_map(rate));
         }
         firsts.sort_by_key(|first| Reverse(first.worth));
@@ -241,20 +242,20 @@ impl<'l, 'a> Relief<'l, 'a> {
             this.sample(node, search).into_iter().filter(|shard| Some(*shard) != kept).collect::<Vec<usize>>()
         };
         let own = sample(self, from);
-        for means in search.means() {
-            let targets = self.targets(from, &own, means, search);
+        for kind in search.kind() {
+            let targets = self.targets(from, &own, kind, search);
             let alone = targets
                 .iter()
-                .filter_map(|(to, given)| self.best((from, *to), means, (given, None), search, least));
+                .filter_map(|(to, given)| self.best((from, *to), kind, (given, None), search, least));
             if let Some(best) = best_of(alone) {
                 return Some(best);
             }
             let mut exchanges = Vec::new();
             for (to, given) in &targets {
                 // Few of the target's shards have a copy here, so a sample of them would miss those.
-                let theirs = if means == Means::Move { sample(self, *to) } else { own.clone() };
-                let returned = self.candidates((*to, from), &theirs, means);
-                exchanges.extend(self.best((from, *to), means, (given, Some(&returned)), search, least));
+                let theirs = if kind == ChangeKind::Move { sample(self, *to) } else { own.clone() };
+                let returned = self.candidates((*to, from), &theirs, kind);
+                exchanges.extend(self.best((from, *to), kind, (given, Some(&returned)), search, least));
             }
             if let Some(best) = best_of(exchanges.into_iter()) {
                 return Some(best);
@@ -293,23 +294,23 @@ impl<'l, 'a> Relief<'l, 'a> {
         &self,
         from: NodeIndex,
         own: &[usize],
-        means: Means,
+        kind: ChangeKind,
         search: Search<'_>,
     ) -> Vec<(NodeIndex, Vec<Candidate>)> {
         let layout = &*self.layout;
         let Some(objective) = &layout.objective else { return Vec::new() };
-        let mut nodes: Vec<NodeIndex> = match means {
-            Means::Move => (0..self.held.len()).filter(|node| layout.takes(*node)).collect(),
-            Means::HandOver => {
+        let mut nodes: Vec<NodeIndex> = match kind {
+            ChangeKind::Move => (0..self.held.len()).filter(|node| layout.takes(*node)).collect(),
+            ChangeKind::HandOver => {
                 own.iter().flat_map(|shard| &layout.copies[*shard]).map(|copy| copy.node).collect()
             }
         };
         nodes.retain(|node| *node != from && counts(layout.problem, *node));
         let worst = search.resources.iter().copied().max_by_key(|resource| objective.level(from, *resource));
-        let resource = worst.filter(|_| means == Means::Move).unwrap_or(Resource::Load);
+        let resource = worst.filter(|_| kind == ChangeKind::Move).unwrap_or(Resource::Load);
         nodes.sort_by_cached_key(|node| (objective.level(*node, resource), *node));
         nodes.dedup();
-        let with_given = nodes.into_iter().map(|to| (to, self.candidates((from, to), own, means)));
+        let with_given = nodes.into_iter().map(|to| (to, self.candidates((from, to), own, kind)));
         with_given.filter(|(_, given)| !given.is_empty()).take(MAX_TARGETS).collect()
     }
 
@@ -318,18 +319,18 @@ impl<'l, 'a> Relief<'l, 'a> {
         &self,
         (from, to): (NodeIndex, NodeIndex),
         shards: &[usize],
-        means: Means,
+        kind: ChangeKind,
     ) -> Vec<Candidate> {
         let layout = &*self.layout;
         let candidate = |shard: usize| {
             let objective = layout.objective.as_ref()?;
             let leads = layout.leads(shard, from);
-            let amounts = match means {
-                Means::HandOver => {
+            let amounts = match kind {
+                ChangeKind::HandOver => {
                     let copy = layout.copies[shard].iter().find(|copy| leads && copy.node == to);
                     copy.filter(|copy| layout.may_lead(shard, copy)).map(|_| objective.of_role(shard))?
                 }
-                Means::Move => {
+                ChangeKind::Move => {
                     // A copy that would overfill the target as much is too costly to move. Its neighbours move instead.
                     let level = |node| {
                         objective.ratio(
@@ -346,10 +347,10 @@ impl<'l, 'a> Relief<'l, 'a> {
             let share =
                 |resource: Resource| as_gain(objective.ratio(from, resource, amounts[resource as usize]));
             let cost = share(Resource::Disk) / TRANSFER_PART + share(Resource::Load) / LOAD_PART;
-            let least = match (objective.use_of(from, Resource::Disk), means) {
+            let least = match (objective.use_of(from, Resource::Disk), kind) {
                 (Some(_), _) => LEAST_GAIN,
-                (None, Means::HandOver) => SMALL_HAND_OVER_COST,
-                (None, Means::Move) => SMALL_TRANSFER_COST,
+                (None, ChangeKind::HandOver) => SMALL_HAND_OVER_COST,
+                (None, ChangeKind::Move) => SMALL_TRANSFER_COST,
             };
             Some((shard, amounts, least + cost))
         };
@@ -360,13 +361,13 @@ impl<'l, 'a> Relief<'l, 'a> {
     fn best(
         &self,
         (from, to): (NodeIndex, NodeIndex),
-        means: Means,
+        kind: ChangeKind,
         (given, returned): (&[Candidate], Option<&[Candidate]>),
         search: Search<'_>,
         least: i128,
     ) -> Option<Rated> {
         let objective = self.layout.objective.as_ref()?;
-        let is_costly = means == Means::Move && self.layout.puts_resources_first(self.goal);
+        let is_costly = kind == ChangeKind::Move && self.layout.puts_resources_first(self.goal);
         let mut best: Option<Rated> = None;
         for (shard, amounts, cost) in given.iter().copied() {
             let is_hot = i128::from(objective.of_copy(shard, true)[Resource::Load as usize]) > self.hot_from;
@@ -380,7 +381,7 @@ impl<'l, 'a> Relief<'l, 'a> {
                 let wanted: i128 = search.resources.iter().map(|resource| gains[*resource as usize]).sum();
                 let worth = wanted.min(gains.iter().sum()) - cost - its_cost;
                 let rank = if is_hot { worth / HOT_WORTH } else { worth };
-                let change = Change { means, shard, from, to, back: returned.map(|_| back) };
+                let change = Change { kind, shard, from, to, back: returned.map(|_| back) };
                 if worth > least
                     && best.is_none_or(|best| rank > best.rank)
                     && change.is_allowed(self.layout, self.goal, &self.limits)
@@ -388,7 +389,7 @@ impl<'l, 'a> Relief<'l, 'a> {
                     let most =
                         search.resources.iter().copied().max_by_key(|resource| gains[*resource as usize]);
                     // The handover of a detour gains nothing by itself.
-                    let resource = most.filter(|_| means == Means::Move).unwrap_or(Resource::Load);
+                    let resource = most.filter(|_| kind == ChangeKind::Move).unwrap_or(Resource::Load);
                     best = Some(Rated { change, worth, rank, resource });
                 }
             }
@@ -404,7 +405,7 @@ impl Change {
         let (given, returned) = (size(self.shard), self.back.map(size).unwrap_or_default());
         let has_margins = layout.keeps_margin(goal, self.to, given.beyond(returned))
             && layout.keeps_margin(goal, self.from, returned.beyond(given));
-        (self.means == Means::HandOver || has_margins) && limits.allow(layout, self)
+        (self.kind == ChangeKind::HandOver || has_margins) && limits.allow(layout, self)
     }
 }
 
@@ -414,11 +415,11 @@ impl Search<'_> {
     }
 
     /// Returns what it may use, the cheaper first.
-    fn means(&self) -> impl Iterator<Item = Means> + use<> {
+    fn kind(&self) -> impl Iterator<Item = ChangeKind> + use<> {
         self.hands_over()
-            .then_some(Means::HandOver)
+            .then_some(ChangeKind::HandOver)
             .into_iter()
-            .chain(self.may_transfer.then_some(Means::Move))
+            .chain(self.may_transfer.then_some(ChangeKind::Move))
     }
 
     fn has_source(&self, objective: &Objective) -> bool {
@@ -445,14 +446,14 @@ pub(crate) fn may_move(layout: &Layout<'_>, shard: usize, from: NodeIndex, to: N
 /// Applies a change, and records `why` for its steps. An exchange is later recognized as two adjacent steps in opposite
 /// directions. So after a single step, an exchange between the same nodes starts with the half that has the same direction.
 pub(crate) fn make(layout: &mut Layout<'_>, change: Change, why: Why) {
-    let Change { means, shard, from, to, back } = change;
+    let Change { kind, shard, from, to, back } = change;
     let (there, back) = (Some((shard, from, to)), back.map(|shard| (shard, to, from)));
     let is_misleading = layout.went_alone == Some((to, from));
     layout.went_alone = back.is_none().then_some((from, to));
     for (shard, from, to) in if is_misleading { [back, there] } else { [there, back] }.into_iter().flatten() {
-        match means {
-            Means::HandOver => layout.promote(shard, to),
-            Means::Move => layout.relocate(shard, from, to),
+        match kind {
+            ChangeKind::HandOver => layout.promote(shard, to),
+            ChangeKind::Move => layout.relocate(shard, from, to),
         }
         layout.for_resources.push((shard, why));
     }

@@ -73,7 +73,7 @@ impl Shares {
     /// Computes the shares of copies.
     pub(crate) fn of_copies(problem: &Problem, group: Group<'_>, caps: Caps) -> Self {
         let basin = |node: NodeIndex| {
-            let (usage, weight, held) = (group.usage[node], problem.nodes[node].weight, group.copies[node]);
+            let (usage, weight, held) = (group.usage[node], problem.nodes[node].capacity, group.copies[node]);
             let low = if usage.gives() { 0 } else { held };
             let high = if usage.takes() && weight > 0 { group.shards.max(low) } else { held };
             Basin { weight, low, high, others: 0 }
@@ -88,7 +88,7 @@ impl Shares {
         let basin = |node: NodeIndex| {
             let held = primaries[node];
             let (low, high) = if group.usage[node].leads() { (0, group.copies[node]) } else { (held, held) };
-            Basin { weight: problem.nodes[node].weight, low, high, others: 0 }
+            Basin { weight: problem.nodes[node].capacity, low, high, others: 0 }
         };
         Self::filled(problem, basin, (group.shards, group.shards), primaries.iter().sum())
     }
@@ -104,7 +104,7 @@ impl Shares {
         let basin = |node: NodeIndex| {
             let Amount { weight, held, others } = of_node(node);
             match problem.usage_in(class, node).gives() {
-                true if problem.nodes[node].weight > 0 => Basin { weight, low: 0, high: one, others },
+                true if problem.nodes[node].capacity > 0 => Basin { weight, low: 0, high: one, others },
                 true => Basin { weight: 0, low: 0, high: 0, others: 0 },
                 false => Basin { weight: 0, low: held, high: held, others: 0 },
             }
@@ -239,7 +239,7 @@ mod tests {
     fn problem(shards: usize, nodes: &[(u64, usize, NodeUse)]) -> Problem {
         let racks = nodes.iter().map(|node| node.1 + 1).max().unwrap_or(0);
         let node = |(weight, rack, usage): &(u64, usize, NodeUse)| NodeSpec {
-            weight: *weight,
+            capacity: *weight,
             rack: *rack,
             usage: *usage,
             space: Default::default(),
@@ -298,7 +298,7 @@ mod tests {
         let open = NodeUse::Open;
         let away = problem(
             40,
-            &[(1_000, 0, NodeUse::Away), (1_000, 0, open), (1_000, 0, open), (1_000, 0, NodeUse::Full)],
+            &[(1_000, 0, NodeUse::Away), (1_000, 0, open), (1_000, 0, open), (1_000, 0, NodeUse::Closed)],
         );
         assert_eq!(
             bounds(&away, &[10, 40, 50, 20]),

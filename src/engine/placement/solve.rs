@@ -20,7 +20,7 @@ use super::chain;
 use super::forced::{self, Unplaced};
 use super::goal::{Goal, Stage};
 use super::hashed::{self, Orders};
-use super::layout::{Layout, Scope, Unit};
+use super::layout::{CountScope, Layout, Unit};
 use super::objective::{Doubt, FLOOR_BYTES, Objective, Resource};
 use super::primaries::{self, balance_primaries};
 use super::problem::{Blocked, Problem, Step, Tolerance};
@@ -61,7 +61,7 @@ impl Balancing {
 
     /// Returns the thresholds in the layout's scope. Once begun, the totals of several collections are balanced fully.
     fn in_scope(self, layout: &Layout<'_>) -> Self {
-        let is_totals = layout.scope == Scope::Totals && layout.has_collections();
+        let is_totals = layout.scope == CountScope::Totals && layout.has_collections();
         if is_totals { Self::between(self.start_of_totals, Tolerance::NONE) } else { self }
     }
 }
@@ -90,7 +90,7 @@ pub(crate) struct Solution {
     pub(crate) unplaced: Unplaced,
     /// Each node's free space after the plan.
     pub(crate) space_left: Vec<Space>,
-    /// The shares used for balancing, by [`Scope::index`]. Empty if balancing is off.
+    /// The shares used for balancing, by [`CountScope::index`]. Empty if balancing is off.
     pub(crate) measures: Vec<Measure>,
     /// What the nodes use after the plan.
     pub(crate) objective: Option<Objective>,
@@ -124,7 +124,7 @@ pub(crate) fn solve_by_orders(problem: &Problem, orders: &Orders<'_>) -> Solutio
 
 /// Moves copies until all nodes are balanced or no improvement is possible. `may_chain` allows chains of more than one transfer.
 fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: bool) {
-    if layout.scope != Scope::Totals {
+    if layout.scope != CountScope::Totals {
         balance_by_scans(layout, targets);
     }
     if !targets.are_missed(layout) {
@@ -235,11 +235,11 @@ fn in_each_scope(layout: &mut Layout<'_>, unit: Unit, mut pass: impl FnMut(&mut 
     for _ in 0..MAX_ROUNDS {
         // The shares of the totals break ties within each collection.
         layout.shares(unit);
-        for scope in layout.scopes().filter(|scope| *scope != Scope::Totals) {
+        for scope in layout.scopes().filter(|scope| *scope != CountScope::Totals) {
             layout.scope = scope;
             pass(layout);
         }
-        layout.scope = Scope::Totals;
+        layout.scope = CountScope::Totals;
         let changes = layout.changes;
         pass(layout);
         if layout.changes == changes {
@@ -259,12 +259,12 @@ fn measure(layout: &mut Layout<'_>, balancing: Balancing, is_begun: &[bool]) -> 
         let marks = targets.filter(|targets| !targets.are_missed(layout)).map(|targets| targets.marks);
         let bound = lower_bound(layout, marks.as_deref());
         match scope {
-            Scope::Totals => of_totals = bound,
-            Scope::Collection(_) => of_collections += bound,
+            CountScope::Totals => of_totals = bound,
+            CountScope::Collection(_) => of_collections += bound,
         }
         measures.push(Measure { copies, primaries, is_begun });
     }
-    layout.scope = Scope::Totals;
+    layout.scope = CountScope::Totals;
     (measures, of_totals.max(of_collections))
 }
 
@@ -374,7 +374,8 @@ fn balance_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced)
     let may_chain = !layout.has_pinned();
     for _ in 0..MAX_ROUNDS {
         balance_copies(layout, &Targets::of(layout, &shares, stop), may_chain);
-        let is_own = |shard: usize| layout.scope == Scope::Totals || layout.scope == layout.scope_of(shard);
+        let is_own =
+            |shard: usize| layout.scope == CountScope::Totals || layout.scope == layout.scope_of(shard);
         let (spaceless, others): (Unplaced, Unplaced) =
             unplaced.iter().partition(|(shard, why)| *why == Blocked::NoSpace && is_own(*shard));
         let still = forced::force_these(layout, spaceless.iter().map(|(shard, _)| *shard).collect());
@@ -395,7 +396,8 @@ fn solution_of(layout: Layout<'_>, measures: Vec<Measure>, lower_bound: u64, unp
     let nodes = |id: usize| layout.copies[id].iter().map(|copy| copy.node).collect();
     let assigned = assigned.into_iter().map(|id| (id, nodes(id))).collect();
     let before = layout.count_before();
-    let steps = steps(&layout, &before, measures.get(Scope::Totals.index()).map(|measure| &measure.copies));
+    let steps =
+        steps(&layout, &before, measures.get(CountScope::Totals.index()).map(|measure| &measure.copies));
     let space_left = layout.space().to_vec();
     let objective = layout.objective;
     Solution {

@@ -20,7 +20,7 @@ use super::goal::Goal;
 use super::layout::Layout;
 use super::objective::{Amounts, Objective, counts, ratio_of};
 use super::problem::{NodeIndex, ShardUse};
-use super::relief::{Change, LEAST_GAIN, Means, may_move};
+use super::relief::{Change, ChangeKind, LEAST_GAIN, may_move};
 
 /// The most copies and changes that a plan examines.
 const MAX_TRIALS: usize = 200_000;
@@ -162,7 +162,7 @@ impl Steering<'_, '_> {
                     let (benefit, gain) = objective.benefit((from, to), (amounts, other));
                     let worth = benefit - cost - its_cost;
                     let change =
-                        Change { means: Means::Move, shard, from, to, back: back.map(|(back, ..)| back) };
+                        Change { kind: ChangeKind::Move, shard, from, to, back: back.map(|(back, ..)| back) };
                     let is_better = worth > best.map_or(LEAST_GAIN, |best| best.worth);
                     if is_better
                         && gain >= -self.slack

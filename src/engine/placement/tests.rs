@@ -37,7 +37,7 @@ fn same_cases(number: u32) -> ProptestConfig {
 }
 
 fn node(weight: u64, rack: usize) -> NodeSpec {
-    NodeSpec { weight, rack, usage: NodeUse::Open, space: Default::default() }
+    NodeSpec { capacity: weight, rack, usage: NodeUse::Open, space: Default::default() }
 }
 
 fn on_disk(bytes: u64) -> Size {
@@ -118,7 +118,7 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
         assert_eq!(nodes.len(), shard.copies.len(), "one copy a node");
         match step.action {
             Action::Move { to, .. } | Action::Add { to } if step.why != Why::Readmit => {
-                assert!(problem.usage(step.shard, to).takes() && problem.nodes[to].weight > 0, "{step:?}");
+                assert!(problem.usage(step.shard, to).takes() && problem.nodes[to].capacity > 0, "{step:?}");
             }
             Action::Move { .. } | Action::Add { .. } | Action::Remove { .. } | Action::Promote { .. } => {}
         }
@@ -229,10 +229,10 @@ fn settle(problem: &mut Problem) -> Solution {
 prop_compose! {
     fn nodes()(nodes in prop::collection::vec((1_u64..4, 0_usize..6, 0_u8..12), 1..14)) -> Vec<NodeSpec> {
         nodes.into_iter().map(|(weight, rack, usage)| NodeSpec {
-            weight: weight * 500,
+            capacity: weight * 500,
             rack,
             usage: match usage {
-                0 => NodeUse::Full,
+                0 => NodeUse::Closed,
                 1 => NodeUse::Maintenance,
                 2 => NodeUse::Away,
                 3 => NodeUse::Draining,

@@ -19,7 +19,7 @@ use super::{argument, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::health::{Remedy, damage, data_nodes, remedy, unheard};
-use crate::engine::leader_view::{Cause, Condition, LeaderView, Purpose};
+use crate::engine::leader_view::{Cause, Condition, LeaderView, Need};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::text::{counted, some};
@@ -223,7 +223,7 @@ impl<'a> Assessor<'a> {
     }
 
     fn refusal(&self, node: &NodeId, shard: ShardId) -> Option<Condition<'a>> {
-        self.view.conditions(self.state).refusal(node, shard, Purpose::Serve)
+        self.view.conditions(self.state).refusal(node, shard, Need::Serve)
     }
 
     /// Names the shards, and the first obstacle on each of their nodes.

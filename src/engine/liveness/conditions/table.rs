@@ -47,7 +47,7 @@ pub(crate) enum Cause {
 
 /// What a decision wants of a node or of its copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum Need {
     /// To keep its primary role. A refused primary hands it over at once. One that waits is replaced by a failover instead.
     KeepPrimary,
     /// To replace a primary that is refused, or has failed. A failover takes the best live copy, even a refused one.
@@ -64,7 +64,7 @@ pub(crate) enum Purpose {
     Split,
 }
 
-/// What a condition means for a purpose. Better effects sort first.
+/// What a condition means for a need. Better effects sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Effect {
     /// Nothing.
@@ -79,7 +79,7 @@ pub(crate) enum Effect {
 
 use Effect::{Allow, Avoid, Refuse, Wait};
 
-/// The effects of each confirmed cause, in the order of [`Cause`] and [`Purpose`].
+/// The effects of each confirmed cause, in the order of [`Cause`] and [`Need`].
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     //                        KeepPrimary Promote Serve   HoldRows Send    Receive Split
@@ -106,8 +106,8 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
 
 /// Returns the effect of a cause that is not confirmed yet, or has only just ended. Such a doubt undoes nothing. Nor does it
 /// hold back a transfer from the node, since that may be a repair.
-pub(super) fn in_doubt(confirmed: Effect, purpose: Purpose) -> Effect {
-    if purpose == Purpose::Send { Allow } else { confirmed.min(Wait) }
+pub(super) fn in_doubt(confirmed: Effect, need: Need) -> Effect {
+    if need == Need::Send { Allow } else { confirmed.min(Wait) }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::ShardId;
 
 use super::Source;
-use crate::engine::leader_view::{Cause, Effect, Purpose, Scope};
+use crate::engine::leader_view::{Cause, Effect, Need, Scope};
 use crate::engine::metadata::NodeRow;
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::placement::free_space::Room;
@@ -23,7 +23,7 @@ impl Source<'_> {
             return (vec![0], vec![Class::unrestricted(self.metadata.replication_factor())]);
         }
         let mut needs_waiver = vec![false; collections.len()];
-        if nodes.iter().any(|node| node.usage == NodeUse::Full) {
+        if nodes.iter().any(|node| node.usage == NodeUse::Closed) {
             let new = shards.iter().filter(|shard| shard.usage == ShardUse::Unassigned);
             new.for_each(|shard| needs_waiver[shard.collection] = true);
         }
@@ -60,9 +60,9 @@ impl Source<'_> {
         let first_shard = ShardId(collection.id.0);
         let access = |(row, spec): (&NodeRow, &NodeSpec)| {
             let is_over_watermark = || {
-                spec.usage == NodeUse::Full
-                    && spec.weight > 0
-                    && self.conditions().check(&row.id, Scope::Node, Purpose::Receive).effect == Effect::Allow
+                spec.usage == NodeUse::Closed
+                    && spec.capacity > 0
+                    && self.conditions().check(&row.id, Scope::Node, Need::Receive).effect == Effect::Allow
             };
             if self.metadata.exclusion(collection.id, row).is_some() {
                 Access::Excluded

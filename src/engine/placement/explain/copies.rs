@@ -4,9 +4,9 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
 
 use super::{Case, rounded};
-use crate::engine::leader_view::{Cause, Purpose};
+use crate::engine::leader_view::{Cause, Need};
 use crate::engine::metadata::{EventRow, MigrationRow};
-use crate::engine::placement::describe::{Finding, at, counted};
+use crate::engine::placement::describe::{CodedText, at, counted};
 use crate::engine::placement::eligibility::must_leave;
 use crate::engine::placement::objective::Resource;
 use crate::engine::placement::problem::{Action, NodeIndex, NodeUse, ShardUse, Step, Why};
@@ -121,7 +121,7 @@ impl Case<'_> {
     }
 
     /// Explains whether the copy stays.
-    fn stays(&self, node: &NodeId, role: Role, infeasible: Option<&Infeasible>) -> Finding {
+    fn stays(&self, node: &NodeId, role: Role, infeasible: Option<&Infeasible>) -> CodedText {
         if let Some(finding) = self.migrating(node) {
             return finding;
         }
@@ -165,7 +165,7 @@ impl Case<'_> {
             let (code, text) = match (fault.cause, state) {
                 (Cause::Unreachable, Some(state)) => state,
                 _ if role == Role::Primary
-                    && !self.describer.conditions().refuses(node, self.row.id, Purpose::KeepPrimary) =>
+                    && !self.describer.conditions().refuses(node, self.row.id, Need::KeepPrimary) =>
                 {
                     (fault.code(), fault.sentence())
                 }
@@ -179,7 +179,7 @@ impl Case<'_> {
                     (code, format!("{node} {text}{}", self.prospect(index)))
                 }),
             NodeUse::Open
-            | NodeUse::Full
+            | NodeUse::Closed
             | NodeUse::Draining
             | NodeUse::Dead
             | NodeUse::CutOff
@@ -191,14 +191,14 @@ impl Case<'_> {
     fn why_pinned(&self) -> String {
         let (metadata, conditions) = (self.describer.metadata, self.describer.conditions());
         let primary = self.row.primary.as_ref();
-        let fault = primary
-            .and_then(|node| Some((node, conditions.refusal(node, self.row.id, Purpose::KeepPrimary)?)));
+        let fault =
+            primary.and_then(|node| Some((node, conditions.refusal(node, self.row.id, Need::KeepPrimary)?)));
         if fault.is_none() && primary.is_some_and(|node| metadata.is_alive(node)) {
             return "the shard has a surplus copy, which is removed once all copies are in sync".to_owned();
         }
         let is_last = conditions.candidates(self.row).next().is_none();
         if let Some((node, fault)) = fault.filter(|(node, _)| {
-            is_last && !conditions.allows(node, self.row.id, Purpose::Send) && metadata.is_alive(node)
+            is_last && !conditions.allows(node, self.row.id, Need::Send) && metadata.is_alive(node)
         }) {
             return format!(
                 "{node} {}: it keeps its role and its copy, since no other in-sync copy can serve",
@@ -213,7 +213,7 @@ impl Case<'_> {
     }
 
     /// Explains a copy that is the source or target of a migration in flight.
-    fn migrating(&self, node: &NodeId) -> Option<Finding> {
+    fn migrating(&self, node: &NodeId) -> Option<CodedText> {
         let row = self.describer.metadata.migration(self.row.migration?)?;
         let (id, reason) = (row.id, reword_stored(&row.reason));
         let is_from = row.from.as_ref() == Some(node);
@@ -238,7 +238,7 @@ impl Case<'_> {
     }
 
     /// Explains a copy that the plan moves, removes or refills, or whose primary role it hands over.
-    fn goes_next(&self, node: NodeIndex) -> Option<Finding> {
+    fn goes_next(&self, node: NodeIndex) -> Option<CodedText> {
         let finding = |step: &Step| {
             let reason = step.why.sentence();
             match step.action {
@@ -271,7 +271,7 @@ impl Case<'_> {
     }
 
     /// Explains a copy that no rule forces to move, so that only balancing could move it.
-    fn balanced(&self, node: NodeIndex, role: Role) -> Finding {
+    fn balanced(&self, node: NodeIndex, role: Role) -> CodedText {
         let name = self.describer.name(node);
         let Some(shares) = &self.shares else {
             let detail =

@@ -32,7 +32,7 @@ impl Case<'_> {
     fn is_over_watermark(&self, node: NodeIndex) -> bool {
         let spec = &self.layout.problem.nodes[node];
         let is_large = self.solved.before.as_ref().is_some_and(|it| it.mean_bytes >= FLOOR_BYTES);
-        is_large && spec.usage == NodeUse::Full && spec.space.least() == Some(0)
+        is_large && spec.usage == NodeUse::Closed && spec.space.least() == Some(0)
     }
 
     /// Explains why the shard's nodes that are over a watermark keep their copies, unless the plan moves the shard.

@@ -1,7 +1,7 @@
 //! Counts copies and primaries for each collection, and for all collections together.
 //!
-//! Balancing works in one [`Scope`] at a time. It sees only that scope's shards, counts and shares, so the same code balances a
-//! collection and the nodes' totals. A problem with a single collection has only the scope [`Scope::Totals`].
+//! Balancing works in one [`CountScope`] at a time. It sees only that scope's shards, counts and shares, so the same code balances a
+//! collection and the nodes' totals. A problem with a single collection has only the scope [`CountScope::Totals`].
 //!
 //! Balancing each collection is not enough. For a collection with one shard, both 0 and 1 copies count as balanced, so hundreds of
 //! them could share the same nodes. The totals are therefore balanced last. That pass takes a copy or primary only from a node
@@ -21,14 +21,14 @@ use crate::engine::placement::shares::{Group, Shares};
 
 /// The shards that are being balanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scope {
+pub(crate) enum CountScope {
     /// All shards.
     Totals,
     /// Those of one collection among several.
     Collection(usize),
 }
 
-impl Scope {
+impl CountScope {
     /// Returns its position in [`Layout::scopes`].
     pub(crate) fn index(self) -> usize {
         match self {
@@ -95,8 +95,8 @@ impl Tally {
                     tally.primaries.held[primary.node] += 1;
                 }
             };
-            count(&mut tallies[Scope::Totals.index()]);
-            if let Some(own) = tallies.get_mut(Scope::Collection(spec.collection).index()) {
+            count(&mut tallies[CountScope::Totals.index()]);
+            if let Some(own) = tallies.get_mut(CountScope::Collection(spec.collection).index()) {
                 own.shards.push(shard);
                 count(own);
             }
@@ -127,16 +127,16 @@ impl Layout<'_> {
     }
 
     /// Iterates over the totals, and then over the collections if there are several.
-    pub(crate) fn scopes(&self) -> impl Iterator<Item = Scope> + use<> {
-        [Scope::Totals].into_iter().chain((0..self.tallies.len() - 1).map(Scope::Collection))
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = CountScope> + use<> {
+        [CountScope::Totals].into_iter().chain((0..self.tallies.len() - 1).map(CountScope::Collection))
     }
 
     /// Returns the narrowest scope that has the shard.
-    pub(crate) fn scope_of(&self, shard: usize) -> Scope {
+    pub(crate) fn scope_of(&self, shard: usize) -> CountScope {
         if self.has_collections() {
-            Scope::Collection(self.problem.shards[shard].collection)
+            CountScope::Collection(self.problem.shards[shard].collection)
         } else {
-            Scope::Totals
+            CountScope::Totals
         }
     }
 
@@ -144,8 +144,8 @@ impl Layout<'_> {
     pub(super) fn tally_up(&mut self, shard: usize, change: impl Fn(&mut Tally)) {
         let own = self.scope_of(shard);
         change(&mut self.tallies[own.index()]);
-        if own != Scope::Totals {
-            change(&mut self.tallies[Scope::Totals.index()]);
+        if own != CountScope::Totals {
+            change(&mut self.tallies[CountScope::Totals.index()]);
         }
     }
 
@@ -156,7 +156,7 @@ impl Layout<'_> {
 
     /// Iterates in order over the scope's shards.
     pub(crate) fn shards(&self) -> impl Iterator<Item = usize> {
-        let all = if self.scope == Scope::Totals { self.copies.len() } else { 0 };
+        let all = if self.scope == CountScope::Totals { self.copies.len() } else { 0 };
         (0..all).chain(self.tally().shards.iter().copied())
     }
 
@@ -187,7 +187,7 @@ impl Layout<'_> {
 
     /// Returns the count on each node over all collections.
     pub(crate) fn total(&self, unit: Unit) -> &[u64] {
-        &self.tallies[Scope::Totals.index()].of(unit).held
+        &self.tallies[CountScope::Totals.index()].of(unit).held
     }
 
     /// Returns the scope's copies on each node before the plan.
@@ -204,27 +204,27 @@ impl Layout<'_> {
     #[inline]
     pub(crate) fn usage(&self) -> &[NodeUse] {
         match self.scope {
-            Scope::Totals => &self.overall_usage,
-            Scope::Collection(collection) => &self.class_usage[self.problem.collections[collection]],
+            CountScope::Totals => &self.overall_usage,
+            CountScope::Collection(collection) => &self.class_usage[self.problem.collections[collection]],
         }
     }
 
     /// Whether new copies of the scope may be put on `node` at all.
     #[inline]
     pub(crate) fn takes(&self, node: NodeIndex) -> bool {
-        self.usage()[node].takes() && self.problem.nodes[node].weight > 0
+        self.usage()[node].takes() && self.problem.nodes[node].capacity > 0
     }
 
     /// Returns the scope's current shares. For the totals, it also renews those of each collection, which limit that pass.
     pub(crate) fn shares(&mut self, unit: Unit) -> Shares {
         match self.scope {
-            Scope::Totals => self.scopes().for_each(|scope| self.renew_shares(scope, unit)),
-            Scope::Collection(_) => self.renew_shares(self.scope, unit),
+            CountScope::Totals => self.scopes().for_each(|scope| self.renew_shares(scope, unit)),
+            CountScope::Collection(_) => self.renew_shares(self.scope, unit),
         }
         self.tally().of(unit).shares.clone()
     }
 
-    fn renew_shares(&mut self, scope: Scope, unit: Unit) {
+    fn renew_shares(&mut self, scope: CountScope, unit: Unit) {
         let tally = &self.tallies[scope.index()];
         if tally.of(unit).is_current {
             return;
@@ -238,10 +238,12 @@ impl Layout<'_> {
             }
         };
         let shares = match (scope, unit) {
-            (Scope::Collection(own), _) => of_one_class(self.problem.collections[own], tally.shards.len()),
-            (Scope::Totals, _) if !self.has_collections() => of_one_class(0, self.copies.len()),
-            (Scope::Totals, Unit::Copies) => self.total_shares_of_copies(),
-            (Scope::Totals, Unit::Primaries) => self.total_shares_of_primaries(),
+            (CountScope::Collection(own), _) => {
+                of_one_class(self.problem.collections[own], tally.shards.len())
+            }
+            (CountScope::Totals, _) if !self.has_collections() => of_one_class(0, self.copies.len()),
+            (CountScope::Totals, Unit::Copies) => self.total_shares_of_copies(),
+            (CountScope::Totals, Unit::Primaries) => self.total_shares_of_primaries(),
         };
         let tally = &mut self.tallies[scope.index()];
         let counts = match unit {
@@ -260,7 +262,7 @@ impl Layout<'_> {
         };
         for (collection, class) in self.problem.collections.iter().enumerate() {
             let (tally, merged) =
-                (&self.tallies[Scope::Collection(collection).index()], &mut classes[*class]);
+                (&self.tallies[CountScope::Collection(collection).index()], &mut classes[*class]);
             merged.shards += tally.shards.len() as u64;
             add(&mut merged.copies, &tally.copies);
             add(&mut merged.primaries, &tally.primaries);
@@ -272,15 +274,16 @@ impl Layout<'_> {
     /// lower its total share, until it is empty. So the node counts as open if its total is too high, and as fixed otherwise.
     fn total_shares_of_copies(&self) -> Shares {
         let (problem, classes) = (self.problem, self.merged_by_class());
-        let is_full =
-            |node: &NodeIndex| problem.nodes[*node].usage == NodeUse::Full && problem.nodes[*node].weight > 0;
+        let is_full = |node: &NodeIndex| {
+            problem.nodes[*node].usage == NodeUse::Closed && problem.nodes[*node].capacity > 0
+        };
         let mut giving: Vec<NodeIndex> = (0..problem.nodes.len()).filter(is_full).collect();
         // Each round but the last fixes a node.
         loop {
             let of_class = |(class, merged): (usize, &Merged)| {
                 let mut usage = self.class_usage[class].clone();
                 for (node, usage) in
-                    usage.iter_mut().enumerate().filter(|(_, usage)| **usage == NodeUse::Full)
+                    usage.iter_mut().enumerate().filter(|(_, usage)| **usage == NodeUse::Closed)
                 {
                     if is_full(&node) {
                         *usage =
@@ -312,10 +315,10 @@ impl Layout<'_> {
     #[inline]
     pub(crate) fn fullness(&self, unit: Unit, shares: &Shares, node: NodeIndex) -> i128 {
         let held = self.tally().of(unit).held[node];
-        if self.scope == Scope::Totals {
+        if self.scope == CountScope::Totals {
             return shares.excess(node, held);
         }
-        let totals = self.tallies[Scope::Totals.index()].of(unit);
+        let totals = self.tallies[CountScope::Totals.index()].of(unit);
         let rounded = 2 * i128::from(held) - i128::from(shares.floor(node) + shares.ceil(node));
         (rounded << 64) + totals.shares.excess(node, totals.held[node])
     }
@@ -330,7 +333,12 @@ impl Layout<'_> {
 
     /// Compares the node's copies of a collection with twice its rounded-up share. That share is at least `part_millionths` of the
     /// collection's copies. The totals have no such cap.
-    pub(crate) fn against_loose_cap(&self, scope: Scope, node: NodeIndex, part_millionths: u64) -> Ordering {
+    pub(crate) fn against_loose_cap(
+        &self,
+        scope: CountScope,
+        node: NodeIndex,
+        part_millionths: u64,
+    ) -> Ordering {
         let tally = &self.tallies[scope.index()];
         let Some(first) = tally.shards.first() else { return Ordering::Less };
         let copies = (tally.shards.len() * self.caps(*first).copies) as u64;
@@ -362,6 +370,6 @@ impl Layout<'_> {
             fits(&tally.copies, node, sign * copies)
                 && (follows_copies(node) || fits(&tally.primaries, node, sign * primaries))
         };
-        own == Scope::Totals || [(from, -1), (to, 1)].into_iter().all(is_balanced)
+        own == CountScope::Totals || [(from, -1), (to, 1)].into_iter().all(is_balanced)
     }
 }

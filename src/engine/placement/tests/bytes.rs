@@ -190,7 +190,7 @@ fn a_shard_of_more_than_a_nodes_share_ends_without_thrash() {
 #[test]
 fn huge_sizes_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
-    problem.nodes[0].weight = (1 << 49) - 1;
+    problem.nodes[0].capacity = (1 << 49) - 1;
     for huge in [1 << 63, u64::MAX] {
         problem.shards.iter_mut().for_each(|shard| shard.size = on_disk(huge));
         plan(&problem, None, STOP);

@@ -104,7 +104,7 @@ fn initializing_collection_does_not_delay_a_chain_of_moves() {
 #[test]
 fn totals_follow_the_capacities() {
     let mut problem = cluster(4);
-    problem.nodes[0].weight = 3_000;
+    problem.nodes[0].capacity = 3_000;
     (0..60).for_each(|_| create(&mut problem, 1, Class::unrestricted(1)));
     assert_eq!(settle(&mut problem).steps, []);
     assert_eq!(counts(&problem), [30, 10, 10, 10]);
@@ -134,7 +134,7 @@ fn collection_is_balanced_although_the_totals_are_even() {
 #[test]
 fn full_node_gives_up_only_what_exceeds_its_total_share() {
     let mut problem = tenants(3, 60, 1, 1);
-    problem.nodes[0].usage = NodeUse::Full;
+    problem.nodes[0].usage = NodeUse::Closed;
     assert_eq!(settle(&mut problem).steps, []);
     problem.nodes.push(node(1_000, 0));
     settle(&mut problem);
@@ -148,7 +148,7 @@ fn collections_share_the_free_space_and_the_shard_most_at_risk_gets_it() {
     place(&mut problem, 0, &[2]);
     place(&mut problem, 1, &[0, 1]);
     place(&mut problem, 2, &[0]);
-    let usages = [NodeUse::Full, NodeUse::Full, NodeUse::Draining];
+    let usages = [NodeUse::Closed, NodeUse::Closed, NodeUse::Draining];
     problem.nodes.iter_mut().zip(usages).for_each(|(node, usage)| node.usage = usage);
     for (free_bytes, shards) in [(1, &[2][..]), (2, &[2, 1]), (3, &[2, 1, 0])] {
         problem.nodes[3].space.disk = Some(free_bytes);

@@ -73,7 +73,7 @@ fn every_placement_is_repaired() {
 #[test]
 fn two_pairs_of_copies_stay_while_the_third_rack_is_full() {
     let mut problem = one_shard(CLUSTERS[0], &[0, 1, 2, 3], 3);
-    problem.nodes[4..].iter_mut().for_each(|node| node.usage = NodeUse::Full);
+    problem.nodes[4..].iter_mut().for_each(|node| node.usage = NodeUse::Closed);
     let solution = solve(&problem, Some(Balancing::FULL));
     assert_eq!(solution.steps, []);
     assert_eq!(solution.unplaced, [(0, Blocked::NoSpace)]);

@@ -27,7 +27,7 @@ fn around(
 fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> bool {
     let caps = Caps::of(problem, 0);
     let (spec, target) = (&problem.shards[shard], &problem.nodes[to]);
-    let takes = target.usage == NodeUse::Open && target.weight > 0;
+    let takes = target.usage == NodeUse::Open && target.capacity > 0;
     let has_space =
         target.space.disk.is_none_or(|free| free >= spec.size.disk as i64) && !spec.barred.contains(&to);
     let is_held = spec.copies.iter().any(|copy| copy.node == to) || spec.idle.contains(&to);
@@ -44,7 +44,7 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
         Some(from) => match problem.nodes[from].usage {
             NodeUse::Maintenance | NodeUse::Away => false,
             NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff | NodeUse::Stalled => fits(false),
-            NodeUse::Open | NodeUse::Full => {
+            NodeUse::Open | NodeUse::Closed => {
                 // A copy that exceeds a cap may go wherever the copies that stay allow it.
                 let (in_rack, in_zone) = around(problem, &before, from, stays);
                 fits(!(in_rack > caps.rack || in_zone > caps.zone))
@@ -75,7 +75,7 @@ prop_compose! {
             spec.space.disk = Some(room).filter(|room| *room < 2);
         }
         if let Some(spec) = problem.nodes.get_mut(weightless) {
-            spec.weight = 0;
+            spec.capacity = 0;
         }
         let nodes = problem.nodes.len();
         for (shard, (draw, at)) in problem.shards.iter_mut().zip(draws) {
@@ -152,7 +152,7 @@ fn each_blocking_rule_has_its_own_variant() {
     assert_eq!(found(&problem, 0), Eligibility::Holds);
     assert_eq!(found(&problem, 3), instead_of(&[2]), "only the copy in its own rack");
     assert_eq!(found(&problem, 4), Eligibility::NoSpace);
-    assert_eq!(found(&problem, 5), Eligibility::Deleting);
+    assert_eq!(found(&problem, 5), Eligibility::Barred);
     assert_eq!(found(&problem, 6), Eligibility::Closed);
     problem.shards[0].barred.clear();
     assert_eq!(found(&problem, 5), instead_of(&[0, 1, 2]), "any copy: its rack has none");

@@ -14,7 +14,7 @@ use super::{carry_out, cases, counts, fresh, node, same_cases, settle, settled, 
 /// Asserts that each node holds its weighted quota, rounded down or up. Valid only if no rack is too small.
 fn assert_within_one_of_quota(problem: &Problem) {
     let counts = counts(problem);
-    let due = |node: &NodeSpec| if node.usage.keeps() { u128::from(node.weight) } else { 0 };
+    let due = |node: &NodeSpec| if node.usage.keeps() { u128::from(node.capacity) } else { 0 };
     let weight: u128 = problem.nodes.iter().map(due).sum();
     let copies: u128 = counts.iter().map(|count| u128::from(*count)).sum();
     for (number, node) in problem.nodes.iter().enumerate() {
@@ -82,13 +82,13 @@ const EVENTS: [Event; 6] = [
     Event { name: "loss", change: lose_the_seventh, source: Some(7), target: None },
     Event {
         name: "twice the weight",
-        change: |problem| problem.nodes[13].weight *= 2,
+        change: |problem| problem.nodes[13].capacity *= 2,
         source: None,
         target: Some(13),
     },
     Event {
         name: "half the weight",
-        change: |problem| problem.nodes[13].weight /= 2,
+        change: |problem| problem.nodes[13].capacity /= 2,
         source: Some(13),
         target: None,
     },
@@ -173,7 +173,7 @@ fn mixed_weights_and_racks_stay_within_5_percent_of_optimum() {
     let (mut copied, mut least, mut worst) = (0, 0, 1_000);
     for _ in 0..cases(40).cases {
         let (mut problem, weights) = reweighed().new_tree(&mut runner).unwrap().current();
-        problem.nodes.iter_mut().zip(weights).for_each(|(node, weight)| node.weight = weight);
+        problem.nodes.iter_mut().zip(weights).for_each(|(node, weight)| node.capacity = weight);
         let before = problem.clone();
         let solution = settle(&mut problem);
         assert!(is_even(&problem));
@@ -205,7 +205,7 @@ enum Change {
 
 fn change() -> impl Strategy<Value = (Change, usize)> {
     let usage = prop::sample::select(vec![
-        NodeUse::Full,
+        NodeUse::Closed,
         NodeUse::Maintenance,
         NodeUse::Away,
         NodeUse::Draining,
@@ -225,7 +225,7 @@ fn happens(problem: &mut Problem, (change, draw): (Change, usize)) {
     match change {
         Change::Joins { weight, rack } => problem.nodes.push(node(weight, rack)),
         Change::Becomes(usage) => problem.nodes[place].usage = usage,
-        Change::Weighs(weight) => problem.nodes[place].weight = weight,
+        Change::Weighs(weight) => problem.nodes[place].capacity = weight,
         Change::HasSpaceFor(bytes) => problem.nodes[place].space.disk = Some(bytes),
     }
 }
@@ -277,7 +277,7 @@ proptest! {
         // If a node can only give or only keep, balance may be unreachable. quality.rs checks those cases against the oracle.
         let is_free = |node: &NodeSpec| {
             let is_plain = matches!(node.usage, NodeUse::Open | NodeUse::Draining | NodeUse::Dead);
-            is_plain && node.weight > 0 && node.space.disk.is_none()
+            is_plain && node.capacity > 0 && node.space.disk.is_none()
         };
         if problem.nodes.iter().all(is_free) && solution.unplaced.is_empty() {
             prop_assert!(is_even(&problem));

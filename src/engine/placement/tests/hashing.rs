@@ -60,9 +60,9 @@ fn hashed_placement_keeps_the_rules_and_its_own_order() {
 fn every_order_meets_every_usable_node() {
     for strategy in HASHED {
         let mut problem = fresh(20, vec![node(1_000, 0); 7]);
-        problem.nodes[0].weight = 1;
+        problem.nodes[0].capacity = 1;
         problem.nodes[2].usage = NodeUse::Draining;
-        problem.nodes[4].weight = 0;
+        problem.nodes[4].capacity = 0;
         let (names, ids) = (names(&problem), ids(&problem));
         let orders = Orders::of(&problem, &names, &[0; 7], &ids, strategy).unwrap();
         for shard in 0..20 {
@@ -148,7 +148,7 @@ fn twice_the_capacity_draws_about_twice_the_copies() {
     for strategy in HASHED {
         let mut problem = fresh(2_000, vec![node(1_000, 0); 20]);
         problem.classes[0].replication_factor = 1;
-        problem.nodes[..10].iter_mut().for_each(|node| node.weight = 2_000);
+        problem.nodes[..10].iter_mut().for_each(|node| node.capacity = 2_000);
         settle_hashed(&mut problem, strategy);
         let heavy: u64 = counts(&problem)[..10].iter().sum();
         // Two thirds of 2,000.

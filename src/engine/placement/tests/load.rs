@@ -233,7 +233,7 @@ fn a_cluster_without_load_or_with_one_node_is_even() {
 #[test]
 fn huge_loads_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
-    problem.nodes[0].weight = (1 << 49) - 1;
+    problem.nodes[0].capacity = (1 << 49) - 1;
     let mut loads = Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], least: 1_000 };
     plan(&problem, &loads, STOP);
     plan_fully(&problem, &loads);

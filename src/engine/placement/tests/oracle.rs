@@ -138,7 +138,7 @@ pub(super) fn best(problem: &Problem, marks: &[Marks]) -> Option<Quality> {
                     flow.edge(vertex, nodes[node], 1, -KEPT);
                 } else if has(node) && spec.usage.keeps() {
                     flow.edge(vertex, nodes[node], 1, 0);
-                } else if spec.usage.takes() && spec.weight > 0 {
+                } else if spec.usage.takes() && spec.capacity > 0 {
                     flow.edge(vertex, nodes[node], 1, 1);
                 }
             }

@@ -27,7 +27,7 @@ pub(super) fn marks(problem: &Problem) -> Vec<Marks> {
     let nodes = targets.marks.iter().enumerate();
     nodes
         .map(|(node, marks)| match problem.nodes[node].usage {
-            NodeUse::Full => Marks { low: layout.count()[node].min(shares.ceil(node)), ..*marks },
+            NodeUse::Closed => Marks { low: layout.count()[node].min(shares.ceil(node)), ..*marks },
             _ => *marks,
         })
         .collect()
@@ -49,10 +49,10 @@ prop_compose! {
         shards in prop::collection::vec(prop::collection::vec(0_usize..1_000, 3), 1..14),
     ) -> Problem {
         let nodes: Vec<NodeSpec> = nodes.into_iter().map(|(weight, rack, usage)| NodeSpec {
-            weight: weight * 500,
+            capacity: weight * 500,
             rack,
             usage: match usage {
-                0 => NodeUse::Full,
+                0 => NodeUse::Closed,
                 1 => NodeUse::Away,
                 2 => NodeUse::Draining,
                 3 => NodeUse::Dead,
@@ -129,7 +129,7 @@ fn conflicting_chain_is_replaced_by_another() {
     ];
     let mut problem = settled(49, nodes.iter().map(|(weight, rack, _)| node(*weight, *rack)).collect());
     for (node, (weight, _, factor)) in problem.nodes.iter_mut().zip(nodes) {
-        node.weight = weight * factor / 2;
+        node.capacity = weight * factor / 2;
     }
     let (planned, best, _) = planned_and_best(&problem).unwrap();
     assert_eq!((planned.uneven, best.uneven), (0, 0));
@@ -139,7 +139,7 @@ prop_compose! {
     /// Open nodes with random weights and racks.
     fn open_nodes()(nodes in prop::collection::vec((1_u64..5, 0_usize..5), 5..30)) -> Vec<NodeSpec> {
         nodes.into_iter().map(|(weight, rack)| NodeSpec {
-            weight: weight * 500,
+            capacity: weight * 500,
             rack,
             usage: NodeUse::Open,
             space: Default::default(),
@@ -173,7 +173,7 @@ proptest! {
         let mut problem = settled(shards, rackless);
         prop_assert!(is_even(&problem));
         let newcomer = problem.nodes.len();
-        problem.nodes.push(NodeSpec { weight: weight * 500, ..problem.nodes[0].clone() });
+        problem.nodes.push(NodeSpec { capacity: weight * 500, ..problem.nodes[0].clone() });
         let joined = solve(&problem, Some(Balancing::FULL));
         let is_to_newcomer = |action| matches!(action, Action::Move { to, .. } if to == newcomer);
         // If the new node's share is below one copy, a node with a larger deficit may get the copy instead.
@@ -203,7 +203,7 @@ proptest! {
     ) {
         let mut problem = settled(shards, nodes);
         for (node, factor) in problem.nodes.iter_mut().zip(factors) {
-            node.weight = node.weight * factor / 2;
+            node.capacity = node.capacity * factor / 2;
         }
         let before = problem.clone();
         let solution = solve(&problem, Some(Balancing::FULL));

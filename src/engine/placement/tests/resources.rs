@@ -95,7 +95,7 @@ fn node_whose_capacity_rises_is_filled() {
     fleet.create(300, |it| (((1.0 + 2.0 * it.uniform()) * 1e9) as u64, 0, 0), &[]);
     fleet.settle(0);
     let before = fleet.percent(0);
-    fleet.problem.nodes[0].weight = 1_300;
+    fleet.problem.nodes[0].capacity = 1_300;
     fleet.settle(0);
     assert!(fleet.percent(0) * 100 >= before * 115, "from {before}% to {}%", fleet.percent(0));
 }
@@ -193,7 +193,7 @@ fn scarce_room_first_brings_all_nodes_below_their_watermarks() {
 fn disk_that_frees_space_late_is_not_emptied() {
     let mut problem = settled(48, vec![node(1_000, 0); 6]);
     problem.shards.iter_mut().for_each(|spec| spec.size = on_disk(2 * GIB));
-    problem.nodes[0].usage = NodeUse::Full;
+    problem.nodes[0].usage = NodeUse::Closed;
     let mut machines =
         [Machine { total: Size { disk: 100 * GIB, ..Size::default() }, ..Machine::default() }; 6];
     let mut recent = Recent::default();
@@ -243,7 +243,7 @@ fn equal_shards_get_the_plans_that_counts_alone_would() {
             match change {
                 0 => problem.nodes.push(node(1_000, 0)),
                 1 => problem.nodes[0].usage = NodeUse::Draining,
-                _ => problem.nodes[1].weight = 2_000,
+                _ => problem.nodes[1].capacity = 2_000,
             }
             let goal = Goal { is_complete: true, doubt_of_counts: Doubt::None, ..goal(None) };
             let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));

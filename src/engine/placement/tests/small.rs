@@ -49,7 +49,7 @@ fn unplaceable_copy_is_reported_and_stays() {
     assert!(solution.steps.iter().all(|step| matches!(step.action, Action::Promote { .. })));
     problem.nodes[1].usage = NodeUse::Open;
     problem.nodes[2].usage = NodeUse::Dead;
-    problem.nodes.push(NodeSpec { usage: NodeUse::Full, ..node(1_000, 0) });
+    problem.nodes.push(NodeSpec { usage: NodeUse::Closed, ..node(1_000, 0) });
     assert!(solve(&problem, None).unplaced.iter().all(|(_, why)| *why == Blocked::NoSpace));
 }
 
@@ -269,6 +269,6 @@ fn copies_are_spread_to_a_failed_target_only_if_there_is_no_other() {
     problem.failed_targets.insert((0, 3), 2);
     assert_eq!(moves(&problem), [Action::Move { from: 1, to: 4 }]);
 
-    (problem.nodes[4].usage, problem.last_resort) = (NodeUse::Full, vec![4]);
+    (problem.nodes[4].usage, problem.last_resort) = (NodeUse::Closed, vec![4]);
     assert_eq!(moves(&problem), [Action::Move { from: 1, to: 3 }]);
 }

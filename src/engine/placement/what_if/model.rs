@@ -6,7 +6,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeUsage, RebalancePolicy};
 
 use super::scenario::{Change, Node};
-use crate::engine::leader_view::{self, Effect};
+use crate::engine::leader_view::{Effect, Need, Scope};
 use crate::engine::metadata::ShardRow;
 use crate::engine::placement::build::{Built, Source, number_racks};
 use crate::engine::placement::forced::Unplaced;
@@ -206,13 +206,12 @@ impl<'a> Model<'a> {
         for (index, (_, size)) in held(&self.problem, &[]).into_iter().enumerate() {
             let spec = &mut self.problem.nodes[index];
             spec.space = self.machines[index].0.space(size);
-            if matches!(spec.usage, NodeUse::Open | NodeUse::Full) {
-                let (node, scope) = (&self.nodes[index], leader_view::Scope::Node);
-                let judgement =
-                    self.source.conditions().check(&node.row.id, scope, leader_view::Purpose::Receive);
+            if matches!(spec.usage, NodeUse::Open | NodeUse::Closed) {
+                let (node, scope) = (&self.nodes[index], Scope::Node);
+                let judgement = self.source.conditions().check(&node.row.id, scope, Need::Receive);
                 let is_impaired = node.change == Change::Kept && judgement.effect != Effect::Allow;
-                let is_full = spec.weight == 0 || spec.space.least() == Some(0) || is_impaired;
-                spec.usage = if is_full { NodeUse::Full } else { NodeUse::Open };
+                let is_full = spec.capacity == 0 || spec.space.least() == Some(0) || is_impaired;
+                spec.usage = if is_full { NodeUse::Closed } else { NodeUse::Open };
             }
         }
     }

@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::CollectionHealth;
 use super::*;
 use crate::engine::health::collections::assessment::{Assessor, narrow};
 use crate::engine::health::redaction::{Redaction, may_have_data};
-use crate::engine::leader_view::Purpose;
+use crate::engine::leader_view::Need;
 
 impl Cluster {
     /// Sends a heartbeat with these fields. Returns the response's `shared_faults`.
@@ -125,7 +125,7 @@ fn limited_token_sees_no_message_about_another_collection() {
     let staff = cluster.create_on("staff", &["d1"]);
     for cause in ["index", "store"] {
         cluster.send_failing("d1", &[staff], cause);
-        let refusal = cluster.view.conditions(&cluster.state).refusal(&id("d1"), staff, Purpose::Serve);
+        let refusal = cluster.view.conditions(&cluster.state).refusal(&id("d1"), staff, Need::Serve);
         let sentence = refusal.unwrap().sentence();
         let migration = json!({"shard": staff, "error": sentence});
         let node = json!({"id": "d2", "stop": {"safe": false, "detail": sentence}});

@@ -172,7 +172,7 @@ impl Fleet {
             let spec = &mut self.problem.nodes[index];
             spec.space = self.machines[index].for_copies.after_adding(held);
             if spec.usage.gives() {
-                spec.usage = if spec.space.least() == Some(0) { NodeUse::Full } else { NodeUse::Open };
+                spec.usage = if spec.space.least() == Some(0) { NodeUse::Closed } else { NodeUse::Open };
             }
         }
     }
