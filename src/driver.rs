@@ -39,6 +39,7 @@ use crate::engine::coordinator::heartbeat::{
     Heartbeat, HeartbeatOutcome, HeartbeatRefusal, bounded_trouble, handle_heartbeat,
 };
 use crate::engine::coordinator::routine::{LocalFacts, Observed};
+use crate::engine::coordinator::waiting::PlannedTransfers;
 use crate::engine::leader_view::{HeardOf, LeaderView, Now, Timeliness};
 use crate::engine::metadata::{LogEntry, Metadata, Op, Outcome};
 use gathering::Gathering;
@@ -158,6 +159,8 @@ struct Leading {
     confirmed_ms: u64,
     timeliness: Timeliness,
     leader_view: LeaderView,
+    /// The transfers of the last plan.
+    transfers: PlannedTransfers,
 }
 
 impl Leading {
@@ -361,6 +364,11 @@ impl Coordinator {
     pub fn led_for_ms(&self) -> Option<u64> {
         let boot_ms = self.shared.clock.boot_ms();
         self.shared.leading().as_ref().map(|leading| boot_ms.saturating_sub(leading.since_ms))
+    }
+
+    /// Returns the transfers of the leader's last plan. There are none on a follower.
+    pub(crate) fn planned_transfers(&self) -> PlannedTransfers {
+        self.shared.leading().as_ref().map(|leading| leading.transfers.clone()).unwrap_or_default()
     }
 
     /// Borrows the leader view without cloning it. Returns `None` on a follower. Heartbeats are blocked while `look` runs.

@@ -17,6 +17,8 @@ pub use crate::engine::coordinator::heartbeat::{
 };
 use crate::engine::coordinator::maintenance::stop_safety;
 pub use crate::engine::coordinator::routine::Observed;
+pub use crate::engine::coordinator::waiting::PlannedTransfers;
+use crate::engine::health::time_left::Outlook;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
 pub use crate::engine::metadata::for_tools::*;
@@ -108,8 +110,13 @@ pub fn create_collection(name: &str, shards: u32, split_bytes: u64, required: Op
 }
 
 /// Returns the time left that `status` shows.
-pub fn time_left_ms(state: &Metadata, view: &LeaderView, _now: Now) -> Option<u64> {
-    crate::engine::health::drains::moving(state, view).eta_ms
+pub fn time_left_ms(
+    state: &Metadata,
+    view: &LeaderView,
+    planned: &PlannedTransfers,
+    now: Now,
+) -> Option<u64> {
+    Outlook::of(state, view, planned, now).moving().eta_ms
 }
 
 /// Returns whether the node is in maintenance or drained, and may be stopped now.

@@ -17,7 +17,7 @@ use crate::engine::text::{counted, some};
 /// The longest delay for a note about the cluster's condition.
 const TIMEOUT_MS: u64 = 3_000;
 
-async fn try_get<T: DeserializeOwned>(cluster: &Connected, path: &str) -> Option<T> {
+pub(super) async fn try_get<T: DeserializeOwned>(cluster: &Connected, path: &str) -> Option<T> {
     Some(cluster.read(&Call::get(path).within(TIMEOUT_MS, TIMEOUT_MS)).await.ok()?.1)
 }
 

@@ -86,7 +86,7 @@ impl Maintenance {
         let shards = async || all_shards(cluster, &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         caveats::require_resumed(cluster, unfinished).await?;
-        let (mut requested, mut was_queued) = (Instant::now(), false);
+        let mut requested = Instant::now();
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             let (json, NodeDetails { node, stop, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
@@ -94,9 +94,8 @@ impl Maintenance {
                     "the maintenance of {id} ended while this command was waiting"
                 )));
             }
-            // The request must not expire in a long queue, or while the node before it catches up.
-            was_queued |= stop.as_ref().is_some_and(|stop| stop.code == "queued");
-            if was_queued && requested.elapsed() >= Duration::from_millis(duration_ms / 2) {
+            // The request must not expire in a long queue, or while another node is down or catches up.
+            if requested.elapsed() >= Duration::from_millis(duration_ms / 2) {
                 cluster
                     .write(
                         Method::POST,

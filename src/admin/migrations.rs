@@ -3,13 +3,15 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::operator::ClusterStatus;
 use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, MigrationKind, Phase};
 use serde_json::{Value, json};
 
+use super::caveats::try_get;
 use super::connected::{Connected, filtered, typed};
 use super::events::{Tail, print_lines};
 use super::failure::Failure;
-use super::output::{View, counted, maybe, time, time_left, word};
+use super::output::{View, counted, maybe, remaining, time, time_left, word};
 use super::repeated;
 use super::shards::waiting_line;
 use super::target::Target;
@@ -95,9 +97,7 @@ async fn ended(cluster: &Connected, id: MigrationId, wait: &Wait) -> Result<Valu
                     maybe(details.migration.error)
                 )));
             }
-            phase => {
-                progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&[details]))
-            }
+            phase => progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&details)),
         }
         Ok(None)
     })
@@ -111,21 +111,28 @@ async fn watch(target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let ended = print_lines(target.output, tail.next(progress).await?, progress)?;
         let (_, active) =
             cluster.list("migrations", &Call::get("/v1/migrations").query("active", true)).await?;
-        progress.show(&counted(active.len(), "active migration"), &progress_suffix(&active));
+        let mut suffix = String::new();
+        if !active.is_empty() {
+            let status = try_get::<ClusterStatus>(cluster, "/v1/status").await;
+            suffix = status.map(|status| remaining(status.moving)).unwrap_or_default();
+        }
+        suffix.extend(active.iter().find_map(awaited_index).map(|index| format!("; {index}")));
+        progress.show(&counted(active.len(), "active migration"), &suffix);
         Ok(ended)
     })
     .await
 }
 
-/// Formats the copied bytes and the ETA of these migrations.
-fn progress_suffix(all: &[MigrationDetails]) -> String {
-    let sum = |of: fn(&MigrationDetails) -> Option<u64>| {
-        all.iter().filter_map(of).reduce(u64::saturating_add).map(bytes)
+/// Formats the copied bytes and the time left of one migration.
+fn progress_suffix(details: &MigrationDetails) -> String {
+    let migration = &details.migration;
+    let copied = match migration.bytes_done.zip(migration.bytes_total) {
+        Some((done, total)) => {
+            format!(", {} of {}{}", bytes(done), bytes(total), time_left(migration.eta_ms))
+        }
+        None => String::new(),
     };
-    let eta = time_left(all.iter().filter_map(|one| one.migration.eta_ms).max());
-    let known = sum(|one| one.migration.bytes_done).zip(sum(|one| one.migration.bytes_total));
-    let copied = known.map(|(done, total)| format!(", {done} of {total}{eta}")).unwrap_or_default();
-    match all.iter().find_map(awaited_index) {
+    match awaited_index(details) {
         Some(index) => format!("{copied}; {index}"),
         None => copied,
     }

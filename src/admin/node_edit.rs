@@ -18,7 +18,7 @@ use super::terminal::note;
 #[derive(clap::Args)]
 #[group(required = true)]
 pub(super) struct Fields {
-    /// Its relative weight: a node with capacity 2 gets twice as many copies as one with 1
+    /// Its relative weight: a node with capacity 2 gets twice as many copies as an equal machine with 1
     #[arg(long, value_parser = Thousandths::parse, allow_negative_numbers = true)]
     capacity: Option<Thousandths>,
     /// Its rack; '' for none

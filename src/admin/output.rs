@@ -4,12 +4,13 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use ruvector_cluster_protocol::wire::Time;
+use ruvector_cluster_protocol::wire::operator::Moving;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::failure::{Failure, printable};
 pub(super) use crate::engine::text::counted;
-use crate::engine::text::duration;
+use crate::engine::text::{bytes, duration};
 
 /// Longer lines are hard to read, however wide the terminal is.
 const MAX_WIDTH: usize = 120;
@@ -183,6 +184,12 @@ pub(super) fn yes_or_no(value: bool) -> String {
 /// Formats the ETA at the end of a progress line.
 pub(super) fn time_left(eta_ms: Option<u64>) -> String {
     eta_ms.map(|ms| format!(", about {} left", duration(ms))).unwrap_or_default()
+}
+
+/// Formats what all migrations have yet to do, as clauses that follow their number.
+pub(super) fn remaining(moving: Moving) -> String {
+    let waiting = if moving.waiting > 0 { format!(", {} waiting", moving.waiting) } else { String::new() };
+    format!("{waiting}, {} to copy{}", maybe(moving.bytes_left.map(bytes)), time_left(moving.eta_ms))
 }
 
 /// Formats a time for a table.

@@ -7,11 +7,11 @@ use ruvector_cluster_protocol::wire::{DataBackups, Intent, NodeStatus};
 
 use super::collections::catalog::{Catalog, all_shards};
 use super::failure::{Exit, Failure};
-use super::output::{Mode, View, counted, maybe, time, time_left};
+use super::output::{Mode, View, counted, maybe, remaining, time};
 use super::target::Target;
 use super::{collections, drain, health, members, nodes, splits};
 use crate::engine::health::splits::SHARDS_SPLITTING;
-use crate::engine::text::{MAX_NAMED, bytes, percent, some};
+use crate::engine::text::{MAX_NAMED, percent, some};
 
 /// The maximum number of data nodes shown. Those that need attention come first.
 const MAX_NODES: usize = 12;
@@ -120,15 +120,8 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
     }
     let mut lines = Vec::from_iter(status.vectors.map(vectors));
     lines.push(match status.moving {
-        moving if moving.migrations == 0 => "Migrations: none".to_owned(),
-        moving => {
-            format!(
-                "Migrations: {} active, {} to copy{}",
-                moving.migrations,
-                maybe(moving.bytes_left.map(bytes)),
-                time_left(moving.eta_ms)
-            )
-        }
+        moving if moving.migrations == 0 && moving.waiting == 0 => "Migrations: none".to_owned(),
+        moving => format!("Migrations: {} active{}", moving.migrations, remaining(moving)),
     });
     lines.extend(
         nodes.iter().filter_map(drain::progress).take(MAX_NAMED).map(|(step, figures)| step + &figures),

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::engine::coordinator::batches::drop_stale_changes;
 use crate::engine::coordinator::decide::Decision;
 use crate::engine::coordinator::moves::Backlog;
+use crate::engine::coordinator::waiting::PlannedTransfers;
 use crate::engine::load::LoadWatch;
 use crate::engine::metadata::{Metadata, Op};
 
@@ -48,6 +49,7 @@ pub(super) struct Planning {
 pub(super) struct ViewUpdate {
     pub(super) balancing: Option<bool>,
     pub(super) load_watch: Option<LoadWatch>,
+    pub(super) transfers: Option<PlannedTransfers>,
 }
 
 /// The schedule and pending operations of background decisions.
@@ -151,7 +153,8 @@ impl Background {
                 if let Some(backlog) = decision.backlog {
                     self.backlog = backlog;
                 }
-                ViewUpdate { balancing: decision.balancing, load_watch: decision.load_watch }
+                let Decision { balancing, load_watch, transfers, .. } = decision;
+                ViewUpdate { balancing, load_watch, transfers }
             }
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),

@@ -202,7 +202,15 @@ impl Driver {
         let mut leading = self.shared.leading();
         leader_view.heard_of = self.shared.heard_of().clone();
         let timeliness = Timeliness::new(since_ms);
-        *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, timeliness, leader_view });
+        let transfers = Default::default();
+        *leading = Some(Leading {
+            leadership,
+            since_ms,
+            confirmed_ms: since_ms,
+            timeliness,
+            leader_view,
+            transfers,
+        });
     }
 
     /// Calls `step` with the published state and the leader's state, under one lock. The leader view is first reconciled with the
@@ -268,6 +276,9 @@ impl Driver {
         let mut leading = self.shared.leading();
         if let Some(leading) = leading.as_mut().filter(|leading| leading.leadership == leadership) {
             leading.leader_view.observe_decision(update.balancing, update.load_watch);
+            if let Some(transfers) = update.transfers {
+                leading.transfers = transfers;
+            }
         }
     }
 

@@ -16,6 +16,7 @@ mod checkpoints;
 pub(crate) mod collections;
 mod damage;
 pub(crate) mod decide;
+mod dispatch;
 mod explain;
 pub(crate) mod heartbeat;
 pub(crate) mod maintenance;
@@ -34,6 +35,7 @@ pub(crate) mod storage_reports;
 mod takeovers;
 mod unfit_primaries;
 mod verdicts;
+pub(crate) mod waiting;
 
 pub use explain::explain;
 pub(crate) use explain::resources;

@@ -49,6 +49,7 @@ pub(crate) mod state;
 mod targets;
 #[cfg(test)]
 mod tests;
+pub(crate) mod time_left;
 pub(crate) mod unheard;
 pub(crate) mod vectors;
 pub(crate) mod verifications;

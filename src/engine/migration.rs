@@ -161,13 +161,11 @@ impl<'a> Parties<'a> {
         Self { shard, kind: row.kind, from: row.from.as_ref(), to: row.to.as_ref() }
     }
 
-    /// Returns the nodes whose outgoing and incoming slot the transfer takes, or `None` if nothing is copied.
-    fn copying(&self) -> Option<(&'a NodeId, &'a NodeId)> {
+    /// Returns the nodes whose outgoing and incoming slot the transfer takes, or `None` if nothing is copied. The primary sends the
+    /// rows, whichever node loses its copy.
+    pub(crate) fn copying(&self) -> Option<(&'a NodeId, &'a NodeId)> {
         match self.kind {
-            MigrationKind::Move | MigrationKind::Add => {
-                let source = self.from.filter(|from| self.shard.in_sync.contains(from));
-                Some((source.or(self.shard.primary.as_ref())?, self.to?))
-            }
+            MigrationKind::Move | MigrationKind::Add => Some((self.shard.primary.as_ref()?, self.to?)),
             MigrationKind::Promote | MigrationKind::Remove => None,
         }
     }
@@ -225,6 +223,15 @@ impl<'a> Slots<'a> {
             if let (Some(budget), Some(turn)) = (&mut self.budget, turn) {
                 budget.take(self.metadata, self.leader_view, parties.shard, turn);
             }
+        }
+    }
+
+    /// Frees the slots of a migration that is being cancelled.
+    pub(crate) fn release(&mut self, parties: Parties<'_>) {
+        self.all = self.all.saturating_sub(1);
+        if let Some((sender, target)) = parties.copying() {
+            self.out.entry(sender.clone()).and_modify(|used| *used = used.saturating_sub(1));
+            self.into.entry(target.clone()).and_modify(|used| *used = used.saturating_sub(1));
         }
     }
 

@@ -21,8 +21,8 @@
 //!
 //! 1. no node above a watermark;
 //! 2. an even use of memory, disk and load (`placement/objective.rs`);
-//! 3. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight, first within each
-//!    collection and then in total;
+//! 3. numbers of copies in proportion to each node's weight (`placement/weights.rs`), and of primaries to its `capacity`, first
+//!    within each collection and then in total;
 //! 4. the fewest moves.
 //!
 //! In a cluster that stores little, only load and the counts matter, and the counts come first.
@@ -36,8 +36,10 @@ mod cancel;
 mod candidates;
 mod caps;
 mod chain;
+mod change;
 mod count_limits;
 mod describe;
+mod drain_trial;
 mod eligibility;
 mod estimate;
 mod explain;
@@ -47,12 +49,15 @@ mod gauges;
 mod goal;
 mod hashed;
 mod hotspots;
+mod ineligible;
 mod layout;
 mod loads;
 mod objection;
 mod objective;
 mod pairing;
+mod parallel;
 mod plan;
+mod preemption;
 mod primaries;
 mod problem;
 mod relief;
@@ -63,17 +68,21 @@ mod solve;
 mod space;
 mod steer;
 mod steps;
+mod weights;
 mod what_if;
 
 pub use build::is_mass_failure;
+pub(crate) use drain_trial::DrainTrial;
 pub use explain::{Explained, explain};
 pub use free_space::Room;
 pub use hotspots::hotspots;
 pub(crate) use hotspots::{divisible_hot_shards, hotspot_details};
+pub(crate) use ineligible::{Ineligible, Limited};
 pub use loads::COOL_DOWN_MS;
 pub use objection::objection;
 pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
+pub(crate) use preemption::{blocks_repair, is_repair, may_yield};
 pub(crate) use resources::{Excess, excesses, resources};
 pub(crate) use space::Size;
 pub(crate) use what_if::what_if;

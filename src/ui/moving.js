@@ -83,7 +83,10 @@ export function movingView(model, { moving, paused }) {
   const migrations = [...model.migrations.values()].sort((a, b) => Number(a.phase === "queued") - Number(b.phase === "queued"));
   const summary = [
     paused && "rebalancing is paused",
-    moving.migrations > 0 && [`${number(moving.migrations)} active`, moving.bytes_left && `${bytes(moving.bytes_left)} to go`, timeLeft(moving.eta_ms)],
+    moving.migrations > 0 && [
+      `${number(moving.migrations)} active`, moving.waiting && `${number(moving.waiting)} waiting`,
+      moving.bytes_left && `${bytes(moving.bytes_left)} to go`, timeLeft(moving.eta_ms),
+    ],
   ];
   return [
     heading("Migrations", summary.flat().filter(Boolean).join(" · ")),

@@ -13,7 +13,7 @@
  *   changed_at: string | null, num_shards: number, replication_factor: number, paused: boolean, health: Health,
  *   data_backups?: {oldest_at: string | null, missing: number} | null,
  *   last_backup_at: string | null, control_nodes: ControlNode[], vectors?: {counted: number, uncounted_shards: number} | null,
- *   moving: {migrations: number, bytes_left: number | null, eta_ms: number | null}}} Status
+ *   moving: {migrations: number, waiting?: number, bytes_left: number | null, eta_ms: number | null}}} Status
  *
  * @typedef {{copies_total: number, copies_left: number, bytes_total: number, bytes_left: number, eta_ms: number | null,
  *   stalled: boolean, blocked: {shard: number, detail: string}[]}} Drain

@@ -17,18 +17,20 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::batches::batches;
 use super::brought;
+use super::dispatch::may_start_repair;
 use super::maintenance::plan_grants;
 use super::moves::{Backlog, migrations};
 use super::routine::{self, Observed};
 use super::splits::{plan_automatic_splits, plan_split_steps};
 use super::unfit_primaries::Handovers;
 use super::verdicts::{MAX_FAILOVERS, Verdicts};
+use super::waiting::PlannedTransfers;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::{LoadWatch, SHORT_MS};
 use crate::engine::metadata::{
     Change, Command, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand,
 };
-use crate::engine::migration::{self, Slots};
+use crate::engine::migration;
 use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, planned};
 
 /// The initial assignment waits until no node has joined for this many heartbeat intervals.
@@ -58,6 +60,8 @@ pub struct Decision {
     pub balancing: Option<bool>,
     /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
     pub load_watch: Option<LoadWatch>,
+    /// The transfers of the plan, or `None` if no moves were planned.
+    pub transfers: Option<PlannedTransfers>,
     /// The moves of the plan that can start without another plan, or `None` if no moves were planned.
     pub(crate) backlog: Option<Backlog>,
 }
@@ -92,7 +96,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
                 decision.ops.extend(brought::due(metadata, leader_view).into_iter().map(Op::Brought));
-                decision.ops.extend(plan_grants(metadata, leader_view, now));
+                decision.ops.extend(plan_grants(metadata, leader_view, &changes, now));
                 decision.ops.extend(super::slow_nodes::due(metadata, leader_view, now).map(Op::SlowNode));
                 decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
             }
@@ -156,7 +160,7 @@ fn planned_changes(
     // While a new cluster's nodes join, there is nothing to move, and a plan would only delay the real one.
     let may_migrate = counts.unassigned < counts.total
         && !metadata.paused()
-        && !Slots::wanted(metadata, leader_view, now).is_full();
+        && may_start_repair(metadata, leader_view, now);
     if !may_assign && !may_migrate {
         // If all slots are taken, load balancing is still in progress, although nothing is planned.
         if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some() {
@@ -186,6 +190,7 @@ fn planned_changes(
     }
     if may_migrate {
         changes.extend(migrations(metadata, leader_view, &planned, now));
+        decision.transfers = Some(PlannedTransfers::of(&planned.plan.moves));
         decision.backlog = Some(Backlog::of(metadata, leader_view, now, planned));
     }
     changes

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::decide::{is_settled, plan_options};
-use super::moves::{is_swap, migrations};
+use super::moves::{is_swap, migrations, repairs};
 use super::splits::is_dividing;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::brought::Start;
@@ -190,7 +190,9 @@ impl Case<'_> {
         let before = waits.len();
         let until_ms = migration::retry_waits(self.metadata).get(&self.row.id).copied();
         if let Some(until_ms) = until_ms.filter(|until_ms| self.now_ms < *until_ms) {
-            let failed = |row: &&MigrationRow| row.shard == self.row.id && row.phase == Phase::Aborted;
+            let failed = |row: &&MigrationRow| {
+                row.shard == self.row.id && row.phase == Phase::Aborted && !row.has_yielded()
+            };
             let error = self.metadata.migrations().filter(failed).max_by_key(|row| row.updated_ms);
             let error = reword_stored(error.and_then(|row| row.error.as_deref()).unwrap_or_default());
             let detail = format!(
@@ -232,6 +234,11 @@ impl Case<'_> {
         let slots = Slots::wanted(self.metadata, self.view, self.now);
         waits.extend(slots.lacking(parties, turn).map(|lacks| lacking(self.metadata, lacks)));
         if waits.len() > before || self.metadata.paused() {
+            return;
+        }
+        if !is_forced && repairs(self.metadata, self.view, planned, self.now).is_held(first) {
+            let detail = "a repair uses the node that would send or receive this copy, and repairs come before balancing";
+            waits.push(reason("repairs_first", detail));
             return;
         }
         if let Some(other) = self.exchanged_for(others) {

@@ -8,22 +8,24 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
-use ruvector_cluster_protocol::wire::{CollectionState, Intent, Phase};
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, MigrationKind, Phase};
 
 use super::release::delays_drain;
 use crate::engine::leader_view::{Cause, LeaderView, Need, Now};
 use crate::engine::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
-use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, Op};
+use crate::engine::metadata::{Change, Metadata, MigrationRow, NodeRow, Op};
 use crate::engine::text::counted;
 
 /// Returns the grants that are due, in the order of the requests. A node that can't be granted now is passed over.
-pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Op> {
+/// `changes` are those that the same decision makes.
+pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, changes: &[Change], now: Now) -> Vec<Op> {
     let (queue, mut ops) = (state.maintenance_queue(), Vec::new());
     if queue.is_empty() {
         return ops;
     }
     let mut copies = WorkingCopies::of(state, view, now);
-    for node in queue {
+    let targets = future_targets(state, changes);
+    for node in queue.into_iter().filter(|node| !targets.contains(node)) {
         match copies.shortfall_without(node) {
             None => {
                 copies.granted.insert(node);
@@ -35,6 +37,18 @@ pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, now: Now) -> Vec<
         }
     }
     ops
+}
+
+/// Returns the targets of the transfers that have yet to start. Such a node has no role in the shard yet. If it were granted together
+/// with a node that has one, the transfer would leave both needed, and neither could ever stop.
+fn future_targets<'a>(state: &'a Metadata, changes: &'a [Change]) -> BTreeSet<&'a NodeId> {
+    let is_transfer = |kind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
+    let queued = state.active_migrations().filter(|row| row.phase == Phase::Queued && is_transfer(row.kind));
+    let decided = changes.iter().filter_map(|change| match change {
+        Change::Migrate(new) if new.kind.is_some_and(is_transfer) => new.to.as_ref(),
+        _ => None,
+    });
+    queued.filter_map(|row| row.to.as_ref()).chain(decided).collect()
 }
 
 /// Returns whether the node may be stopped, or `None` if it is schedulable. Without the leader's `view`, it never may.

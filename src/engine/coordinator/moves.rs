@@ -1,4 +1,4 @@
-//! Chooses the moves of a plan that start now: those that have a slot and free space, and whose shard doesn't have to wait.
+//! Chooses the moves of a plan that start now: those whose shard doesn't have to wait, and that get a slot (`dispatch.rs`).
 //!
 //! A plan of a large cluster takes far longer than a transfer. So its remaining repairs and drains are retained as a [`Backlog`],
 //! and start as slots become free. Balancing moves always wait for the next plan, since they depend on the latest sizes and loads.
@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, Move};
 
+use super::dispatch::Dispatch;
 use super::splits::is_dividing;
 use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
-use crate::engine::metadata::{Change, Metadata, NewMigration};
-use crate::engine::migration::{self, Parties, Slots, Turn};
-use crate::engine::placement::{Planned, Room};
+use crate::engine::metadata::{Change, Metadata};
+use crate::engine::migration::{self, Turn};
+use crate::engine::placement::Planned;
 
 /// A starting node finds a new leader within this time.
 const FIRST_START_REPORT_MS: u64 = 10_000;
@@ -94,21 +95,20 @@ impl Backlog {
         };
         let now_ms = now.wall_ms.max(metadata.log_time_ms());
         let waits = migration::retry_waits(metadata);
-        let mut free = Free::of(metadata, leader_view, now);
-        let mut changes = Vec::new();
+        let mut dispatch = Dispatch::of(metadata, leader_view, now);
         let mut done = BTreeSet::new();
         for step in &self.moves {
-            if free.slots.is_full() {
+            if dispatch.is_exhausted() {
                 break;
             }
             let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-            if is_waiting || awaits_start_report(metadata, leader_view, step, now) || !is_valid(step) {
+            let needs_plan =
+                is_waiting || awaits_start_report(metadata, leader_view, step, now) || !is_valid(step);
+            if needs_plan || dispatch.repair(step) {
                 done.insert(step.shard);
-            } else if let Some(change) = migrate(metadata, step, Turn::QueueAhead, &mut free) {
-                done.insert(step.shard);
-                changes.push(change);
             }
         }
+        let changes = dispatch.changes;
         self.moves.retain(|step| !done.contains(&step.shard));
         changes
     }
@@ -120,9 +120,34 @@ fn impaired(metadata: &Metadata, leader_view: &LeaderView) -> Vec<NodeId> {
     metadata.nodes().filter(|row| !row.is_down() && !is_open(&row.id)).map(|row| row.id.clone()).collect()
 }
 
-/// Returns migrations for the planned moves that get a slot, at most one per shard. Skips shards whose last migration failed
-/// recently, and balancing moves of shards that are cooling down. Primaries are balanced only once no copy is being moved, so
-/// that none is handed over twice.
+/// Dispatches the planned moves that restore a rule, at most one per shard. Skips shards whose last migration failed recently.
+pub(super) fn repairs<'a>(
+    metadata: &'a Metadata,
+    leader_view: &'a LeaderView,
+    planned: &'a Planned,
+    now: Now,
+) -> Dispatch<'a> {
+    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let waits = migration::retry_waits(metadata);
+    let mut dispatch = Dispatch::of(metadata, leader_view, now);
+    dispatch.free_shards(now_ms);
+    let mut seen = BTreeSet::new();
+    for step in &planned.plan.moves[..planned.forced] {
+        if dispatch.is_exhausted() {
+            break;
+        }
+        // A shard has one migration at a time. Its later moves wait for the next plan.
+        let is_first = seen.insert(step.shard);
+        let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+        if is_first && !is_waiting && !awaits_start_report(metadata, leader_view, step, now) {
+            dispatch.repair(step);
+        }
+    }
+    dispatch
+}
+
+/// Returns the changes that start the planned moves: first the [`repairs`], and then those that balance. The latter also skip shards
+/// that are cooling down. Primaries are balanced only once no copy is being moved, so that none is handed over twice.
 pub(super) fn migrations(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -132,38 +157,31 @@ pub(super) fn migrations(
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
     let waits = migration::retry_waits(metadata);
     let cooling = migration::cooling(metadata);
-    let mut free = Free::of(metadata, leader_view, now);
-    let mut seen = BTreeSet::new();
+    let is_free = |step: &Move| {
+        let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+        !is_waiting
+            && !is_dividing(metadata, step.shard)
+            && !cooling.is_cooling(step.shard, step.kind, now_ms)
+    };
     let copies = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
     let is_moving = planned.plan.moves.iter().any(|step| copies(step.kind))
         || metadata.live_migrations().any(|row| copies(row.kind));
-    let mut changes = Vec::new();
-    let (moves, for_load) = planned.plan.moves.split_at(planned.plan.moves.len() - planned.for_load);
-    for (index, step) in moves.iter().enumerate() {
-        if free.slots.is_full() {
+    let (forced, balancing) = planned.plan.moves.split_at(planned.forced);
+    let (for_counts, for_load) = balancing.split_at(balancing.len() - planned.for_load);
+
+    let mut dispatch = repairs(metadata, leader_view, planned, now);
+    let mut seen: BTreeSet<_> = forced.iter().map(|step| step.shard).collect();
+    for step in for_counts {
+        if dispatch.is_full() {
             break;
         }
-        // A shard has one migration at a time. Its later moves wait for the next plan.
-        let is_first = seen.insert(step.shard);
-        let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-        let is_forced = index < planned.forced;
-        let too_early = step.kind == MigrationKind::Promote && is_moving;
-        // Repairs and drains are never held back for the sake of balance.
-        let is_held = !is_forced
-            && (too_early
-                || is_dividing(metadata, step.shard)
-                || cooling.is_cooling(step.shard, step.kind, now_ms));
-        if is_first && !waits && !is_held && !awaits_start_report(metadata, leader_view, step, now) {
-            let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
-            changes.extend(migrate(metadata, step, turn, &mut free));
+        let is_too_early = step.kind == MigrationKind::Promote && is_moving;
+        if seen.insert(step.shard) && !is_too_early && is_free(step) {
+            dispatch.balance(step, Turn::Queue);
         }
     }
-    let is_free = |step: &Move| {
-        let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-        !waits && !is_dividing(metadata, step.shard) && !cooling.is_cooling(step.shard, step.kind, now_ms)
-    };
-    changes.extend(for_load_migrations(metadata, for_load, free, is_free));
-    changes
+    balance_load(&mut dispatch, for_load, is_free);
+    dispatch.changes
 }
 
 /// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old
@@ -184,71 +202,18 @@ pub(super) fn is_swap(first: &Move, second: &Move) -> bool {
     second.kind == first.kind && second.from == first.to && second.to == first.from
 }
 
-/// Returns migrations for the load-balancing moves that get a slot. Starts both halves of an exchange or neither, since one half
-/// alone would unbalance the copy or primary counts.
-fn for_load_migrations<'a>(
-    metadata: &'a Metadata,
-    mut moves: &'a [Move],
-    mut free: Free<'a>,
-    is_free: impl Fn(&Move) -> bool,
-) -> Vec<Change> {
-    let mut changes = Vec::new();
+/// Dispatches the moves for memory, disk and load. Starts both halves of an exchange or neither, since one half alone would
+/// unbalance the copy or primary counts.
+fn balance_load<'a>(dispatch: &mut Dispatch<'a>, mut moves: &'a [Move], is_free: impl Fn(&Move) -> bool) {
     while let Some(first) = moves.first() {
         let halves = 1 + usize::from(moves.get(1).is_some_and(|second| is_swap(first, second)));
         let (exchange, rest) = moves.split_at(halves);
         moves = rest;
         // Reserved on a copy, which is discarded unless every half fits.
-        let mut taken = free.clone();
+        let mut attempt = dispatch.clone();
         let turns = [Turn::Queue, Turn::QueueToo];
-        let migrations = exchange
-            .iter()
-            .zip(turns)
-            .map(|(step, turn)| migrate(metadata, step, turn, &mut taken).filter(|_| is_free(step)));
-        if let Some(migrations) = migrations.collect::<Option<Vec<_>>>() {
-            changes.extend(migrations);
-            free = taken;
+        if exchange.iter().zip(turns).all(|(step, turn)| is_free(step) && attempt.balance(step, turn)) {
+            *dispatch = attempt;
         }
     }
-    changes
-}
-
-/// The slots and free space that remain for new migrations.
-#[derive(Clone)]
-struct Free<'a> {
-    slots: Slots<'a>,
-    room: Room<'a>,
-}
-
-impl<'a> Free<'a> {
-    fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
-        let slots = Slots::wanted(metadata, leader_view, now);
-        Self { slots, room: Room::of(metadata, leader_view, metadata.policy()) }
-    }
-
-    /// Reserves a slot for each party and the space for the copy, if all are available.
-    fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
-        let to = step.to.as_ref().filter(|_| step.bytes > 0);
-        let has_space =
-            to.is_none_or(|to| self.room.is_known(to) && self.room.fits(to, step.shard, step.bytes));
-        let is_taken = has_space && self.slots.try_take(parties, turn);
-        if let Some(to) = to.filter(|_| is_taken) {
-            self.room.reserve(to, step.shard, step.bytes);
-        }
-        is_taken
-    }
-}
-
-fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<'a>) -> Option<Change> {
-    let shard = metadata.shard(step.shard)?;
-    let parties = Parties { shard, kind: step.kind, from: step.from.as_ref(), to: step.to.as_ref() };
-    free.try_take(parties, step, turn).then(|| {
-        Change::Migrate(NewMigration {
-            shard: step.shard,
-            kind: Some(step.kind),
-            from: step.from.clone(),
-            to: step.to.clone(),
-            if_epoch: Some(shard.epoch),
-            reason: step.reason.clone(),
-        })
-    })
 }

@@ -44,7 +44,7 @@ pub(crate) struct LeaderReport {
 }
 
 impl LeaderReport {
-    /// Builds the report from what the data nodes' heartbeats say.
+    /// Builds the report from what the data nodes' heartbeats say. The caller adds `moving`, which also needs the last plan.
     pub(crate) fn new(
         state: &Metadata,
         leader_view: &LeaderView,
@@ -72,7 +72,7 @@ impl LeaderReport {
             newest_copies: newest_copy::summary(state, leader_view, active),
             stopped: data_nodes::stopped(state, leader_view),
             unheard: unheard.iter().map(|row| row.id.clone()).collect(),
-            moving: drains::moving(state, leader_view),
+            moving: Moving::default(),
         }
     }
 }

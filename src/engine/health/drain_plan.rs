@@ -8,14 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Intent, Plan};
+use ruvector_cluster_protocol::wire::Plan;
 
 use super::collections::{argument, has_named, label};
 use crate::engine::coordinator::release;
 use crate::engine::leader_view::{LeaderView, Need};
-use crate::engine::metadata::collections::Exclusion;
 use crate::engine::metadata::{Metadata, NodeRow, RejectionCode, ShardRow};
-use crate::engine::placement::{self, LoadMoves, PlanOptions, Room, Size};
+use crate::engine::placement::{DrainTrial, Ineligible, Limited, Room, Size};
 use crate::engine::text::{bytes_needed, share};
 
 /// The maximum number of shards, and of nodes per obstacle, that a rejection lists.
@@ -45,13 +44,8 @@ pub(crate) fn plan(
         let detail = format!("there is no data node {node}");
         return Err(Undrainable { code: RejectionCode::NotFound, detail, is_transient: false });
     }
-    let policy = state.policy();
-    let options = PlanOptions {
-        assume_draining: Some(node.clone()),
-        load: LoadMoves::Watched,
-        ..PlanOptions::for_operator(now_ms, policy)
-    };
-    let plan = placement::plan(state, leader_view, policy, &options);
+    let trial = DrainTrial::of(state, leader_view, node, now_ms);
+    let plan = &trial.plan;
     let leaving = plan.moves.iter().filter(|step| step.from.as_ref() == Some(node)).map(|step| step.shard);
     let leaving: BTreeSet<ShardId> = leaving.collect();
     let held = state.shards_of(node).filter_map(|shard| state.shard(shard));
@@ -61,7 +55,7 @@ pub(crate) fn plan(
         stuck.retain(|row| !state.collection_of(row.id).is_default());
     }
     if stuck.is_empty() {
-        return Ok(plan);
+        return Ok(trial.plan);
     }
     if state.is_suspended() {
         let detail = format!(
@@ -69,7 +63,7 @@ pub(crate) fn plan(
         );
         return Err(Undrainable { code: RejectionCode::Invalid, detail, is_transient: false });
     }
-    let shortage = Shortage::of(state, leader_view, node, &plan, &stuck);
+    let shortage = Shortage::of(state, leader_view, node, &trial, &stuck);
     Err(Undrainable {
         code: RejectionCode::Invalid,
         detail: shortage.describe(),
@@ -77,48 +71,26 @@ pub(crate) fn plan(
     })
 }
 
-/// Why a node can't take a copy of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum TargetObstacle {
-    Full,
-    LowMemory,
-    SameDomain,
-    Excluded,
-    Draining,
-    Maintenance,
-    Down,
-    Unhealthy,
-    ZeroCapacity,
-    Brought,
-    HasCopy,
-}
-
-impl TargetObstacle {
-    /// Describes the nodes that have this obstacle.
-    fn describe(self) -> &'static str {
-        match self {
-            Self::Full => "Nodes with too little free space below disk_watermark",
-            Self::LowMemory => "Nodes with too little memory below memory_watermark",
-            Self::SameDomain => "Nodes with free space whose zone or rack already has enough copies",
-            Self::Excluded => "Nodes that may not hold the collection",
-            Self::Draining => "Nodes that are draining or drained",
-            Self::Maintenance => "Nodes that are in maintenance",
-            Self::Down => "Nodes that are down",
-            Self::Unhealthy => {
-                "Nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
-            }
-            Self::ZeroCapacity => "Nodes with capacity 0",
-            Self::Brought => "Nodes that brought their own copy along (see `health`)",
-            Self::HasCopy => "Nodes that already have a copy",
-        }
-    }
-}
-
 /// A count of shards and their total size.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     shards: usize,
     size: Size,
+}
+
+impl Tally {
+    fn add(&mut self, size: Size) {
+        self.shards += 1;
+        self.size = self.size.plus(size);
+    }
+}
+
+/// A node that can't take some of the copies for one reason.
+struct Target<'a> {
+    node: &'a NodeId,
+    /// That of the first such copy.
+    reason: Ineligible<'a>,
+    tally: Tally,
 }
 
 /// The copies that can't be moved, and the obstacles of each candidate target.
@@ -133,8 +105,8 @@ struct Shortage<'a> {
     unreachable: Vec<ShardId>,
     /// Shards that are initializing or failing over.
     busy: Vec<ShardId>,
-    /// The remaining stuck shards, counted by obstacle and node.
-    obstacles: BTreeMap<TargetObstacle, BTreeMap<&'a NodeId, Tally>>,
+    /// The remaining stuck shards, counted by the reason's description and by node.
+    obstacles: BTreeMap<&'static str, BTreeMap<&'a NodeId, Target<'a>>>,
     /// The number and total size of those remaining shards.
     unplaced: Tally,
     /// Free space after the plan's moves.
@@ -146,11 +118,11 @@ impl<'a> Shortage<'a> {
         state: &'a Metadata,
         leader_view: &'a LeaderView,
         draining: &'a NodeId,
-        plan: &'a Plan,
+        trial: &'a DrainTrial<'a>,
         stuck: &'a [&'a ShardRow],
     ) -> Self {
         let mut room = Room::of(state, leader_view, state.policy());
-        for step in &plan.moves {
+        for step in &trial.plan.moves {
             if let Some(to) = &step.to {
                 room.reserve(to, step.shard, step.bytes);
             }
@@ -167,68 +139,49 @@ impl<'a> Shortage<'a> {
             unplaced: Tally::default(),
             room,
         };
+        let reasons = trial.reasons();
         for shard in stuck {
-            let size = shard.full_copies().find_map(|copy| leader_view.held(copy, shard.id));
-            shortage.count(shard, size.map_or(0, |held| held.size_bytes));
+            if let Some(waiting) = shortage.waiting_like(shard) {
+                waiting.push(shard.id);
+            } else if let Some(reasons) = reasons(shard.id) {
+                shortage.count(shard, reasons);
+            } else {
+                shortage.busy.push(shard.id);
+            }
         }
         shortage
     }
 
-    fn count(&mut self, shard: &ShardRow, bytes: u64) {
+    /// Returns the list for a shard that can't be copied now, whatever the target.
+    fn waiting_like(&mut self, shard: &ShardRow) -> Option<&mut Vec<ShardId>> {
         let is_alive = |node: &NodeId| self.state.is_alive(node);
         if shard.lost || !shard.in_sync.iter().any(is_alive) {
-            return self.sourceless.push(shard.id);
+            return Some(&mut self.sourceless);
         }
         let conditions = self.leader_view.conditions(self.state);
         let has_candidate = conditions.candidates(shard).next().is_some();
         let is_unreached = |node: &NodeId| is_alive(node) && conditions.refuses(node, shard.id, Need::Send);
         if shard.primary.as_ref().is_some_and(is_unreached) && !has_candidate {
-            return self.unreachable.push(shard.id);
+            return Some(&mut self.unreachable);
         }
         let stays = |node: &NodeId| {
             is_alive(node) && !(has_candidate && conditions.refuses(node, shard.id, Need::KeepPrimary))
         };
-        if shard.founding || !shard.primary.as_ref().is_some_and(stays) {
-            return self.busy.push(shard.id);
-        }
-        self.unplaced.shards += 1;
-        let size = self.room.size_of(shard.id, bytes);
-        self.unplaced.size = self.unplaced.size.plus(size);
-        for node in self.state.nodes().filter(|node| node.id != *self.draining) {
-            let tally = self
-                .obstacles
-                .entry(self.obstacle(node, shard, bytes))
-                .or_default()
-                .entry(&node.id)
-                .or_default();
-            tally.shards += 1;
-            tally.size = tally.size.plus(size);
+        (shard.founding || !shard.primary.as_ref().is_some_and(stays)).then_some(&mut self.busy)
+    }
+
+    fn count(&mut self, shard: &ShardRow, reasons: Vec<(&'a NodeId, Ineligible<'a>)>) {
+        let held = shard.full_copies().find_map(|copy| self.leader_view.held(copy, shard.id));
+        let size = self.room.size_of(shard.id, held.map_or(0, |held| held.size_bytes));
+        self.unplaced.add(size);
+        for (node, reason) in reasons {
+            let alike = self.obstacles.entry(reason.of_many()).or_default();
+            alike.entry(node).or_insert(Target { node, reason, tally: Tally::default() }).tally.add(size);
         }
     }
 
-    fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> TargetObstacle {
-        match node.intent {
-            _ if shard.role_of(&node.id).is_some() => TargetObstacle::HasCopy,
-            _ if self.state.keeps_brought(shard.id, &node.id) => TargetObstacle::Brought,
-            _ if self.state.exclusion(self.state.collection_of(shard.id), node).is_some() => {
-                TargetObstacle::Excluded
-            }
-            Intent::Draining | Intent::Drained => TargetObstacle::Draining,
-            Intent::Maintenance => TargetObstacle::Maintenance,
-            Intent::Schedulable if node.is_down() => TargetObstacle::Down,
-            Intent::Schedulable
-                if !self.leader_view.conditions(self.state).allows(&node.id, shard.id, Need::Receive) =>
-            {
-                TargetObstacle::Unhealthy
-            }
-            Intent::Schedulable if node.capacity.0 == 0 => TargetObstacle::ZeroCapacity,
-            Intent::Schedulable => match (self.room.space(node), self.room.size_of(shard.id, bytes.max(1))) {
-                // The spread constraints are the only remaining cause.
-                (space, size) if space.fits(size) => TargetObstacle::SameDomain,
-                (space, size) if space.lacks_memory_for(size) => TargetObstacle::LowMemory,
-                _ => TargetObstacle::Full,
-            },
-        }
+    fn targets(&self) -> impl Iterator<Item = &Target<'a>> {
+        self.obstacles.values().flat_map(BTreeMap::values)
     }
 
     fn is_transient(&self) -> bool {
@@ -249,7 +202,10 @@ impl<'a> Shortage<'a> {
                 bytes_needed(size.disk)
             ));
         }
-        sentences.extend(self.obstacles.iter().map(|(obstacle, nodes)| self.sentence(*obstacle, nodes)));
+        for (description, targets) in &self.obstacles {
+            let entries = targets.values().map(|target| self.entry(target));
+            sentences.push(format!("Nodes that {description}: {}", listed(entries, targets.len())));
+        }
         if self.state.num_nodes() == 1 {
             sentences.push("There is no other node".to_owned());
         }
@@ -310,77 +266,52 @@ impl<'a> Shortage<'a> {
         })
     }
 
-    /// Describes one obstacle and lists the nodes that have it.
-    fn sentence(&self, obstacle: TargetObstacle, nodes: &BTreeMap<&NodeId, Tally>) -> String {
-        let of_shards = |tally: &Tally| {
-            let is_all = tally.shards == self.unplaced.shards;
-            if is_all { String::new() } else { format!(" ({} of them)", tally.shards) }
-        };
-        let plain = |node: &NodeId, tally: &Tally| format!("{node}{}", of_shards(tally));
-        let full = |node: &NodeId, tally: &Tally| {
-            let Some(row) = self.state.node(node) else { return node.to_string() };
-            let lacking = bytes_needed(self.room.lacking(row, tally.size));
-            let limit = Room::fullest(row, self.leader_view, self.state.policy());
-            let usage = limit.map_or(String::new(), |limit| format!("; it is at {limit}"));
-            format!("{node} (lacks {lacking} for {} of them{usage})", tally.shards)
-        };
-        let same_domain = |node: &NodeId, tally: &Tally| {
-            let row = self.state.node(node);
-            let or_none = |name: Option<&String>| name.map_or("none".to_owned(), Clone::clone);
-            let zone = or_none(row.and_then(|row| row.zone.as_ref()));
-            let rack = or_none(row.and_then(|row| row.rack.as_ref()));
-            format!("{node} (zone {zone}, rack {rack}; {} of them)", tally.shards)
-        };
-        let entry = |(node, tally): (&&NodeId, &Tally)| match obstacle {
-            TargetObstacle::Full => full(node, tally),
-            TargetObstacle::LowMemory => {
-                format!("{} at {}", plain(node, tally), self.room.describe_memory(node))
+    /// Names a node, with the details of its reason.
+    fn entry(&self, Target { node, reason, tally }: &Target<'_>) -> String {
+        let Some(row) = self.state.node(node) else { return node.to_string() };
+        let is_all = tally.shards == self.unplaced.shards;
+        let plain = if is_all { node.to_string() } else { format!("{node} ({} of them)", tally.shards) };
+        match reason {
+            _ if reason.limited() == Some(Limited::Memory) => {
+                format!("{plain} at {}", self.room.describe_memory(node))
             }
-            TargetObstacle::SameDomain => same_domain(node, tally),
-            TargetObstacle::Excluded => self.exclusion(node).unwrap_or_else(|| plain(node, tally)),
-            TargetObstacle::Draining
-            | TargetObstacle::Maintenance
-            | TargetObstacle::Down
-            | TargetObstacle::Unhealthy
-            | TargetObstacle::ZeroCapacity
-            | TargetObstacle::Brought
-            | TargetObstacle::HasCopy => plain(node, tally),
-        };
-        format!("{}: {}", obstacle.describe(), listed(nodes.iter().map(entry), nodes.len()))
+            _ if reason.limited() == Some(Limited::Disk) => {
+                let lacking = bytes_needed(self.room.lacking(row, tally.size));
+                let limit = Room::fullest(row, self.leader_view, self.state.policy());
+                let usage = limit.map_or(String::new(), |limit| format!("; it is at {limit}"));
+                format!("{node} (lacks {lacking} for {} of them{usage})", tally.shards)
+            }
+            Ineligible::Crowded(_) => {
+                let [zone, rack] = [&row.zone, &row.rack].map(|name| name.as_deref().unwrap_or("none"));
+                format!("{node} (zone {zone}, rack {rack}; {} of them)", tally.shards)
+            }
+            Ineligible::Excluded(_) => self.exclusion(node).unwrap_or(plain),
+            Ineligible::Impaired(condition) | Ineligible::ImpairedCopy(condition) => {
+                format!("{plain}, which {}", condition.sentence())
+            }
+            _ => plain,
+        }
     }
 
     fn remedies(&self) -> Vec<String> {
-        let nodes = |obstacle| self.obstacles.get(&obstacle).into_iter().flat_map(BTreeMap::keys).copied();
-        let mut remedies = Vec::new();
-        let first = |obstacle| nodes(obstacle).next();
-        if let Some(node) = first(TargetObstacle::Draining) {
-            remedies.push(format!("`nodes undrain {node}`"));
-        }
-        if let Some(node) = first(TargetObstacle::Maintenance) {
-            remedies.push(format!("`nodes maintenance {node} end`"));
-        }
-        if let Some(node) = first(TargetObstacle::Down) {
-            remedies.push(format!("start {node} again"));
-        }
-        if let Some(node) = first(TargetObstacle::ZeroCapacity) {
-            remedies.push(format!("`nodes set {node} --capacity 1`"));
-        }
-        if let Some(node) = first(TargetObstacle::LowMemory) {
-            remedies.push(format!("give {node} more memory"));
-        }
-        remedies.extend(self.remedy_for_exclusions());
+        // One node of each reason suffices. Labels and rules are the easiest to change, but help only a node that a rule excludes.
+        let is_inability =
+            |target: &&Target<'_>| matches!(&target.reason, Ineligible::Excluded(why) if !why.is_by_rule());
+        let firsts = self.obstacles.values().filter_map(|targets| targets.values().min_by_key(is_inability));
+        let mut remedies: Vec<String> =
+            firsts.filter_map(|target| target.reason.remedy(target.node)).collect();
         remedies.extend(self.remedies_for_full_nodes());
-        let same_domain: BTreeSet<&str> = nodes(TargetObstacle::SameDomain)
-            .filter_map(|node| self.state.node(node)?.rack.as_deref())
-            .collect();
-        let has_same_domain = first(TargetObstacle::SameDomain).is_some();
-        let where_to = match same_domain.len() {
-            0 if has_same_domain => " in a rack of its own".to_owned(),
+
+        let crowded = || self.targets().filter(|target| matches!(target.reason, Ineligible::Crowded(_)));
+        let racks: BTreeSet<&str> =
+            crowded().filter_map(|target| self.state.node(target.node)?.rack.as_deref()).collect();
+        let where_to = match racks.len() {
+            0 if crowded().next().is_some() => " in a rack of its own".to_owned(),
             0 => String::new(),
-            racks => format!(" in a rack other than {}", listed(same_domain.iter(), racks)),
+            count => format!(" in a rack other than {}", listed(racks.iter(), count)),
         };
-        let node =
-            if first(TargetObstacle::Excluded).is_some() { "an eligible data node" } else { "a data node" };
+        let has_excluded = self.targets().any(|target| matches!(target.reason, Ineligible::Excluded(_)));
+        let node = if has_excluded { "an eligible data node" } else { "a data node" };
         remedies.push(format!(
             "add {node}{where_to} with free space for {}",
             bytes_needed(self.unplaced.size.disk)
@@ -388,30 +319,10 @@ impl<'a> Shortage<'a> {
         remedies
     }
 
-    /// Labels and rules help only a node that a rule excludes.
-    fn remedy_for_exclusions(&self) -> Option<String> {
-        let collections = self.collections();
-        let nodes =
-            self.obstacles.get(&TargetObstacle::Excluded)?.keys().filter_map(|node| self.state.node(node));
-        let excluded = nodes.filter_map(|node| {
-            Some((&node.id, collections.iter().find_map(|id| self.state.exclusion(*id, node))?))
-        });
-        Some(match excluded.min_by_key(|(_, why)| !why.is_by_rule())? {
-            (node, Exclusion::NamedOnly) => format!(
-                "restart {node} with --dimensions; or delete the vectors of `default` if they are obsolete, since it needs no \
-                 node while it is empty and was never split"
-            ),
-            (node, Exclusion::Unsupported | Exclusion::NoPartitions) => format!("upgrade {node}"),
-            (node, _) => {
-                format!("make {node} eligible, for example with `nodes set --label` or `collections set`")
-            }
-        })
-    }
-
     fn remedies_for_full_nodes(&self) -> Vec<String> {
-        let full = self.obstacles.get(&TargetObstacle::Full).into_iter().flatten();
+        let full = self.targets().filter(|target| target.reason.limited() == Some(Limited::Disk));
         let full: Vec<(&NodeRow, Size)> =
-            full.filter_map(|(node, tally)| Some((self.state.node(node)?, tally.size))).collect();
+            full.filter_map(|target| Some((self.state.node(target.node)?, target.tally.size))).collect();
         let is_disk =
             |row| Room::fullest(row, self.leader_view, self.state.policy()).is_none_or(|limit| limit.is_disk);
         let mut remedies = Vec::new();

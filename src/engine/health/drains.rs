@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress, Finding, Moving};
+use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress, Finding};
 use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase};
 
 use super::Remedy;
 use super::collections::shard_label;
+use super::time_left::{Outlook, copied_by, size_of};
 use crate::engine::coordinator::{explain, release};
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::removals::DrainNotice;
@@ -31,7 +32,7 @@ const PAUSED: &str = "automatic migrations are paused: `rebalance resume` lets t
 pub(crate) struct Drain {
     started_ms: Option<u64>,
     copies_at_start: u64,
-    /// The start of the drain, or a later policy change or end of a pause. Earlier progress says nothing about the current rate.
+    /// The start of the drain, or a later policy change or end of a pause.
     steady_since_ms: u64,
     /// The copies that have moved off the node, and when.
     moved: Vec<(ShardId, u64)>,
@@ -78,7 +79,7 @@ impl Drain {
         (state, leader_view): (&Metadata, &LeaderView),
         node: &NodeId,
         blocked: Vec<BlockedShard>,
-        now: Now,
+        outlook: &Outlook<'_>,
     ) -> DrainProgress {
         let size = |shard| size_of(state, leader_view, shard);
         let held = sum(state.shards_of(node).map(size));
@@ -90,15 +91,9 @@ impl Drain {
         progress.copies_total = self.copies_at_start.max(progress.copies_left + self.moved.len() as u64);
         progress.bytes_total = held.saturating_add(sum(self.moved.iter().map(|(shard, _)| size(*shard))));
         progress.bytes_left = held.saturating_sub(copied);
-        let recent = self.moved.iter().filter(|(_, at_ms)| *at_ms >= self.steady_since_ms);
-        let (left, done) = match copied.saturating_add(sum(recent.clone().map(|(shard, _)| size(*shard)))) {
-            0 => (progress.copies_left, recent.count() as u64),
-            done => (progress.bytes_left, done),
-        };
-        let eta_ms = scaled(left, now.wall_ms.saturating_sub(self.steady_since_ms), done);
-        let throttled_ms = scaled(progress.bytes_left, 1_000, state.policy().max_bytes_per_s);
-        progress.eta_ms =
-            eta_ms.max(throttled_ms).filter(|_| blocked.is_empty() && self.started_ms.is_some());
+        if blocked.is_empty() {
+            progress.eta_ms = outlook.time_left_ms(Some(node));
+        }
         (progress.stalled, progress.blocked) = (!blocked.is_empty(), blocked);
         progress
     }
@@ -262,36 +257,6 @@ pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now
     )
 }
 
-/// Returns the bytes that all active migrations still have to copy, and the ETA at their current rate.
-pub(crate) fn moving(state: &Metadata, leader_view: &LeaderView) -> Moving {
-    let copying = || {
-        state.active_migrations().filter(|row| matches!(row.kind, MigrationKind::Move | MigrationKind::Add))
-    };
-    let left =
-        sum(copying().map(|row| size_of(state, leader_view, row.shard) - copied_by(state, leader_view, row)));
-    let rate = sum(copying().filter_map(|row| Some(leader_view.progress.get(&row.id)?.bytes_per_s)));
-    let rate = [rate, state.policy().max_bytes_per_s].into_iter().filter(|rate| *rate > 0).min();
-    let mut moving = Moving::default();
-    moving.migrations = state.active_migrations().count() as u64;
-    (moving.bytes_left, moving.eta_ms) = (Some(left), rate.and_then(|rate| scaled(left, 1_000, rate)));
-    moving
-}
-
-fn size_of(state: &Metadata, leader_view: &LeaderView, shard: ShardId) -> u64 {
-    let primary = state.shard(shard).and_then(|row| row.primary.as_ref());
-    primary.and_then(|primary| leader_view.held(primary, shard)).map_or(0, |held| held.size_bytes)
-}
-
-/// Returns the bytes that a migration has copied, capped at the shard's size.
-fn copied_by(state: &Metadata, leader_view: &LeaderView, row: &MigrationRow) -> u64 {
-    let done = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_done);
-    done.unwrap_or(0).min(size_of(state, leader_view, row.shard))
-}
-
 fn sum(values: impl Iterator<Item = u64>) -> u64 {
     values.fold(0, u64::saturating_add)
-}
-
-fn scaled(value: u64, times: u64, over: u64) -> Option<u64> {
-    (u128::from(value) * u128::from(times)).checked_div(over.into())?.try_into().ok()
 }

@@ -15,6 +15,9 @@ use super::state::Metadata;
 /// The first command version in which a request for maintenance waits for a grant.
 pub(super) const QUEUES_MAINTENANCE: u32 = 11;
 
+/// The first command version in which a down node needs no turn for the copies that have left their in-sync sets.
+const GRANTS_DOWN_NODES: u32 = 12;
+
 /// A request for maintenance that is not granted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -76,7 +79,8 @@ impl Metadata {
         self.tables.maintenance_queue.contains(node)
     }
 
-    /// Returns whether the node waits behind other requests. It then takes the primaries and copies that no other node can.
+    /// Returns whether the node waits behind other requests. It then keeps and takes primaries, and takes the copies that no
+    /// other node can.
     pub(crate) fn is_standby(&self, node: &NodeId) -> bool {
         self.tables.maintenance_queue.get(node).is_some_and(|waiting| waiting.competes)
     }
@@ -93,8 +97,8 @@ impl Metadata {
     /// Returns the first shard that would be more than one copy short, or below `min_in_sync`, if `stopping` and all granted nodes
     /// stopped. `objection` is asked about each copy that counts according to the replicated state.
     ///
-    /// A shard loses nothing if the live node's copy is out of sync and `has_failed`. Otherwise its repair would wait for a granted
-    /// neighbour, which can't stop without that copy.
+    /// A shard loses nothing if the node's copy is out of sync and `has_failed`, as it has on a down node. Otherwise its repair
+    /// would wait for a granted neighbour, which can't stop without that copy.
     pub(crate) fn shortfall_without(
         &self,
         stopping: &NodeId,
@@ -103,9 +107,9 @@ impl Metadata {
         objection: impl Fn(&NodeId, ShardId) -> Option<Absence>,
     ) -> Option<Shortfall<'_>> {
         let held = self.roles_of(stopping).filter(|(_, role)| *role != Role::Retiring);
-        let is_useless = |shard: &ShardRow| {
-            !shard.in_sync.contains(stopping) && self.is_alive(stopping) && has_failed(shard.id)
-        };
+        let may_skip = self.is_alive(stopping) || self.command_version() >= GRANTS_DOWN_NODES;
+        let is_useless =
+            |shard: &ShardRow| may_skip && !shard.in_sync.contains(stopping) && has_failed(shard.id);
         held.filter_map(|(id, _)| self.shard(id)).filter(|shard| !is_useless(shard)).find_map(|shard| {
             let leaving = self.leaving_copy(shard, |node| node == stopping || is_granted(node));
             let absence = |node: &NodeId| match node {

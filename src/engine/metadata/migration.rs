@@ -59,7 +59,23 @@ pub struct MigrationRow {
 /// source's copy remains if the target is declared down during the hand-over. Otherwise the target's copy remains.
 pub(super) const AWAITS_PRIMARY_REPORT: u32 = 2;
 
+/// The error of a transfer that only balanced, and was cancelled for a repair. The row has no other field for that, so this sentence is
+/// a stored format.
+const YIELDED: &str = "cancelled, so that a repair can start";
+
+impl Step {
+    /// Returns the step that cancels a migration for a repair.
+    pub(crate) fn yielding() -> Self {
+        Self::Abort { error: YIELDED.to_owned() }
+    }
+}
+
 impl MigrationRow {
+    /// Returns whether it was cancelled for a repair. That is no failure of its shard or its target.
+    pub(crate) fn has_yielded(&self) -> bool {
+        self.phase == Phase::Aborted && self.error.as_deref() == Some(YIELDED)
+    }
+
     /// Returns whether the migration appears in data nodes' assignments. It does while it runs, except after the cut-over, when
     /// only the control nodes wait for its end.
     pub fn is_told(&self, shard: &ShardRow) -> bool {

@@ -25,10 +25,11 @@ pub struct Cooling {
 }
 
 /// Returns the recently migrated shards, with the end of their cool-down (milliseconds since 1970) for copies and for primaries.
+/// A transfer that has yielded to a repair counts too, or it could start and yield again at once.
 /// Only 10,000 ended migrations are retained, so if more end within `COOL_DOWN_MS`, the earliest lose their cool-down.
 pub fn cooling(metadata: &Metadata) -> Cooling {
     let mut cooling = Cooling::default();
-    for row in metadata.migrations().filter(|row| row.phase == Phase::Done) {
+    for row in metadata.migrations().filter(|row| row.phase == Phase::Done || row.has_yielded()) {
         let of_kind = match row.kind {
             MigrationKind::Move | MigrationKind::Add => &mut cooling.copies,
             MigrationKind::Promote => &mut cooling.primaries,
@@ -60,7 +61,7 @@ impl Cooling {
 /// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
 pub fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
     let mut failures: BTreeMap<ShardId, (u32, u64)> = BTreeMap::new();
-    for row in metadata.migrations().filter(|row| !row.by_operator) {
+    for row in metadata.migrations().filter(|row| !row.by_operator && !row.has_yielded()) {
         match row.phase {
             Phase::Aborted => {
                 let entry = failures.entry(row.shard).or_default();

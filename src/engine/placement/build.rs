@@ -140,14 +140,11 @@ impl Built {
             |node: &NodeRow| if is_measured(&node.id) { room.machine(node) } else { Machine::default() };
         let machines = metadata.nodes().map(machine).collect();
         let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
-        let is_standby = |node: &NodeIndex| {
-            specs[*node].usage == NodeUse::Maintenance && metadata.is_standby(&nodes[*node])
-        };
-        let standby = (0..nodes.len()).filter(is_standby).collect();
         let is_avoided = |node: &NodeIndex| {
             let effect = || source.conditions().check(&nodes[*node], Scope::Node, Need::Receive).effect;
-            (specs[*node].usage == NodeUse::Closed && effect() == Effect::Avoid)
-                || (is_standby(node) && effect() <= Effect::Avoid)
+            let usage = specs[*node].usage;
+            (usage == NodeUse::Closed && effect() == Effect::Avoid)
+                || (usage == NodeUse::Queued && effect() <= Effect::Avoid)
         };
         let last_resort = (0..nodes.len()).filter(is_avoided).collect();
         let failed = source.conditions().failed_targets(source.now_ms);
@@ -160,7 +157,7 @@ impl Built {
             classes,
             urgent: BTreeMap::new(),
             last_resort,
-            standby,
+            weights: Vec::new(),
             failed_targets: failed
                 .filter_map(|(shard, node, count)| {
                     Some(((place_of(&shards, shard)?, index(&nodes, node)?), count))
@@ -216,6 +213,11 @@ impl<'a> Source<'a> {
         self.leader_view.conditions(self.metadata)
     }
 
+    /// Returns the node's intent, or the one that the assumed request would give it.
+    fn intent(&self, node: &NodeRow) -> Intent {
+        if self.assume_draining == Some(&node.id) { Intent::Draining } else { node.intent }
+    }
+
     fn node_spec(
         &self,
         node: &NodeRow,
@@ -225,22 +227,26 @@ impl<'a> Source<'a> {
     ) -> NodeSpec {
         let is_over = |room: &Room<'_>| room.is_full(node);
         let is_full = node.capacity.0 == 0 || room.is_some_and(is_over);
-        let is_draining = self.assume_draining == Some(&node.id);
-        let usage = match (node.verdict, node.intent) {
+        let intent = self.intent(node);
+        // A lone request hands over its primaries at once, since a script may stop that node without asking.
+        let may_lead_meanwhile = || {
+            self.metadata.is_standby(&node.id)
+                && self.conditions().allows(&node.id, Scope::Node, Need::Promote)
+        };
+        let usage = match (node.verdict, intent) {
             (Verdict::Down { .. }, Intent::Maintenance) => NodeUse::Away,
             (Verdict::Down { since_ms }, Intent::Schedulable | Intent::Draining | Intent::Drained) => {
                 let since_ms = self.metadata.timeout_start_ms(since_ms);
                 let grace_over = self.now_ms >= since_ms.saturating_add(self.policy.down_grace_ms);
                 let is_held_back = is_held_back || self.leader_view.is_heard_by_others(node);
-                match node.intent {
+                match intent {
                     _ if grace_over && !is_held_back => NodeUse::Dead,
                     Intent::Draining | Intent::Drained => NodeUse::Draining,
-                    Intent::Schedulable | Intent::Maintenance if is_draining => NodeUse::Draining,
                     Intent::Schedulable | Intent::Maintenance => NodeUse::Away,
                 }
             }
             (Verdict::Alive, Intent::Draining | Intent::Drained) => NodeUse::Draining,
-            (Verdict::Alive, Intent::Schedulable | Intent::Maintenance) if is_draining => NodeUse::Draining,
+            (Verdict::Alive, Intent::Maintenance) if may_lead_meanwhile() => NodeUse::Queued,
             (Verdict::Alive, Intent::Maintenance) => NodeUse::Maintenance,
             (Verdict::Alive, Intent::Schedulable) => {
                 let usual = if is_full { NodeUse::Closed } else { NodeUse::Open };
@@ -366,10 +372,8 @@ impl<'a> Source<'a> {
         // A pending promotion of another copy comes first.
         let needs_new_primary = !is_reached(primary) || (is_unfit && has_candidate());
         // A transfer from a stalled disk would only hold a slot until it times out. A drain tries, since the disk may be just slow.
-        let is_draining = || {
-            self.assume_draining == Some(primary)
-                || self.metadata.node(primary).is_some_and(|row| row.intent == Intent::Draining)
-        };
+        let is_draining =
+            || self.metadata.node(primary).is_some_and(|row| self.intent(row) == Intent::Draining);
         let has_no_source = !conditions.allows(primary, shard.id, Need::Send) && !is_draining();
         let waits =
             shard.migration.is_some() || needs_new_primary || has_no_source || self.is_surplus_unready(shard);
@@ -382,10 +386,9 @@ impl<'a> Source<'a> {
         let catches_up = |node: &NodeId| {
             let is_eligible =
                 |row: &NodeRow| self.metadata.exclusion(self.metadata.collection_of(shard.id), row).is_none();
-            let keeps = self
-                .metadata
-                .node(node)
-                .is_some_and(|row| !row.is_down() && row.intent == Intent::Schedulable && is_eligible(row));
+            let keeps = self.metadata.node(node).is_some_and(|row| {
+                !row.is_down() && self.intent(row) == Intent::Schedulable && is_eligible(row)
+            });
             keeps && !shard.in_sync.contains(node) && self.conditions().allows(node, shard.id, Need::Promote)
         };
         let is_in_doubt = |node: &NodeId| {

@@ -1,5 +1,5 @@
 //! Chooses the target node for a required copy, such as the replacement of a lost copy. The plan must place such a copy
-//! regardless of balance. The planner prefers the node with the lowest `(copies + 1) / capacity`.
+//! regardless of balance. The planner prefers the node with the lowest `(copies + 1) / weight` (`weights.rs`).
 //!
 //! Ties are broken by a deterministic hash of the node and its current number of copies. This tie-breaking scatters copies: if
 //! several shards share one node, their other copies end up spread over all racks and nodes. The scattering has two benefits:
@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 use super::layout::{CountScope, Counting, Layout, Unit};
 use super::problem::NodeIndex;
 
-/// The fixed-point scale of a node's load, which is its copies per thousandth of weight.
-const LOAD_SCALE: u128 = 1 << 60;
+/// The fixed-point scale of a node's load, which is its copies per weight. A weight has up to 50 bits.
+const LOAD_SCALE: u128 = 1 << 80;
 
 /// For up to this many shards of a collection, scanning the nodes for each copy is faster than indexing them.
 const MAX_SCANNED: usize = 16;
@@ -49,14 +49,22 @@ pub(crate) fn load(layout: &Layout<'_>, node: NodeIndex) -> Load {
     load_of(layout, layout.count(), Unit::Copies, node)
 }
 
-/// Returns the primaries per weight that `node` would have with one more primary.
+/// Returns the primaries per capacity that `node` would have with one more primary.
 pub(crate) fn primary_load(layout: &Layout<'_>, node: NodeIndex) -> Load {
     load_of(layout, layout.primaries(), Unit::Primaries, node)
 }
 
 fn load_of(layout: &Layout<'_>, held: &[u64], unit: Unit, node: NodeIndex) -> Load {
-    let of = |held: &[u64]| scaled(held[node] + 1, layout.problem.nodes[node].capacity);
+    let of = |held: &[u64]| scaled(held[node] + 1, weight(layout, unit, node));
     (of(held), if layout.scope == CountScope::Totals { 0 } else { of(layout.total(unit)) })
+}
+
+/// Copies follow the node's room. Primaries follow its capacity, as its load does.
+fn weight(layout: &Layout<'_>, unit: Unit, node: NodeIndex) -> u64 {
+    match unit {
+        Unit::Copies => layout.problem.weight(node),
+        Unit::Primaries => layout.problem.nodes[node].capacity,
+    }
 }
 
 /// Returns a deterministic tie-breaker that differs by node and round (the finalizer of splitmix64).
@@ -139,7 +147,7 @@ impl<'l, 'a> Order<'l, 'a> {
             {
                 let (copies, weight) = &mut racks[spec.rack];
                 *copies += layout.total(Unit::Copies)[node];
-                *weight = weight.saturating_add(spec.capacity);
+                *weight = weight.saturating_add(layout.problem.weight(node));
             }
         }
         Self {
@@ -151,17 +159,20 @@ impl<'l, 'a> Order<'l, 'a> {
 
     fn compare(&self, one: NodeIndex, other: NodeIndex) -> Ordering {
         let (layout, nodes) = (self.layout, &self.layout.problem.nodes);
-        let cross = |held: u64, node: NodeIndex| u128::from(held + 1) * u128::from(nodes[node].capacity);
-        let by = |held: &[u64]| cross(held[one], other).cmp(&cross(held[other], one));
+        let by = |unit: Unit, held: &[u64]| {
+            let cross = |node, rival| u128::from(held[node] + 1) * u128::from(weight(layout, unit, rival));
+            cross(one, other).cmp(&cross(other, one))
+        };
         let for_new_shard = || {
-            let by_primaries = by(layout.primaries()).then_with(|| by(layout.total(Unit::Primaries)));
+            let by_primaries = by(Unit::Primaries, layout.primaries())
+                .then_with(|| by(Unit::Primaries, layout.total(Unit::Primaries)));
             let by_rack = self.rack_loads[nodes[one].rack].cmp(&self.rack_loads[nodes[other].rack]);
             let is_first = layout.copies[self.shard].is_empty();
             if is_first { by_primaries.then(by_rack) } else { by_rack.then(by_primaries.reverse()) }
         };
         let total = layout.total(Unit::Copies);
-        by(layout.count())
-            .then_with(|| by(total))
+        by(Unit::Copies, layout.count())
+            .then_with(|| by(Unit::Copies, total))
             .then_with(|| if layout.is_new(self.shard) { for_new_shard() } else { Ordering::Equal })
             .then_with(|| turn(one, total[one]).cmp(&turn(other, total[other])))
     }

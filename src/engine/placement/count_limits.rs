@@ -5,10 +5,10 @@
 
 use super::balance::Targets;
 use super::bound::Marks;
+use super::change::{Change, ChangeKind};
 use super::goal::Goal;
 use super::layout::{Layout, Unit};
 use super::problem::NodeIndex;
-use super::relief::{Change, ChangeKind};
 
 pub(crate) enum CountLimits {
     /// A node takes at most twice its rounded-up share of a collection, so that an idle one doesn't gather there. This has each

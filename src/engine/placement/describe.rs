@@ -12,28 +12,18 @@ use ruvector_cluster_protocol::wire::{Infeasible, Intent, RebalancePolicy};
 
 use super::build::{Built, is_mass_failure};
 use super::caps::is_usable;
-use super::eligibility::{Eligibility, eligibility, must_leave, places};
-use super::free_space::Room;
+use super::eligibility::{must_leave, places};
+use super::ineligible::Ineligible;
 use super::layout::{Counting, Crowd, Layout};
-use super::problem::{Action, Blocked, Copy, NodeIndex, NodeUse};
+use super::problem::{Action, Blocked, Copy, NodeIndex};
 use super::solve::Solution;
-use crate::engine::leader_view::{Cause, Condition, Conditions, Effect, LeaderView, Need, Scope};
+use crate::engine::leader_view::{Cause, Condition, Conditions, LeaderView, Need, Scope};
 use crate::engine::metadata::view::time;
 use crate::engine::metadata::{Metadata, NodeRow, Verdict};
-use crate::engine::text::{bytes, bytes_needed, share, start_progress};
+use crate::engine::text::bytes_needed;
 
 /// The maximum number of nodes that a sentence names. The rest are only counted.
 const MAX_NAMED: usize = 4;
-
-/// The code for a node that is down although other nodes still have contact with it.
-pub(super) const HEARD_BY_OTHERS: &str = "heard_by_others";
-
-/// The consequence of that state.
-const SEEN_BY_GOSSIP_EFFECT: &str =
-    "its copies are not rebuilt while it is seen; drain or delete the node to rebuild them";
-
-/// The code for a node that is not eligible for the shard's collection.
-const EXCLUDED: &str = "excluded";
 
 /// A code and its explanation.
 pub(super) type CodedText = (&'static str, String);
@@ -86,20 +76,6 @@ impl<'a> Describer<'a> {
         self.conditions().obstacle(node, shard, Need::Serve).filter(|fault| fault.cause != Cause::Down)
     }
 
-    /// Describes the condition that keeps new copies off a live node.
-    pub(super) fn impairment(&self, node: &NodeId) -> Option<CodedText> {
-        let judgement = self.conditions().check(node, Scope::Node, Need::Receive);
-        let condition = judgement.condition?;
-        let consequence = match condition.cause {
-            Cause::Down => return None,
-            Cause::Unreachable if condition.is_confirmed => "",
-            Cause::Unreachable => ", and gets no new copies until that is resolved",
-            _ if judgement.effect == Effect::Avoid => ", and gets only copies that no other node can take",
-            _ => ", and accepts no new copies",
-        };
-        Some((condition.code(), format!("{}{consequence}", condition.sentence())))
-    }
-
     pub(super) fn name(&self, node: NodeIndex) -> &'a NodeId {
         &self.built.nodes[node]
     }
@@ -149,153 +125,6 @@ impl<'a> Describer<'a> {
         let held_until_ms = held_until_ms(self.metadata, self.policy, self.now_ms).unwrap_or(0);
         let is_by_time = row.intent != Intent::Maintenance && !self.leader_view.is_heard_by_others(row);
         is_by_time.then_some(grace_over_ms.max(held_until_ms))
-    }
-
-    /// Describes the node's state, unless it is simply open.
-    pub(super) fn use_of(&self, node: NodeIndex) -> Option<CodedText> {
-        let spec = &self.built.problem.nodes[node];
-        let row = self.row(node)?;
-        let down = match row.verdict {
-            Verdict::Down { since_ms } => {
-                let start = self.metadata.starting(row, self.now_ms);
-                let start =
-                    start.map(|start| format!("is starting ({}), and ", start_progress(&start.progress)));
-                format!(
-                    "{}has been down since {}",
-                    start.unwrap_or_default(),
-                    at(self.metadata.day_ms(since_ms))
-                )
-            }
-            Verdict::Alive => String::new(),
-        };
-        let until_day = |until_ms| format!(" until {}", at(self.metadata.day_ms(until_ms)));
-        let until = row.maintenance_until_ms.map_or(String::new(), until_day);
-        let awaited_until_ms = self.metadata.awaited_until_ms(row, self.policy);
-        Some(match spec.usage {
-            // This occurs only in a plan for a later time.
-            NodeUse::Dead if self.replaced_from_ms(row).max(awaited_until_ms) > Some(self.now_ms) => {
-                ("down", down)
-            }
-            NodeUse::Dead => ("down", format!("{down}, which is longer than the grace period")),
-            NodeUse::Away
-                if row.intent != Intent::Maintenance && self.leader_view.is_heard_by_others(row) =>
-            {
-                (
-                    HEARD_BY_OTHERS,
-                    format!("{down}, but other nodes still see it by gossip: {SEEN_BY_GOSSIP_EFFECT}"),
-                )
-            }
-            NodeUse::Away if !row.is_down() => self.impairment(&row.id)?,
-            NodeUse::CutOff | NodeUse::Stalled => self.impairment(&row.id)?,
-            NodeUse::Away if row.intent == Intent::Maintenance => {
-                ("away", format!("{down}, in maintenance{until}"))
-            }
-            NodeUse::Away => ("down", down),
-            NodeUse::Maintenance => ("away", format!("is in maintenance{until}")),
-            NodeUse::Draining if row.intent == Intent::Drained => ("draining", "is drained".to_owned()),
-            NodeUse::Draining => {
-                let assumed = self.impairment(&row.id).filter(|_| row.intent == Intent::Schedulable);
-                assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
-            }
-            NodeUse::Open | NodeUse::Closed if spec.capacity == 0 => {
-                ("no_capacity", "has capacity 0".to_owned())
-            }
-            NodeUse::Closed => {
-                // A watermark keeps more copies away than a condition that is only avoided.
-                let is_over = spec.space.least() == Some(0)
-                    && self.conditions().allows(&row.id, Scope::Node, Need::Receive);
-                self.impairment(&row.id).filter(|_| !is_over).unwrap_or_else(|| {
-                    match self.memory_limit(row) {
-                        Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
-                        None => ("full", self.full(row)),
-                    }
-                })
-            }
-            NodeUse::Open => return None,
-        })
-    }
-
-    /// Like [`Describer::use_of`], but names the rule if that is what keeps the shard's collection off the node.
-    pub(super) fn use_for(&self, shard: usize, node: NodeIndex) -> Option<CodedText> {
-        let problem = &self.built.problem;
-        if let Some(error) =
-            self.conditions().confirmed(self.name(node), self.built.shards[shard], Cause::Unusable)
-        {
-            return self.use_of(node).or_else(|| Some((error.code(), error.sentence())));
-        }
-        if !problem.excludes(shard, node) || !problem.nodes[node].usage.keeps() {
-            return self.use_of(node);
-        }
-        let collection = self.metadata.collection_of(self.built.shards[shard]);
-        Some((EXCLUDED, self.metadata.exclusion(collection, self.row(node)?)?.to_string()))
-    }
-
-    /// Describes the node's memory, if that limits the node more than its disk does.
-    fn memory_limit(&self, row: &NodeRow) -> Option<String> {
-        let room = Room::of_reports(self.metadata, self.leader_view, self.policy);
-        room.is_bound_by_memory(row).then(|| self.memory(row))
-    }
-
-    fn memory(&self, row: &NodeRow) -> String {
-        let used = Room::of_reports(self.metadata, self.leader_view, self.policy).describe_memory(&row.id);
-        format!(
-            "its memory is at {used}, and memory_watermark is {}",
-            share(self.metadata.memory_watermark().0)
-        )
-    }
-
-    fn full(&self, row: &NodeRow) -> String {
-        let usage = Room::fullest(row, self.leader_view, self.policy).map(|limit| format!("is at {limit}"));
-        let watermark = share(self.policy.disk_watermark.0);
-        format!(
-            "{}, and accepts no new copies at {watermark} or above (disk_watermark)",
-            usage.as_deref().unwrap_or("is full")
-        )
-    }
-
-    /// Describes what keeps `node` from taking a copy of `shard`, ignoring zones and racks. Returns `None` if nothing does.
-    pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<CodedText> {
-        match eligibility(layout, shard, node) {
-            Eligibility::Closed => self.use_for(shard, node),
-            Eligibility::Barred if self.metadata.keeps_brought(self.built.shards[shard], self.name(node)) => {
-                Some((
-                    "brought_copy",
-                    "brought its own copy of this shard along, which is never overwritten".to_owned(),
-                ))
-            }
-            Eligibility::Barred => {
-                let judgement =
-                    self.conditions().check(self.name(node), self.built.shards[shard], Need::Receive);
-                if let Some(condition) = judgement.condition {
-                    return Some((condition.code(), condition.sentence()));
-                }
-                Some(("deleting_copy", "is still deleting an earlier copy of this shard".to_owned()))
-            }
-            Eligibility::NoSpace => {
-                let (space, size) = (layout.space()[node], self.built.problem.shards[shard].size);
-                let sizes = |left: Option<i64>, needed| {
-                    format!(
-                        "has {} available and the copy needs {}",
-                        bytes(left.unwrap_or(0).max(0).unsigned_abs()),
-                        bytes_needed(needed)
-                    )
-                };
-                Some(match self.row(node).filter(|_| space.lacks_memory_for(size)) {
-                    Some(row) => {
-                        ("low_memory", format!("{}: {}", sizes(space.memory, size.memory), self.memory(row)))
-                    }
-                    None if space.lacking(size).stored > space.lacking(size).disk => {
-                        ("no_room", sizes(space.stored, size.stored))
-                    }
-                    None => ("no_room", sizes(space.disk, size.disk)),
-                })
-            }
-            Eligibility::Holds
-            | Eligibility::Idle
-            | Eligibility::Crowded(_)
-            | Eligibility::NoSource
-            | Eligibility::Fits(_) => None,
-        }
     }
 
     /// Describes the copies that fill the rack or zone of `node`, except one that is leaving.
@@ -377,7 +206,7 @@ impl<'a> Describer<'a> {
         let may_stay = |node: NodeIndex| layout.has(shard, node) && layout.problem.usage(shard, node).keeps();
         let others = nodes.filter(|node| !may_stay(*node));
         let mut text = format!("{wanted} wanted, and {usable} of {all} can hold one");
-        let list = self.listed(others.filter_map(|node| Some((node, self.use_for(shard, node)?))));
+        let list = self.listed(others.filter_map(|node| Some((node, self.state_for(shard, node)?))));
         if !list.is_empty() {
             write!(text, ": {list}").ok();
         }
@@ -387,7 +216,7 @@ impl<'a> Describer<'a> {
     fn no_space(&self, layout: &Layout<'_>, shard: usize) -> String {
         let fits = |node: &NodeIndex| self.has_place(layout, shard, *node);
         let others = (0..layout.problem.nodes.len()).filter(fits);
-        let list = self.listed(others.filter_map(|node| Some((node, self.closed(layout, shard, node)?))));
+        let list = self.listed(others.filter_map(|node| Some((node, self.ineligible(layout, shard, node)?))));
         let size = bytes_needed(self.built.problem.shards[shard].size.disk);
         format!("no node that the zone and rack rules allow can accept the copy ({size}): {list}")
     }
@@ -414,7 +243,8 @@ impl<'a> Describer<'a> {
         let mut text = format!("{} could take the copy, but {}", self.names(&named), full.join("; "));
         let fits = |node: &NodeIndex| self.has_place(layout, shard, *node);
         let elsewhere = nodes().filter(fits);
-        let list = self.listed(elsewhere.filter_map(|node| Some((node, self.closed(layout, shard, node)?))));
+        let list =
+            self.listed(elsewhere.filter_map(|node| Some((node, self.ineligible(layout, shard, node)?))));
         if !list.is_empty() {
             write!(text, ". In other racks, {list}").ok();
         }
@@ -447,45 +277,28 @@ impl<'a> Describer<'a> {
         }
         let node = |node: &NodeId| self.built.nodes.binary_search(node).ok();
         let in_sync = row.in_sync.iter().filter_map(node);
-        let list = self.listed(in_sync.filter_map(|node| Some((node, self.use_of(node)?))));
+        let list = self.listed(in_sync.filter_map(|node| Some((node, self.state_of(node)?))));
         format!("no in-sync copy is reachable, so there is no source to copy from: {list}")
     }
 
-    /// Lists nodes, grouped by their problem.
-    fn listed(&self, nodes: impl Iterator<Item = (NodeIndex, CodedText)>) -> String {
-        let mut groups: Vec<(&'static str, String, Vec<NodeIndex>)> = Vec::new();
-        for (node, (code, text)) in nodes {
-            match groups.iter_mut().find(|(of, rule, _)| *of == code && (code != EXCLUDED || *rule == text)) {
-                Some((.., nodes)) => nodes.push(node),
-                None => groups.push((code, text, vec![node])),
+    /// Lists nodes, grouped by their reason.
+    fn listed<'r>(&self, nodes: impl Iterator<Item = (NodeIndex, Ineligible<'r>)>) -> String {
+        let mut groups: Vec<(Ineligible<'r>, Vec<NodeIndex>)> = Vec::new();
+        for (node, reason) in nodes {
+            let is_alike = |other: &Ineligible<'_>| match (other, &reason) {
+                (Ineligible::Excluded(one), Ineligible::Excluded(other)) => one == other,
+                _ => other.of_many() == reason.of_many(),
+            };
+            match groups.iter_mut().find(|(other, _)| is_alike(other)) {
+                Some((_, nodes)) => nodes.push(node),
+                None => groups.push((reason, vec![node])),
             }
         }
-        let describe_group = |(code, text, nodes): (&str, String, Vec<NodeIndex>)| match nodes[..] {
-            [node] => format!("{} {text}", self.name(node)),
-            _ if code == EXCLUDED => format!("each of {} {text}", self.names(&nodes)),
-            _ => format!("{} {}", self.names(&nodes), of_many(code)),
+        let describe_group = |(reason, nodes): (Ineligible<'r>, Vec<NodeIndex>)| match (&nodes[..], &reason) {
+            ([node], _) => self.coded(*node, &reason).1,
+            (_, Ineligible::Excluded(exclusion)) => format!("each of {} {exclusion}", self.names(&nodes)),
+            _ => format!("{} {}", self.names(&nodes), reason.of_many()),
         };
         groups.into_iter().map(describe_group).collect::<Vec<_>>().join("; ")
-    }
-}
-
-/// Returns the plural description of a problem code.
-fn of_many(code: &str) -> &'static str {
-    match code {
-        "down" => "are down",
-        HEARD_BY_OTHERS => "are down, but other nodes still see them by gossip",
-        "away" => "are in maintenance",
-        "draining" => "are being drained",
-        "no_capacity" => "have capacity 0",
-        "full" => "are over their disk watermark",
-        "low_memory" => "have too little memory below memory_watermark",
-        "shortage" => "lack disk space or file descriptors",
-        "unreachable" => "are unreachable from other data nodes",
-        "no_room" => "have less space available than the copy needs",
-        "deleting_copy" => "are still deleting an earlier copy of this shard",
-        "brought_copy" => "brought their own copies of this shard along",
-        "failing" => "have failing copies or disks",
-        "slow" => "are slow",
-        _ => "accept no new copies",
     }
 }

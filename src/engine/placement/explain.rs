@@ -17,9 +17,10 @@ use ruvector_cluster_protocol::wire::{
     CopyExplained, Infeasible, Move, NodeExplained, Reason, RebalancePolicy, Strategy,
 };
 
-use super::describe::{CodedText, Describer, HEARD_BY_OTHERS, counted};
-use super::eligibility::{Eligibility, Places, eligibility};
-use super::layout::{CountScope, Counting, Crowd, Layout, Unit};
+use super::describe::{CodedText, Describer, counted};
+use super::eligibility::{Places, places};
+use super::ineligible::Ineligible;
+use super::layout::{CountScope, Counting, Layout, Unit};
 use super::plan::{LoadMoves, PlanOptions, Planned, Solved};
 use super::problem::{Action, NodeIndex, Step};
 use super::shares::Shares;
@@ -150,33 +151,25 @@ impl<'a> Case<'a> {
             code: code.to_owned(),
             detail,
         };
-        let name = self.describer.name(node);
         if let Some(coming) = self.coming(node) {
             let from = coming.0.into_iter().collect();
             return explained(true, Places { instead_of: from, is_missing: false }, ("takes_next", coming.1));
         }
-        let closed = |(code, text): CodedText| (code, format!("{name} {text}"));
-        let finding: CodedText = match eligibility(&self.layout, self.shard, node) {
-            Eligibility::Fits(places) => {
-                let finding = self.fits(node, &places);
-                return explained(true, places, finding);
+        let Some(reason) = self.describer.ineligible(&self.layout, self.shard, node) else {
+            let places = places(&self.layout, self.shard, node);
+            let finding = self.fits(node, &places);
+            return explained(true, places, finding);
+        };
+        let finding = match reason {
+            Ineligible::HasCopy => self.holds(node),
+            Ineligible::Crowded(crowd) => {
+                (reason.code(), self.describer.crowd(&self.layout, self.shard, node, (crowd, None)))
             }
-            Eligibility::Holds | Eligibility::Idle => self.holds(node),
-            Eligibility::Closed | Eligibility::Barred | Eligibility::NoSpace => {
-                let why = self.describer.closed(&self.layout, self.shard, node);
-                why.map_or_else(|| ("closed", format!("{name} accepts no new copies")), closed)
-            }
-            Eligibility::Crowded(crowd) => {
-                let code = match crowd {
-                    Crowd::Rack => "rack_taken",
-                    Crowd::Zone => "zone_taken",
-                };
-                (code, self.describer.crowd(&self.layout, self.shard, node, (crowd, None)))
-            }
-            Eligibility::NoSource => {
+            Ineligible::NoSource => {
                 let detail = "no copy is missing, and none can move now: the shard's copies are on nodes that are down or in maintenance";
-                ("no_giver", detail.to_owned())
+                (reason.code(), detail.to_owned())
             }
+            _ => self.describer.coded(node, &reason),
         };
         explained(false, Places::default(), finding)
     }
@@ -240,7 +233,8 @@ impl<'a> Case<'a> {
                 let why = fault.map_or(String::new(), |fault| {
                     format!("; it can't be the primary: {name} {}", fault.sentence())
                 });
-                ("holds_copy", format!("{name} already holds a copy, and a node can hold only one{why}"))
+                let (code, text) = self.describer.coded(node, &Ineligible::HasCopy);
+                (code, text + &why)
             }
             _ => {
                 let detail = format!("{name} holds a stale copy, which will be refilled or removed");
@@ -284,7 +278,7 @@ fn explains_staying(code: &str) -> bool {
             | "others_first"
             | "resources_first"
             | "down"
-            | HEARD_BY_OTHERS
+            | "heard_by_others"
             | "away"
             | "pinned"
             | "unreachable"

@@ -8,7 +8,7 @@
 //!
 //! The planning time is proportional to the number of repairs. A healthy shard is checked once.
 //!
-//! Each new copy goes to the eligible node with the fewest copies for its capacity. This greedy choice never leaves the shard's
+//! Each new copy goes to the eligible node with the fewest copies for its weight. This greedy choice never leaves the shard's
 //! remaining copies without an allowed zone and rack, because each rack lies within one zone (`caps.rs`). An impaired node gets a
 //! copy only if no other node can take it.
 //!
@@ -22,11 +22,12 @@ use super::problem::{Blocked, Copy, NodeIndex, NodeUse, ShardUse};
 /// The shards that could not be repaired, each with the reason.
 pub(crate) type Unplaced = Vec<(usize, Blocked)>;
 
+/// The [`safety`] of a shard with exactly its wanted copies. It is more than any replication factor.
+pub(crate) const COMPLETE: usize = 1 << 16;
+
 /// Ranks a shard by its in-sync copies on reachable nodes. The fewer, the more the shard is at risk. A shard that has all its
 /// wanted copies ranks after every shard that lacks some, even if its collection wants only one.
 pub(crate) fn safety(layout: &Layout<'_>, shard: usize) -> usize {
-    /// More than any replication factor.
-    const COMPLETE: usize = 1 << 16;
     let spec = &layout.problem.shards[shard];
     let answers = |copy: &&Copy| copy.in_sync && layout.problem.nodes[copy.node].usage.is_up();
     let working = spec.copies.iter().filter(answers).count();
@@ -380,7 +381,7 @@ impl Force<'_, '_> {
         None
     }
 
-    /// Chooses a new shard's primary: the copy whose node has the fewest primaries for its weight.
+    /// Chooses a new shard's primary: the copy whose node has the fewest primaries for its capacity.
     fn lead(&mut self) {
         let leads = |node: &NodeIndex| self.usage(*node).leads();
         let least = self.copies().filter(leads).min_by_key(|node| (primary_load(self.layout, *node), *node));
@@ -405,17 +406,11 @@ pub(crate) fn leave_maintenance(layout: &mut Layout<'_>) {
             continue;
         }
         layout.scope = layout.scope_of(shard);
-        let is_standby = |node: NodeIndex| layout.problem.standby.binary_search(&node).is_ok();
-        // A waiting node relieves only a node whose turn it is, or the primaries would circle among those that wait.
-        let may_lead = |node: NodeIndex| {
-            layout.problem.nodes[node].usage.leads() || (is_standby(node) && !is_standby(primary))
-        };
-        let serves = |copy: &&Copy| copy.in_sync && may_lead(copy.node);
+        let serves = |copy: &&Copy| copy.in_sync && layout.problem.nodes[copy.node].usage.leads();
         let successors = layout.copies[shard].iter().filter(serves).map(|copy| copy.node);
         // A copy on an excluded node is the last resort. It is still there only if it can't be replaced.
-        let rank = |node: &NodeIndex| {
-            (is_standby(*node), layout.problem.excludes(shard, *node), primary_load(layout, *node), *node)
-        };
+        let rank =
+            |node: &NodeIndex| (layout.problem.excludes(shard, *node), primary_load(layout, *node), *node);
         if let Some(to) = successors.min_by_key(rank) {
             layout.promote(shard, to);
         }

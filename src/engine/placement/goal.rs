@@ -25,6 +25,8 @@ pub(crate) struct Recent {
     pub(crate) arrivals: Vec<(usize, NodeIndex)>,
     /// Likewise, the shard and the source of each move off a full disk.
     pub(crate) shed: Vec<(usize, NodeIndex)>,
+    /// The target of each transfer in flight, and the bytes that it has yet to receive.
+    pub(crate) incoming: Vec<(NodeIndex, u64)>,
 }
 
 impl Recent {

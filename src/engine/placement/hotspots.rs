@@ -27,12 +27,6 @@ use crate::engine::metadata::{Metadata, MigrationRow};
 /// Maximum number of shards reported, and of nodes.
 const MAX_REPORTED: usize = 1_000;
 
-/// A load below this many microseconds of work per second, a tenth of a core, is light. src/ui/format.js has both limits too.
-const LIGHT_US: u64 = 100_000;
-
-/// The same limit in thousandths of a request per second. Their cost is unknown, so this assumes a slow 2 ms for each.
-const LIGHT_REQUESTS: u64 = 50_000;
-
 /// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
     let HotspotDetails { shards, nodes, .. } = hotspot_details(metadata, leader_view, now);
@@ -135,7 +129,7 @@ impl View<'_> {
     }
 
     fn is_light(&self, load: u64) -> bool {
-        load < if self.is_time() { LIGHT_US } else { LIGHT_REQUESTS }
+        load < self.loads.light
     }
 
     fn shards(&self, requests: &Loads) -> Vec<HotShardDetails> {

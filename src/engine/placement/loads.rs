@@ -1,7 +1,7 @@
 //! Collects the shards' load from the leader's averages (`load.rs`), and what has moved recently.
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::Phase;
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::build::{Built, place_of};
 use super::goal::Recent;
@@ -14,6 +14,12 @@ use crate::engine::metadata::Metadata;
 /// After a migration, automatic balancing of resources leaves the shard alone for this long. Its rates are measured again
 /// meanwhile, which prevents oscillation.
 pub const COOL_DOWN_MS: u64 = 300_000;
+
+/// A load below this many microseconds of work per second, a tenth of a core, is light. src/ui/format.js has both limits too.
+const LIGHT_US: u64 = 100_000;
+
+/// The same limit in thousandths of a request per second. Their cost is unknown, so this assumes a slow 2 ms for each.
+const LIGHT_REQUESTS: u64 = 50_000;
 
 /// The unit of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,9 +42,12 @@ impl LoadUnit {
             return None;
         }
         let none = || vec![0; built.shards.len()];
-        let least = if self == Self::Time { READ_US } else { 1_000 };
-        let (mut loads, mut is_primarys) =
-            (Loads { reads: none(), writes: none(), least }, vec![false; built.shards.len()]);
+        let (least, light) = match self {
+            Self::Time => (READ_US, LIGHT_US),
+            Self::Requests => (1_000, LIGHT_REQUESTS),
+        };
+        let mut loads = Loads { reads: none(), writes: none(), least, light };
+        let mut is_primarys = vec![false; built.shards.len()];
         for (id, reported) in &leader_view.nodes {
             let Ok(node) = built.nodes.binary_search(id) else { continue };
             for (shard, load) in &reported.load.shards {
@@ -59,7 +68,7 @@ impl LoadUnit {
 }
 
 /// Collects the migrations that are in flight, or were done less than [`COOL_DOWN_MS`] ago.
-pub(super) fn recent(metadata: &Metadata, built: &Built, now_ms: u64) -> Recent {
+pub(super) fn recent(metadata: &Metadata, leader_view: &LeaderView, built: &Built, now_ms: u64) -> Recent {
     let mut recent = Recent::default();
     for row in metadata.migrations() {
         let rests = row.phase == Phase::Done
@@ -69,12 +78,19 @@ pub(super) fn recent(metadata: &Metadata, built: &Built, now_ms: u64) -> Recent 
         }
         let Some(shard) = place_of(&built.shards, row.shard) else { continue };
         recent.resting.extend(rests.then_some(shard));
-        let party = |node: &Option<NodeId>, why: Why| {
-            let node = node.as_ref().filter(|_| row.reason == why.sentence())?;
-            Some((shard, built.nodes.binary_search(node).ok()?))
-        };
-        recent.arrivals.extend(party(&row.to, Why::Balance));
-        recent.shed.extend(party(&row.from, Why::ShedDisk));
+        let index = |node: &Option<NodeId>| built.nodes.binary_search(node.as_ref()?).ok();
+        let why = Why::of_balancing(row);
+        if why == Some(Why::Balance) {
+            recent.arrivals.extend(index(&row.to).map(|to| (shard, to)));
+        }
+        if why == Some(Why::ShedDisk) {
+            recent.shed.extend(index(&row.from).map(|from| (shard, from)));
+        }
+        if !rests && row.kind != MigrationKind::Promote {
+            let copied = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_done);
+            let left = built.problem.shards[shard].size.stored.saturating_sub(copied.unwrap_or(0));
+            recent.incoming.extend(index(&row.to).map(|to| (to, left)));
+        }
     }
     recent
 }

@@ -10,9 +10,10 @@ use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::build::{Built, Source};
 use super::describe::Describer;
-use super::eligibility::{Eligibility, eligibility, is_spread_instead};
+use super::eligibility::is_spread_instead;
+use super::ineligible::Ineligible;
 use super::layout::{Counting, Crowd, Layout};
-use super::problem::{NodeIndex, NodeUse};
+use super::problem::NodeIndex;
 use crate::engine::leader_view::{Cause, LeaderView, Need};
 use crate::engine::metadata::{Metadata, ShardRow};
 
@@ -77,22 +78,21 @@ impl<'a> WantedMove<'a> {
         Source { metadata, leader_view, policy, now_ms, .. }: Source<'_>,
     ) -> Option<(String, bool)> {
         let describer = Describer { metadata, leader_view, policy, now_ms, built: self.built };
-        let spec = &self.built.problem.nodes[self.to];
-        let named = |(_, why): (&str, String)| (format!("{} {why}", describer.name(self.to)), true);
-        let obstacle =
-            describer.conditions().obstacle(describer.name(self.to), self.built.shards[SHARD], Need::Receive);
-        let is_impaired = obstacle.is_some_and(|obstacle| obstacle.cause != Cause::Down);
-        match eligibility(&self.layout, SHARD, self.to) {
-            Eligibility::Closed if (spec.usage == NodeUse::Closed && spec.capacity > 0) || is_impaired => {
-                describer.use_for(SHARD, self.to).map(named)
-            }
-            // Apply rejects these cases with its own message.
-            Eligibility::Closed | Eligibility::Barred | Eligibility::Holds | Eligibility::Idle => None,
-            Eligibility::NoSpace => describer.closed(&self.layout, SHARD, self.to).map(named),
-            Eligibility::Crowded(_) | Eligibility::NoSource | Eligibility::Fits(_) => {
+        let reason = describer.ineligible(&self.layout, SHARD, self.to);
+        match reason {
+            None | Some(Ineligible::Crowded(_) | Ineligible::NoSource) => {
                 let crowd = self.crowd()?;
                 Some((describer.crowd(&self.layout, SHARD, self.to, (crowd, Some(self.from))), false))
             }
+            Some(Ineligible::NoSpace { .. } | Ineligible::OverWatermark(_) | Ineligible::Impaired(_)) => {
+                Some((describer.coded(self.to, &reason?).1, true))
+            }
+            // An operator may try again where the planner's transfers have failed.
+            Some(Ineligible::ImpairedCopy(condition)) if condition.cause != Cause::FailedTransfer => {
+                Some((describer.coded(self.to, &reason?).1, true))
+            }
+            // Apply rejects the other cases with its own message.
+            Some(_) => None,
         }
     }
 

@@ -1,15 +1,18 @@
 //! Rates a placement by how evenly it uses memory, disk and load. Lower is better:
 //!
 //! ```text
-//! sum over nodes of 5 e(memory)^2 + e(disk)^2 + 2 e(load)^2,    e(x) = max(0, x / share - knee)
+//! sum over nodes of 4 e(memory pressure)^2 + 4 e(disk pressure)^2 + e(memory level)^2 + e(disk level)^2 + 2 e(load level)^2
+//! e(x) = max(0, x - knee)
 //! ```
 //!
-//! Memory counts most, since a node that runs out of it dies. The disk counts least, since it mostly follows the memory.
-//! If no node holds its copies in memory, the disk gets that weight too.
+//! A *level* is what a node uses over its *share*. Shares of memory and disk follow the nodes' weights (`weights.rs`), and shares
+//! of load their capacities. Zones, racks and placement rules limit shares (`shares.rs`).
 //!
-//! A node's *share* of a resource is proportional to its capacity or,
-//! while all capacities are equal, to its machine's size. Zones, racks and placement rules limit shares (`shares.rs`). The *knee*
-//! is halfway between 1 and `stop_imbalance`, so that the last step to that threshold still gains more than it costs.
+//! A *pressure* is a level times the resource's scarcity on that node. So the scarcest resource counts five times, and the other
+//! one only as far as it is about as full. The levels keep a resource that is not scarce from gathering on a node for nothing, since
+//! its bytes would prolong that node's rebuild. They restrain changes, but are never the reason for one ([`Objective::matters`]).
+//!
+//! The *knee* is halfway between 1 and `stop_imbalance`, so that the last step to that threshold still gains more than it costs.
 //!
 //! Invariant: the shares don't depend on where the movable copies are. So moves that lower the sum never form a cycle.
 //!
@@ -17,19 +20,24 @@
 
 use super::caps::Caps;
 use super::problem::{Copies, NodeIndex, Problem};
-use super::shares::{Amount, Shares};
-use super::space::Machine;
+use super::shares::{Amount, Carrier, Shares};
+use super::space::{Machine, Size};
+use super::weights::Weights;
 
 /// Memory and disk count from this mean of stored bytes per node. Smaller clusters are far from any limit, and copy quickly.
 pub(crate) const FLOOR_BYTES: u64 = 1 << 30;
 
 /// Fractional bits of a ratio.
 const PLACES: u32 = 24;
+/// The ratio 1.
+pub(crate) const ONE: i64 = 1 << PLACES;
 const AMOUNT_BITS: u32 = 40;
 
-/// By resource.
-const WEIGHTS: [i128; 3] = [5, 1, 2];
-const WEIGHTS_WITHOUT_MEMORY: [i128; 3] = [0, 6, 2];
+/// The weights of the levels, by resource. If no node holds its copies in memory, the disk gets that weight too.
+const LEVEL_WEIGHTS: [i128; 3] = [1, 1, 2];
+const LEVEL_WEIGHTS_WITHOUT_MEMORY: [i128; 3] = [0, 2, 2];
+/// The weight of a pressure of memory or disk. These count most, since a node that runs out of either stops.
+const PRESSURE_WEIGHT: i128 = 4;
 
 /// A resource that is balanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +49,7 @@ pub(crate) enum Resource {
 
 impl Resource {
     pub(crate) const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Load];
+    pub(crate) const BYTES: [Self; 2] = [Self::Memory, Self::Disk];
 }
 
 const LOAD: usize = Resource::Load as usize;
@@ -55,6 +64,8 @@ pub(crate) struct Loads {
     pub(crate) writes: Vec<u64>,
     /// The load of one cheap request per second. Load doesn't count while the nodes average less.
     pub(crate) least: u64,
+    /// A load below this is too light to matter. It causes no transfer, and asks nothing of an operator.
+    pub(crate) light: u64,
 }
 
 impl Loads {
@@ -107,7 +118,13 @@ pub(crate) struct Objective {
     /// The number of bits that each resource was scaled down by.
     shifts: [u32; 3],
     knee: i64,
-    weights: [i128; 3],
+    level_weights: [i128; 3],
+    /// By node, for memory and disk.
+    scarcities: Vec<[i64; 2]>,
+    /// The highest pressure of memory or disk in the placement that was first rated, and at least the stop threshold.
+    ceiling: i64,
+    /// [`Loads::light`], scaled.
+    light: i64,
     /// The mean of the stored bytes of the nodes that count.
     pub(crate) mean_bytes: u64,
 }
@@ -150,6 +167,10 @@ impl Objective {
             let (writes, all) = (scaled(load(shard, false), LOAD), scaled(load(shard, true), LOAD));
             ([scaled(spec.size.memory, 0), scaled(spec.size.disk, 1), writes], all - writes)
         });
+        let [stored_bytes, memory, disk] =
+            [stored, totals[0], totals[1]].map(|sum| sum.min(u64::MAX.into()) as u64);
+        let Weights { weights, scarcities } =
+            Weights::of(problem, machines, Size { stored: stored_bytes, disk, memory });
         let none = vec![[0; 3]; problem.nodes.len()];
         let mut objective = Self {
             shards: shards.collect(),
@@ -157,24 +178,24 @@ impl Objective {
             shares: none.clone(),
             inverses: none,
             shifts,
-            weights: if has_memory { WEIGHTS } else { WEIGHTS_WITHOUT_MEMORY },
+            level_weights: if has_memory { LEVEL_WEIGHTS } else { LEVEL_WEIGHTS_WITHOUT_MEMORY },
+            scarcities,
+            ceiling: ratio_of(stop_thousandths),
+            light: scaled(loads.map_or(0, |loads| loads.light), LOAD),
             knee: ratio_of(stop_thousandths.midpoint(1_000)),
             mean_bytes: mean(stored),
         };
-        objective.share_out((problem, copies, caps), &weights(problem, machines));
+        objective.share_out((problem, copies, caps), &weights);
         for node in counted {
             let inverse = |at: usize| i64::from(is_on[at]) * ((1 << 62) / objective.shares[node][at].max(1));
             objective.inverses[node] = [0, 1, 2].map(inverse);
+            objective.ceiling = objective.ceiling.max(objective.pressure_of_bytes(node));
         }
         Some(objective)
     }
 
     /// Sums up what the nodes use, and shares it out. The classes with the fewest nodes go first, and the others fill up.
-    fn share_out(
-        &mut self,
-        (problem, copies, caps): (&Problem, &[Copies], &[Caps]),
-        weights: &[Vec<u64>; 3],
-    ) {
+    fn share_out(&mut self, (problem, copies, caps): (&Problem, &[Copies], &[Caps]), weights: &[u64]) {
         let nodes = 0..problem.nodes.len();
         // By class: the sums over its shards, and over each node's copies. The reads come fourth.
         let mut classes = vec![([0; 4], vec![[0; 4]; nodes.len()]); caps.len()];
@@ -195,12 +216,14 @@ impl Objective {
             for part in (0..4).filter(|part| one[*part] > 0) {
                 let at = part.min(LOAD);
                 let of_node = |node: NodeIndex| Amount {
-                    weight: weights[at][node],
+                    weight: if at == LOAD { problem.nodes[node].capacity } else { weights[node] },
                     held: held[node][part].unsigned_abs(),
                     others: self.shares[node][at].unsigned_abs(),
                 };
                 let caps = if part > LOAD { Caps { zone: 1, rack: 1, copies: 1 } } else { caps[class] };
-                let shares = Shares::of_amounts(problem, (class, caps), one[part].unsigned_abs(), of_node);
+                let carrier = [Carrier::Bytes, Carrier::Bytes, Carrier::Writes, Carrier::Reads][part];
+                let shares =
+                    Shares::of_amounts(problem, (class, caps), carrier, one[part].unsigned_abs(), of_node);
                 for node in nodes.clone() {
                     self.shares[node][at] += shares.floor(node).cast_signed();
                     self.used[node][at] += held[node][part];
@@ -249,9 +272,48 @@ impl Objective {
         self.level(node, Resource::Memory).max(self.level(node, Resource::Disk))
     }
 
-    /// Returns the level in thousandths.
+    /// Returns the pressure that goes with `level`. For load, that is the level.
+    #[inline]
+    fn pressure_at(&self, node: NodeIndex, resource: Resource, level: i64) -> i64 {
+        let scarcity = self.scarcities[node].get(resource as usize).copied().unwrap_or(ONE);
+        ((i128::from(level) * i128::from(scarcity)) >> PLACES) as i64
+    }
+
+    /// Returns how full the node's resource is, as a ratio to how full its scarcest one would be at its share. The thresholds apply
+    /// to this.
+    pub(crate) fn pressure(&self, node: NodeIndex, resource: Resource) -> i64 {
+        self.pressure_at(node, resource, self.level(node, resource))
+    }
+
+    /// Returns the higher of the node's pressures of memory and disk.
+    pub(crate) fn pressure_of_bytes(&self, node: NodeIndex) -> i64 {
+        self.pressure(node, Resource::Memory).max(self.pressure(node, Resource::Disk))
+    }
+
+    /// Returns the pressure in thousandths.
     pub(crate) fn factor(&self, node: NodeIndex, resource: Resource) -> u64 {
-        ((i128::from(self.level(node, resource)) * 1_000 + (1 << (PLACES - 1))) >> PLACES) as u64
+        ((i128::from(self.pressure(node, resource)) * 1_000 + (1 << (PLACES - 1))) >> PLACES) as u64
+    }
+
+    /// Whether relieving the node of this resource may be the reason for a transfer. A light load is none, and neither is memory or
+    /// a disk that is emptier than the node's scarcest resource should be.
+    #[inline]
+    pub(crate) fn matters(&self, node: NodeIndex, resource: Resource) -> bool {
+        match resource {
+            Resource::Memory | Resource::Disk => self.pressure(node, resource) > self.knee,
+            Resource::Load => self.used[node][LOAD] >= self.light,
+        }
+    }
+
+    /// Whether the node can take `given` for `returned` without getting fuller than the fullest node was, or than the stop threshold.
+    /// The sum alone would allow that, for a gain in load or on several other nodes.
+    pub(crate) fn stays_below_ceiling(&self, node: NodeIndex, given: Amounts, returned: Amounts) -> bool {
+        Resource::BYTES.into_iter().all(|resource| {
+            let at = resource as usize;
+            let added = given[at] - returned[at];
+            let level = self.ratio(node, resource, self.used[node][at] + added);
+            added <= 0 || self.pressure_at(node, resource, level) <= self.ceiling
+        })
     }
 
     /// Returns what the node uses, and its share, in the resource's unit. Returns `None` if either doesn't count.
@@ -264,14 +326,23 @@ impl Objective {
     }
 
     #[inline]
-    fn term(&self, resource: Resource, level: i64) -> i128 {
-        let excess = i128::from((level - self.knee).max(0));
-        self.weights[resource as usize] * excess * excess
+    fn term(&self, node: NodeIndex, resource: Resource, level: i64) -> i128 {
+        if level <= self.knee {
+            return 0;
+        }
+        let squared_excess = |ratio: i64| i128::from((ratio - self.knee).max(0)).pow(2);
+        let of_level = self.level_weights[resource as usize] * squared_excess(level);
+        match resource {
+            Resource::Memory | Resource::Disk => {
+                of_level + PRESSURE_WEIGHT * squared_excess(self.pressure_at(node, resource, level))
+            }
+            Resource::Load => of_level,
+        }
     }
 
     /// Returns the node's part of the sum.
     pub(crate) fn cost(&self, node: NodeIndex) -> i128 {
-        Resource::ALL.into_iter().map(|resource| self.term(resource, self.level(node, resource))).sum()
+        Resource::ALL.into_iter().map(|resource| self.term(node, resource, self.level(node, resource))).sum()
     }
 
     /// Returns each node's share of all memory or of all disks, whichever is larger, in millionths.
@@ -339,32 +410,10 @@ impl Objective {
                 let used = self.used[node][at];
                 let unseen =
                     if doubt == Doubt::Much && change > 0 { (UNSEEN[at] << PLACES) / 1_000 } else { 0 };
-                let term = |amount| self.term(resource, self.ratio(node, resource, amount) + unseen);
+                let term = |amount| self.term(node, resource, self.ratio(node, resource, amount) + unseen);
                 term(used) - term(used + change)
             };
             if gross == 0 { 0 } else { falls(from, error - net) + falls(to, error + net) }
         })
     }
-}
-
-/// Returns each node's weight, by resource. An explicit capacity wins over the machines' sizes. A machine of unknown size counts
-/// as an average one.
-fn weights(problem: &Problem, machines: &[Machine]) -> [Vec<u64>; 3] {
-    let capacities: Vec<u64> = problem.nodes.iter().map(|node| node.capacity).collect();
-    // A node that is away for a while counts, so that its absence doesn't change the weights of the others.
-    let stays = |node: &NodeIndex| problem.overall_usage(*node).keeps() && capacities[*node] > 0;
-    let staying: Vec<NodeIndex> = (0..capacities.len()).filter(stays).collect();
-    let are_equal = staying.windows(2).all(|pair| capacities[pair[0]] == capacities[pair[1]]);
-    let by_size = |bytes: fn(&Machine) -> u64| {
-        let size = |node: NodeIndex| machines.get(node).map(|it| bytes(it) >> 20).filter(|mib| *mib > 0);
-        let known: Vec<u64> = staying.iter().filter_map(|node| size(*node)).collect();
-        match known.iter().copied().fold(0, u64::saturating_add).checked_div(known.len() as u64) {
-            Some(mean) if are_equal => (0..capacities.len()).map(|node| size(node).unwrap_or(mean)).collect(),
-            _ => capacities.clone(),
-        }
-    };
-    let disk = |machine: &Machine| {
-        [machine.total.stored, machine.total.disk].into_iter().filter(|total| *total > 0).min().unwrap_or(0)
-    };
-    [by_size(|machine| machine.total.memory), by_size(disk), capacities.clone()]
 }

@@ -17,7 +17,7 @@ use super::problem::{Action, Problem, Step, Tolerance, Why};
 use super::solve::{Balancing, Solution, solve_by_orders, solve_for};
 use super::space::Machine;
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::Metadata;
+use crate::engine::metadata::{Metadata, MigrationRow};
 
 /// Maximum number of unplaceable shards that a plan lists. Further ones have similar causes.
 const MAX_INFEASIBLE: usize = 1_000;
@@ -90,6 +90,11 @@ impl PlanOptions {
             max_moves: None,
             assume_draining: None,
         }
+    }
+
+    /// Returns whether the numbers of copies follow the machines' sizes, once the cluster stores enough.
+    pub(super) fn weighs(&self, metadata: &Metadata) -> bool {
+        self.strategy == Strategy::Balanced && metadata.command_version() >= PUTS_RESOURCES_FIRST
     }
 
     /// Returns what the plan does about memory, disk and load, if all sizes are known.
@@ -208,14 +213,17 @@ impl Solved {
     ) -> Self {
         let assume_draining = options.assume_draining.as_ref();
         let source = Source { metadata, leader_view, policy, now_ms: options.now_ms, assume_draining };
-        let built = Built::of(source, explained);
+        let mut built = Built::of(source, explained);
+        if options.weighs(metadata) {
+            built.problem.weigh(&built.machines);
+        }
         let balancing = options.balancing(policy);
         let joined_ms: Vec<u64> = metadata.nodes().map(|row| row.joined_ms).collect();
         let orders = balancing.and_then(|_| {
             Orders::of(&built.problem, &built.nodes, &joined_ms, &built.shards, options.strategy)
         });
         let loads = LoadUnit::of(metadata, leader_view).loads(&built, leader_view);
-        let mut recent = recent(metadata, &built, options.now_ms);
+        let mut recent = recent(metadata, leader_view, &built, options.now_ms);
         if options.load == LoadMoves::All {
             recent.resting.clear();
         }
@@ -330,7 +338,7 @@ fn balance(problem: &Problem, counts: &[u64]) -> Balance {
     let nodes = problem.nodes.iter().zip(counts).enumerate();
     let nodes = nodes.filter(|(index, (node, _))| problem.overall_usage(*index).keeps() && node.capacity > 0);
     let nodes: Vec<(u128, u128)> =
-        nodes.map(|(_, (node, count))| (u128::from(node.capacity), u128::from(*count))).collect();
+        nodes.map(|(index, (_, count))| (u128::from(problem.weight(index)), u128::from(*count))).collect();
     let weight: u128 = nodes.iter().map(|(weight, _)| weight).sum();
     let copies: u128 = nodes.iter().map(|(_, count)| count).sum();
     let over_mean = nodes.iter().map(|(own, count)| count * weight * 1_000 / (own * copies.max(1))).max();
@@ -357,6 +365,20 @@ impl Built {
 }
 
 impl Why {
+    /// Returns why a plan has made this migration, if that was to balance copies or resources. The row has a field for no more
+    /// than the sentence, so these sentences are a stored format.
+    pub(super) fn of_balancing(row: &MigrationRow) -> Option<Self> {
+        let all = [
+            Self::Balance,
+            Self::ShedMemory,
+            Self::ShedDisk,
+            Self::BalanceMemory,
+            Self::BalanceBytes,
+            Self::BalanceLoad,
+        ];
+        all.into_iter().find(|why| why.sentence() == row.reason)
+    }
+
     /// Returns a human-readable reason.
     pub(super) fn sentence(self) -> &'static str {
         match self {

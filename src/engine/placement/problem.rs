@@ -33,6 +33,8 @@ pub(crate) enum NodeUse {
     Open,
     /// Over a watermark, without capacity, or impaired. May keep and give copies and hold primaries, but takes no copy.
     Closed,
+    /// Waits behind other nodes for its turn in maintenance. Keeps its copies, and may hold primaries.
+    Queued,
     /// In maintenance. Keeps its copies, and hands its primaries over.
     Maintenance,
     /// Temporarily down, unreachable or stalled. Its copies are expected to return.
@@ -50,61 +52,42 @@ pub(crate) enum NodeUse {
 impl NodeUse {
     /// Whether new copies may be put there.
     pub(crate) fn takes(self) -> bool {
-        match self {
-            Self::Open => true,
-            Self::Closed
-            | Self::Maintenance
-            | Self::Away
-            | Self::Draining
-            | Self::Dead
-            | Self::CutOff
-            | Self::Stalled => false,
-        }
+        self == Self::Open
+    }
+
+    /// Whether balancing may move copies off it.
+    pub(crate) fn gives(self) -> bool {
+        self.takes() || self == Self::Closed
+    }
+
+    /// Whether primaries may be handed to it.
+    pub(crate) fn leads(self) -> bool {
+        self.gives() || self == Self::Queued
     }
 
     /// Whether copies that are there may stay.
     pub(crate) fn keeps(self) -> bool {
         match self {
-            Self::Open | Self::Closed | Self::Maintenance | Self::Away => true,
+            Self::Open | Self::Closed | Self::Queued | Self::Maintenance | Self::Away => true,
             Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => false,
-        }
-    }
-
-    /// Whether balancing may move copies off it.
-    pub(crate) fn gives(self) -> bool {
-        match self {
-            Self::Open | Self::Closed => true,
-            Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => {
-                false
-            }
-        }
-    }
-
-    /// Whether primaries may be handed to it.
-    pub(crate) fn leads(self) -> bool {
-        match self {
-            Self::Open | Self::Closed => true,
-            Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => {
-                false
-            }
-        }
-    }
-
-    /// Returns the use of such a node for a collection that excludes it. Its copies are replaced, and stay until then.
-    fn excluded(self) -> Self {
-        match self {
-            Self::Open | Self::Closed | Self::Maintenance | Self::Draining => Self::Draining,
-            // There is no reason to wait for its return.
-            Self::Away | Self::Dead => Self::Dead,
-            Self::CutOff | Self::Stalled => self,
         }
     }
 
     /// Whether its process is expected to respond.
     pub(crate) fn is_up(self) -> bool {
         match self {
-            Self::Open | Self::Closed | Self::Maintenance | Self::Draining => true,
+            Self::Open | Self::Closed | Self::Queued | Self::Maintenance | Self::Draining => true,
             Self::Away | Self::Dead | Self::CutOff | Self::Stalled => false,
+        }
+    }
+
+    /// Returns the use of such a node for a collection that excludes it. Its copies are replaced, and stay until then.
+    fn excluded(self) -> Self {
+        match self {
+            Self::Open | Self::Closed | Self::Queued | Self::Maintenance | Self::Draining => Self::Draining,
+            // There is no reason to wait for its return.
+            Self::Away | Self::Dead => Self::Dead,
+            Self::CutOff | Self::Stalled => self,
         }
     }
 }
@@ -221,8 +204,8 @@ pub(crate) struct Problem {
     pub(crate) urgent: BTreeMap<usize, usize>,
     /// The nodes that take no copies by their use, except for a required copy that no other node can take.
     pub(crate) last_resort: Vec<NodeIndex>,
-    /// The nodes in maintenance that wait behind others, ascending. They take the primaries that no other node can.
-    pub(crate) standby: Vec<NodeIndex>,
+    /// By node, what the numbers of copies are in proportion to (`weights.rs`). Empty if that is the capacity.
+    pub(crate) weights: Vec<u64>,
     /// Shards with a node that is a last resort only for them, and how often it has failed to receive them.
     pub(crate) failed_targets: BTreeMap<(usize, NodeIndex), u32>,
 }
@@ -235,6 +218,11 @@ impl Problem {
             return 0;
         }
         self.urgent.get(&shard).copied().unwrap_or_else(|| self.collections[self.shards[shard].collection])
+    }
+
+    /// Returns what the node's number of copies is in proportion to.
+    pub(crate) fn weight(&self, node: NodeIndex) -> u64 {
+        self.weights.get(node).copied().unwrap_or(self.nodes[node].capacity)
     }
 
     /// Returns the wanted number of copies of the shard.
@@ -258,7 +246,7 @@ impl Problem {
         match self.classes[class].access.get(node) {
             None | Some(Access::Usual) => usage,
             Some(Access::Excluded) => usage.excluded(),
-            Some(Access::Unusable) if usage.gives() => NodeUse::Maintenance,
+            Some(Access::Unusable) if usage.leads() => NodeUse::Maintenance,
             Some(Access::Unusable) => usage,
             Some(Access::Waived) => NodeUse::Open,
             Some(Access::NotAwaited) => NodeUse::Dead,

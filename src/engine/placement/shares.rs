@@ -1,8 +1,9 @@
-//! Computes each node's *share*: how many copies it should hold. Shares are proportional to the nodes' capacity weights, but
+//! Computes each node's *share*: how many copies it should hold. Shares are proportional to the nodes' weights (`weights.rs`), but
 //! limited by what each node, rack and zone can hold.
 //!
 //! A share is fractional. A node is balanced if it holds `floor(share)` or `ceil(share)` copies. If a node can't take copies, its
-//! share is at most the number of copies that it holds now. If a node can't give copies away, its share is at least that number.
+//! share is at most the number of copies that it holds now. That also holds for a node that is away for a while. It gives its
+//! surplus after its return, so the others don't make up for it, which would have to be undone then.
 //!
 //! The algorithm is water-filling. All nodes have one common *level*, and a node's share is `level * weight`, clamped to the
 //! node's lower and upper bounds. The level rises until the shares add up to the total number of copies. The level stops rising
@@ -55,6 +56,17 @@ pub(crate) struct Group<'a> {
     pub(crate) copies: &'a [u64],
 }
 
+/// What moves a resource from one node to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Carrier {
+    /// Memory and disk space go with copies, and an absent node gives up its surplus later.
+    Bytes,
+    /// Writes go with copies too, but are balanced only among the nodes that are there.
+    Writes,
+    /// Reads go with primary roles.
+    Reads,
+}
+
 /// A node's part in the sharing out of a resource.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Amount {
@@ -73,8 +85,8 @@ impl Shares {
     /// Computes the shares of copies.
     pub(crate) fn of_copies(problem: &Problem, group: Group<'_>, caps: Caps) -> Self {
         let basin = |node: NodeIndex| {
-            let (usage, weight, held) = (group.usage[node], problem.nodes[node].capacity, group.copies[node]);
-            let low = if usage.gives() { 0 } else { held };
+            let (usage, weight, held) = (group.usage[node], problem.weight(node), group.copies[node]);
+            let low = if usage.keeps() { 0 } else { held };
             let high = if usage.takes() && weight > 0 { group.shards.max(low) } else { held };
             Basin { weight, low, high, others: 0 }
         };
@@ -98,15 +110,19 @@ impl Shares {
     pub(crate) fn of_amounts(
         problem: &Problem,
         (class, caps): (usize, Caps),
+        carrier: Carrier,
         one: u64,
         of_node: impl Fn(NodeIndex) -> Amount,
     ) -> Self {
         let basin = |node: NodeIndex| {
             let Amount { weight, held, others } = of_node(node);
-            match problem.usage_in(class, node).gives() {
-                true if problem.nodes[node].capacity > 0 => Basin { weight, low: 0, high: one, others },
-                true => Basin { weight: 0, low: 0, high: 0, others: 0 },
-                false => Basin { weight: 0, low: held, high: held, others: 0 },
+            let usage = problem.usage_in(class, node);
+            if usage.gives() || (usage.leads() && carrier == Carrier::Reads) {
+                Basin { weight, low: 0, high: if weight > 0 { one } else { 0 }, others }
+            } else if usage.keeps() && carrier == Carrier::Bytes {
+                Basin { weight, low: 0, high: held, others }
+            } else {
+                Basin { weight: 0, low: held, high: held, others: 0 }
             }
         };
         let all = (0..problem.nodes.len()).map(|node| of_node(node).held).sum();
@@ -261,7 +277,7 @@ mod tests {
             collections: vec![0],
             urgent: [].into(),
             last_resort: vec![],
-            standby: vec![],
+            weights: vec![],
             failed_targets: [].into(),
             classes: vec![Class::unrestricted(3)],
         }

@@ -8,11 +8,12 @@
 
 use std::cmp::Reverse;
 
+use super::change::{Change, ChangeKind, may_move};
 use super::goal::{Goal, Stage};
 use super::layout::{Counting, Layout};
 use super::objective::{Doubt, counts};
 use super::problem::{NodeIndex, ShardUse, Why};
-use super::relief::{Change, ChangeKind, MAX_STEPS, make, may_move};
+use super::relief::MAX_STEPS;
 use super::space::{Machine, Size, Space};
 
 /// About how many pairs of a copy and a target a plan tries in vain. It bounds the time in a large cluster that is full.
@@ -60,7 +61,7 @@ pub(crate) fn shed(layout: &mut Layout<'_>, goal: &Goal<'_>) {
                 break;
             };
             let why = if excess.memory > 0 { Why::ShedMemory } else { Why::ShedDisk };
-            make(layout, Change { kind: ChangeKind::Move, shard, from, to, back: None }, why);
+            Change { kind: ChangeKind::Move, shard, from, to, back: None }.make(layout, why);
             left[from] = left[from].after_removing(layout.problem.shards[shard].size);
         }
     }

@@ -1,7 +1,8 @@
 //! Runs the phases of the planner in order:
 //!
 //! 1. Repair the shards that have the wrong number of copies, or violate a placement rule (`placement.rs`).
-//! 2. Balance the number of copies per node. Then choose the transfers so far by size (`steer.rs`).
+//! 2. Balance the number of copies per node. Then choose the transfers so far by size (`steer.rs`), and spread
+//!    those of the repairs over the nodes (`parallel.rs`).
 //! 3. Balance the number of primaries per node.
 //! 4. Move copies off the nodes that are over a watermark (`shed.rs`), and balance memory, disk and load (`relief.rs`).
 //!
@@ -22,6 +23,7 @@ use super::goal::{Goal, Stage};
 use super::hashed::{self, Orders};
 use super::layout::{CountScope, Layout, Unit};
 use super::objective::{Doubt, FLOOR_BYTES, Objective, Resource};
+use super::parallel::parallelize;
 use super::primaries::{self, balance_primaries};
 use super::problem::{Blocked, Problem, Step, Tolerance};
 use super::relief::{Relief, Search};
@@ -72,8 +74,6 @@ pub(crate) struct Pending {
     pub(crate) bytes: bool,
     pub(crate) load: bool,
 }
-
-const BYTES: [Resource; 2] = [Resource::Memory, Resource::Disk];
 
 /// The solution of a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,7 +149,6 @@ fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: boo
 }
 
 /// Solves `problem`; without `balancing` only rules are restored.
-#[cfg(test)]
 pub(crate) fn solve(problem: &Problem, balancing: Option<Balancing>) -> Solution {
     solve_for(problem, balancing, None)
 }
@@ -204,6 +203,7 @@ fn place_copies<'a>(
     let mut unplaced = forced::force(&mut layout);
     balance_first_copies(&mut layout, &mut unplaced);
     goal.into_iter().for_each(|goal| layout.measure(goal));
+    let repaired_shards = layout.touched().to_vec();
     let repaired = goal.filter(|goal| goal.bytes != Stage::Off).and_then(|goal| Repaired::of(&layout, goal));
     let mut is_begun = vec![false; layout.scopes().count()];
     // The counts would take the room that a node over its watermark needs.
@@ -222,6 +222,9 @@ fn place_copies<'a>(
     }
     if let Some((goal, repaired)) = goal.zip(repaired) {
         steer(&mut layout, goal, repaired);
+    }
+    if let Some(goal) = goal {
+        parallelize(&mut layout, goal, &repaired_shards);
     }
     Placed { layout, unplaced, is_begun }
 }
@@ -287,14 +290,17 @@ fn balance_resources(layout: &mut Layout<'_>, goal: &Goal<'_>) -> Option<Pending
     let Some(mut relief) = Relief::of(layout, goal, widest) else { return Some(Pending::default()) };
     let load = goal.load == Stage::Watched && relief.finds(begins(&[Resource::Load]));
     let balances_bytes = has_bytes
-        && (goal.bytes == Stage::Begun || (goal.bytes == Stage::Watched && relief.finds(begins(&BYTES))));
-    let (first, end) =
-        (if balances_bytes { 0 } else { BYTES.len() }, BYTES.len() + usize::from(goal.load == Stage::Begun));
+        && (goal.bytes == Stage::Begun
+            || (goal.bytes == Stage::Watched && relief.finds(begins(&Resource::BYTES))));
+    let (first, end) = (
+        if balances_bytes { 0 } else { Resource::BYTES.len() },
+        Resource::BYTES.len() + usize::from(goal.load == Stage::Begun),
+    );
     let search = Search { resources: &Resource::ALL[first..end], ..all };
     let searches = if are_transfers_costly && goal.load == Stage::Begun {
         // Load gets transfers only once the handovers of all nodes are used up, and not for the last few percent.
         vec![
-            Search { resources: &BYTES[first..], ..all },
+            Search { resources: &Resource::BYTES[first..], ..all },
             Search { resources: &[Resource::Load], may_transfer: false, ..all },
             Search { above: goal.stop.midpoint(goal.start), ..search },
         ]

@@ -28,6 +28,10 @@ impl Size {
         self.with(other, u64::saturating_add)
     }
 
+    pub(crate) fn times(self, factor: u64) -> Self {
+        self.with(Self { stored: factor, disk: factor, memory: factor }, u64::saturating_mul)
+    }
+
     pub(crate) fn least(self, other: Self) -> Self {
         self.with(other, u64::min)
     }

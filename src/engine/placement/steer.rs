@@ -15,18 +15,16 @@
 
 use std::cmp::Reverse;
 
+use super::change::{Change, ChangeKind, may_move};
 use super::count_limits::CountLimits;
 use super::goal::Goal;
 use super::layout::Layout;
 use super::objective::{Amounts, Objective, counts, ratio_of};
 use super::problem::{NodeIndex, ShardUse};
-use super::relief::{Change, ChangeKind, LEAST_GAIN, may_move};
+use super::relief::{LEAST_GAIN, MAX_COPIES, MAX_TARGETS};
 
 /// The most copies and changes that a plan examines.
 const MAX_TRIALS: usize = 200_000;
-/// The most copies of a node that are candidates at a time, and the most targets for them.
-const MAX_COPIES: usize = 48;
-const MAX_TARGETS: usize = 12;
 
 /// The state of a plan after its repairs, and before it balances.
 pub(crate) struct Repaired {

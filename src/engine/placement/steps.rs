@@ -207,7 +207,7 @@ fn why_moved(layout: &Layout<'_>, shard: usize, from: NodeIndex) -> Why {
         NodeUse::Draining => return Why::Drain,
         _ if problem.excludes(shard, from) => return Why::Excluded,
         NodeUse::Away if problem.usage(shard, from) == NodeUse::Dead => return Why::Urgent,
-        NodeUse::Open | NodeUse::Closed | NodeUse::Maintenance | NodeUse::Away => {}
+        NodeUse::Open | NodeUse::Closed | NodeUse::Queued | NodeUse::Maintenance | NodeUse::Away => {}
     }
     let rack = problem.nodes[from].rack;
     let before = || problem.shards[shard].copies.iter().map(|copy| copy.node);

@@ -66,7 +66,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
         collections: vec![0],
         urgent: [].into(),
         last_resort: vec![],
-        standby: vec![],
+        weights: vec![],
         failed_targets: [].into(),
         classes: vec![Class::unrestricted(3)],
     }
@@ -233,6 +233,7 @@ prop_compose! {
             rack,
             usage: match usage {
                 0 => NodeUse::Closed,
+                1 if rack % 2 == 0 => NodeUse::Queued,
                 1 => NodeUse::Maintenance,
                 2 => NodeUse::Away,
                 3 => NodeUse::Draining,
@@ -274,8 +275,7 @@ prop_compose! {
             ShardSpec { usage, copies, has_primary: true, idle, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
-        let standby = (0..nodes.len()).filter(|node| node % 2 == 0 && nodes[*node].usage == NodeUse::Maintenance).collect();
-        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], standby, failed_targets: [].into(), classes }
+        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], weights: vec![], failed_targets: [].into(), classes }
     }
 }
 

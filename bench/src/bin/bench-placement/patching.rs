@@ -24,14 +24,15 @@ fn patch(mut simulation: Simulation, order: &[NodeId], at_once: usize) -> f64 {
     let mut unasked = order.iter();
     let mut asked: Vec<NodeId> = Vec::new();
     let mut rebooting: Vec<(DataNode, u64)> = Vec::new();
+    let mut starting: Vec<NodeId> = Vec::new();
     let mut most = 0;
     let end_ms = simulation.now_ms + HOUR_MS;
     loop {
-        for node in unasked.by_ref().take(at_once - asked.len() - rebooting.len()) {
+        for node in unasked.by_ref().take(at_once - asked.len() - rebooting.len() - starting.len()) {
             simulation.request(node, Wish::Maintain { duration_ms: HOUR_MS });
             asked.push(node.clone());
         }
-        if asked.is_empty() && rebooting.is_empty() {
+        if asked.is_empty() && rebooting.is_empty() && starting.is_empty() {
             return most as f64;
         }
         simulation.run_second();
@@ -44,10 +45,13 @@ fn patch(mut simulation: Simulation, order: &[NodeId], at_once: usize) -> f64 {
             let number = simulation.nodes.iter().position(|node| node.id == id).unwrap();
             rebooting.push((simulation.nodes.remove(number), now.boot_ms + REBOOT_MS));
         }
-        for (node, _) in rebooting.extract_if(.., |(_, back_ms)| *back_ms <= now.boot_ms) {
-            let id = node.id.clone();
-            simulation.start(node);
+        let is_ready = |id: &mut NodeId| simulation.metadata.is_alive(id);
+        for id in starting.extract_if(.., is_ready).collect::<Vec<_>>() {
             simulation.request(&id, Wish::EndMaintenance);
+        }
+        for (node, _) in rebooting.extract_if(.., |(_, back_ms)| *back_ms <= now.boot_ms) {
+            starting.push(node.id.clone());
+            simulation.start(node);
         }
     }
 }

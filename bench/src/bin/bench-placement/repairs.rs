@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster::metadata::Wish;
-use ruvector_cluster::unstable;
+use ruvector_cluster::placement::{PlanOptions, plan};
 use ruvector_cluster_bench::figures::{Spread, table};
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::MigrationKind;
 
 use crate::goals::{Goals, spread};
 use crate::machines::Scarcest;
@@ -35,9 +36,17 @@ impl Timeline {
         let mut shown = Vec::new();
         while !is_done(simulation) && shown.len() < MAX_SECONDS {
             simulation.run_second();
-            shown.push(unstable::time_left_ms(&simulation.metadata, &simulation.view, simulation.now()));
+            shown.push(simulation.time_left_ms());
         }
         Self(shown)
+    }
+
+    /// Continues until no transfer runs. `status` also counts those that balance the cluster after a repair.
+    fn until_idle(mut self, simulation: &mut Simulation) -> Self {
+        let is_idle =
+            |it: &Simulation| it.metadata.live_migrations().all(|row| row.kind == MigrationKind::Promote);
+        self.0.extend(Self::of(simulation, is_idle).0);
+        self
     }
 
     fn seconds(&self) -> f64 {
@@ -98,6 +107,14 @@ struct Figures {
 /// The estimates of all seeds, by event.
 type Estimates = BTreeMap<&'static str, Vec<f64>>;
 
+/// Returns whether the other nodes have room for all copies of the second one. A very large shard may fit nowhere.
+fn has_room(simulation: &Simulation) -> bool {
+    let policy = simulation.metadata.policy();
+    let assume_draining = Some(simulation.nodes[1].id.clone());
+    let options = PlanOptions { assume_draining, ..PlanOptions::for_operator(simulation.now_ms, policy) };
+    plan(&simulation.metadata, &simulation.view, policy, &options).infeasible.is_empty()
+}
+
 impl Figures {
     fn measure(&mut self, settled: &Simulation, estimates: &mut Estimates) {
         let leaving = settled.nodes[1].id.clone();
@@ -105,29 +122,30 @@ impl Figures {
 
         let mut alone = settled.clone();
         let timeline = rebuild(&mut alone);
-        estimates.entry("rebuild").or_default().extend(timeline.estimates());
+        let rebuild_seconds = timeline.seconds();
+        estimates.entry("rebuild").or_default().extend(timeline.until_idle(&mut alone).estimates());
         alone.settle();
-        self.rebuild_seconds.push(timeline.seconds());
+        self.rebuild_seconds.push(rebuild_seconds);
         self.rebuild_copied.push(alone.tally.copied_bytes / held_bytes);
 
         let mut joining = settled.clone();
         join(&mut joining);
         (0..JOINED_SECONDS).for_each(|_| joining.run_second());
         let mut replacing = joining.clone();
-        self.rebuild_in_join.push(rebuild(&mut replacing).seconds() / timeline.seconds());
+        self.rebuild_in_join.push(rebuild(&mut replacing).seconds() / rebuild_seconds);
         replacing.settle();
         let Scarcest { reached, bound } = Scarcest::of(&replacing);
         self.scarcest.push(reached / bound);
 
-        let timeline = Timeline::of(&mut joining, |it| it.metadata.live_migrations().next().is_none());
+        let timeline = Timeline(Vec::new()).until_idle(&mut joining);
         estimates.entry("join").or_default().extend(timeline.estimates());
 
         let mut draining = settled.clone();
         draining.request(&leaving, Wish::Drain);
         let timeline = Timeline::of(&mut draining, |it| it.metadata.copies_of(&leaving) == 0);
-        estimates.entry("drain").or_default().extend(timeline.estimates());
-        draining.settle();
         self.drain.push(timeline.seconds() / drain_bound(settled, 1));
+        estimates.entry("drain").or_default().extend(timeline.until_idle(&mut draining).estimates());
+        draining.settle();
         self.drain_copied.push(draining.tally.copied_bytes / held_bytes);
     }
 }
@@ -147,11 +165,14 @@ pub(crate) fn print(sources: &[Source<'_>], goals: &mut Goals) {
                 simulation.settle();
                 goals.require_settled(source.name, seed, simulation.tally);
                 simulation.tally = Tally::default();
-                figures.measure(&simulation, &mut estimates);
+                if has_room(&simulation) {
+                    figures.measure(&simulation, &mut estimates);
+                }
             }
             rows.push(vec![
                 source.name.to_owned(),
                 zones.to_string(),
+                figures.drain.len().to_string(),
                 spread(&figures.rebuild_seconds),
                 spread(&figures.rebuild_copied),
                 spread(&figures.rebuild_in_join),
@@ -166,6 +187,7 @@ pub(crate) fn print(sources: &[Source<'_>], goals: &mut Goals) {
     let head = [
         "Data",
         "Zones",
+        "Seeds with room",
         "Rebuild, seconds",
         "Bytes copied / lost",
         "Rebuild during a join / alone",

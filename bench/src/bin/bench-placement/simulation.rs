@@ -18,8 +18,8 @@ use ruvector_cluster::coordinator::plan_split_steps;
 use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::load::SHORT_MS;
 use ruvector_cluster::metadata::{Answer, Change, Command, Metadata, Register, Rejection, Settings, Wish};
-use ruvector_cluster::unstable::{self, Lane, LogEntry, Op, apply_log_entry, decide};
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId, Thousandths};
+use ruvector_cluster::unstable::{self, Lane, LogEntry, Op, PlannedTransfers, apply_log_entry, decide};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId, Thousandths};
 
 use crate::workload::{COPIES, Collection, Machine, Shard, Workload};
 pub(crate) use data_node::DataNode;
@@ -35,6 +35,8 @@ const LEASE_MS: u64 = 4_000;
 const IDLE_STEP_MS: u64 = 30_000;
 /// Rounds stay short for this long after a log entry or a change of leader.
 const BUSY_MS: u64 = 4_000;
+/// Without a change, the leader plans this often. A real one plans every second, which would only make the benchmark slower.
+const PLAN_EVERY_MS: u64 = BUSY_MS;
 /// A cluster has settled after this long without a log entry. It exceeds the cooldowns and the load watch's delay together.
 const SETTLED_MS: u64 = 900_000;
 /// Bounds the wait for a cluster that keeps moving.
@@ -69,6 +71,9 @@ pub(crate) struct Simulation {
     pub(crate) noise: Option<StdRng>,
     pub(crate) tally: Tally,
     transfers: Transfers,
+    planned: PlannedTransfers,
+    /// The revision and the time of the last plan.
+    last_plan: (Revision, u64),
     /// In the order of `collections`.
     collection_ids: Vec<CollectionId>,
     log_index: u64,
@@ -91,6 +96,8 @@ impl Simulation {
             noise: None,
             tally: Tally::default(),
             transfers: Transfers::default(),
+            planned: PlannedTransfers::default(),
+            last_plan: (Revision(0), 0),
             collection_ids: Vec::new(),
             log_index: 0,
             heartbeats: 1,
@@ -226,8 +233,18 @@ impl Simulation {
         self.view.observe_state(&self.metadata, self.now_ms);
         self.view.stop_granting(&self.metadata, self.now_ms);
         self.step_splits();
-        let decision = decide(&self.metadata, &self.view, self.now(), &[Lane::Urgent, Lane::Background]);
+        let mut lanes = vec![Lane::Urgent];
+        if self.metadata.decisive_revision() > self.last_plan.0
+            || self.now_ms - self.last_plan.1 >= PLAN_EVERY_MS
+        {
+            self.last_plan = (self.metadata.revision(), self.now_ms);
+            lanes.push(Lane::Background);
+        }
+        let decision = decide(&self.metadata, &self.view, self.now(), &lanes);
         self.view.observe_decision(decision.balancing, decision.load_watch);
+        if let Some(planned) = decision.transfers {
+            self.planned = planned;
+        }
         for op in decision.ops {
             let is_move = |change: &Change| matches!(change, Change::Migrate(_));
             let are_moves: Vec<bool> = op.changes().unwrap_or_default().iter().map(is_move).collect();
@@ -258,6 +275,11 @@ impl Simulation {
             self.shards.extend([(parent, half), (child, half)]);
             self.tally.splits += 1;
         }
+    }
+
+    /// Returns the time left that `status` shows.
+    pub(crate) fn time_left_ms(&self) -> Option<u64> {
+        unstable::time_left_ms(&self.metadata, &self.view, &self.planned, self.now())
     }
 
     pub(crate) fn now(&self) -> Now {

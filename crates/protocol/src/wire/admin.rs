@@ -31,7 +31,7 @@ pub struct RebalancePolicy {
     pub max_migrations: u32,
     /// Maximum number of concurrent migrations into one node.
     pub max_in_per_node: u32,
-    /// Maximum number of concurrent migrations out of one node.
+    /// Maximum number of concurrent transfers that one node sends, as the primary of their shards.
     pub max_out_per_node: u32,
     /// Cluster-wide limit on the average copy rate, in bytes per second. 0 means unlimited.
     pub max_bytes_per_s: u64,

@@ -47,13 +47,14 @@ pub struct Explanation {
     /// - `mass_failure`: many nodes went down or became unreachable at once, so rebuilding waits.
     /// - `measuring`: a new leader measures for 10 s before it balances.
     /// - `no_free_slot`: `max_migrations` is reached.
-    /// - `giver_busy`: the source has reached `max_out_per_node`.
+    /// - `giver_busy`: the primary, which sends the copy, has reached `max_out_per_node`.
     /// - `taker_busy`: the target has reached `max_in_per_node`.
     /// - `throttled`: `max_bytes_per_s` is reached, or the copies' sizes are still unknown.
     ///
     /// Another move comes first:
     ///
     /// - `moves_first`: other planned moves are ahead of this one.
+    /// - `repairs_first`: a repair uses the node that would send or receive the copy.
     /// - `copies_first`: primaries are balanced only when no transfer is running.
     /// - `exchange`: two nodes are to trade copies or primary roles, and the other move is waiting.
     /// - `room_first`: the target has space only after other copies leave.

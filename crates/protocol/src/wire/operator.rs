@@ -186,16 +186,19 @@ impl From<Member> for ControlNode {
     }
 }
 
-/// A summary of the running and queued migrations.
+/// A summary of the running and queued migrations, and of the transfers that the leader has planned after them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Moving {
     /// Number of migrations.
     pub migrations: u64,
-    /// Bytes that remain to be copied.
+    /// Number of planned transfers that are not migrations yet, for example because they wait for a slot.
+    #[serde(default)]
+    pub waiting: u64,
+    /// Bytes that remain to be copied, by the migrations and the waiting transfers.
     pub bytes_left: Option<u64>,
-    /// Estimated time to copy the remaining bytes.
+    /// Estimated time to copy the remaining bytes. Null until something has been copied, unless the rate is limited.
     pub eta_ms: Option<u64>,
 }
 

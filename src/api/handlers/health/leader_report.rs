@@ -17,6 +17,7 @@ use crate::api::peers::Peers;
 use crate::api::peers::leader_wait::LeaderWait;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::cluster::LeaderReport;
+use crate::engine::health::time_left::Outlook;
 use crate::engine::health::{overload, restore, shedding, unheard};
 use crate::engine::metadata::Metadata;
 
@@ -40,7 +41,11 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> Option<Leade
     let assess = {
         let (state, leader_view) = (state.clone(), leader_view.clone());
         let now = app.now();
-        move || LeaderReport::new(&state, &leader_view, &drains, (&storage, &collections), now)
+        let planned = app.coordinator.planned_transfers();
+        move || LeaderReport {
+            moving: Outlook::of(&state, &leader_view, &planned, now).moving(),
+            ..LeaderReport::new(&state, &leader_view, &drains, (&storage, &collections), now)
+        }
     };
     let mut report = app.assess(assess).await;
     if app.coordinator.is_overloaded() {

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::api::app::App;
 use crate::api::local::stalls::Cached;
 use crate::engine::health::drains;
+use crate::engine::health::time_left::Outlook;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
 use crate::engine::placement::{self, Excess};
@@ -30,6 +31,9 @@ pub(crate) async fn drains(
     leader_view: &Arc<LeaderView>,
 ) -> BTreeMap<NodeId, DrainProgress> {
     let (all, inputs, now) = (drains::all(state), (&**state, &**leader_view), app.now());
+    if all.is_empty() {
+        return BTreeMap::new();
+    }
     let quiet = all.iter().filter(|(node, drain)| drain.is_quiet(inputs, node, now));
     let quiet: Vec<NodeId> = quiet.map(|(node, _)| (*node).clone()).collect();
     let mut blocked = BTreeMap::new();
@@ -39,9 +43,11 @@ pub(crate) async fn drains(
             cached(app, &app.stalls.blocked, move || drains::diagnose(&state, &leader_view, &quiet, now))
                 .await;
     }
+    let planned = app.coordinator.planned_transfers();
+    let outlook = Outlook::of(state, leader_view, &planned, now);
     let progress = all.into_iter().map(|(node, drain)| {
         let blocked = blocked.remove(node).filter(|_| quiet.contains(node)).unwrap_or_default();
-        (node.clone(), drain.progress(inputs, node, blocked, now))
+        (node.clone(), drain.progress(inputs, node, blocked, &outlook))
     });
     progress.collect()
 }

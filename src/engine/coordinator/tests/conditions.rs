@@ -450,7 +450,7 @@ fn only_a_fault_that_the_stopping_copy_lacks_blocks_its_maintenance() {
         scene.impair(&holders[0], Cause::Leaving);
         let World { metadata, leader_view, .. } = &scene.world;
         let may_go = metadata.is_granted(&holders[0])
-            || !plan_grants(metadata, leader_view, scene.world.now()).is_empty();
+            || !plan_grants(metadata, leader_view, &[], scene.world.now()).is_empty();
         assert_eq!(may_go, is_granted);
     }
 }
@@ -462,7 +462,7 @@ fn primary_may_stop_if_all_copies_share_its_fault() {
     // The primary fails last, so that it has no copy to hand over to.
     holders.iter().rev().for_each(|node| scene.impair(node, Cause::Index));
     scene.impair(&holders[0], Cause::Leaving);
-    for grant in plan_grants(&scene.world.metadata, &scene.world.leader_view, scene.world.now()) {
+    for grant in plan_grants(&scene.world.metadata, &scene.world.leader_view, &[], scene.world.now()) {
         scene.world.apply(grant);
     }
     assert!(scene.stop(&holders[0]).safe);

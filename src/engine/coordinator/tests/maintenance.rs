@@ -12,6 +12,7 @@ use super::settled;
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::maintenance::stop_safety;
+use crate::engine::health::drain_plan;
 use crate::engine::metadata::{Change, Command, NewMigration, Op, Wish};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -83,7 +84,7 @@ fn of_two_requests_that_share_a_shard_exactly_the_first_may_stop() {
     let waiting = world.stop("d1").unwrap();
     assert_eq!(waiting.code, "queued");
     assert_eq!(waiting.detail, "Shard 0 would be left with 1 of 3 copies; d2 has its turn in maintenance");
-    assert_eq!(world.primaries(), [0, 0, 6], "a waiting node hands over its primaries too");
+    assert_eq!(world.primaries(), [3, 0, 3], "a waiting node keeps and takes primaries");
     assert_eq!(world.stop("d3"), None);
 }
 
@@ -130,10 +131,47 @@ fn a_copy_that_fails_after_the_grant_makes_the_stop_unsafe() {
 }
 
 #[test]
+fn a_queued_node_that_dies_gets_its_turn_once_it_has_left_the_in_sync_sets() {
+    let mut world = cluster(6, 3, &[1, 2, 3]);
+    world.request(&["d2", "d1"]);
+    world.run_queue(40);
+    world.kill("d1");
+    world.run_queue(40);
+    assert_eq!((world.granted(), world.safe()), (vec!["d1", "d2"], vec!["d1".to_owned()]));
+    world.join("d1", "r1");
+    world.wish("d1", Wish::EndMaintenance);
+    world.run_queue(40);
+    assert_eq!(world.safe(), ["d2"]);
+}
+
+#[test]
+fn primaries_do_not_gather_while_the_whole_fleet_waits() {
+    let mut world = cluster(36, 3, &[0; 9]);
+    world.request(&["d1", "d2", "d3", "d4", "d5", "d6", "d7", "d8", "d9"]);
+    world.run_queue(120);
+    let serving = 9 - world.granted().len() as u64;
+    assert!(!world.safe().is_empty());
+    assert!(world.primaries().iter().all(|held| *held <= 36 / serving + 1), "{:?}", world.primaries());
+}
+
+#[test]
+fn a_node_that_dies_in_its_maintenance_can_be_drained() {
+    let mut world = cluster(8, 3, &[1, 2, 3, 4]);
+    world.request(&["d1"]);
+    world.run_queue(40);
+    world.kill("d1");
+    world.run_queue(40);
+    let plan = drain_plan::plan(&world.metadata, &world.leader_view, &id("d1"), world.now_ms).unwrap();
+    assert_eq!(plan.moves.iter().filter(|step| step.from == Some(id("d1"))).count(), 6);
+}
+
+#[test]
 fn a_granted_node_that_waits_for_a_queued_one_is_told_the_way_out() {
     let mut world = cluster(6, 3, &[1, 2, 3]);
     world.request(&["d2", "d1"]);
     world.run_queue(40);
+    // The node stays in the in-sync sets.
+    world.holds_proposals = true;
     world.kill("d1");
     world.run_queue(40);
     let detail = world.stop("d2").unwrap().detail;
@@ -160,6 +198,22 @@ fn a_node_that_is_receiving_a_primary_is_not_safe_to_stop() {
     world.request(&[target.as_str()]);
     world.run_queue(4);
     assert_eq!(world.code(target.as_str()), "holds_primaries");
+}
+
+#[test]
+fn the_target_of_a_queued_transfer_is_not_granted_beside_a_holder_of_the_shard() {
+    let mut world = cluster(1, 3, &[1, 2, 3, 4]);
+    let shard = world.metadata.shard(ShardId(0)).unwrap().clone();
+    let target = world.nodes.keys().find(|node| shard.role_of(node).is_none()).unwrap().clone();
+    let holder = shard.replicas[0].as_str();
+    world.request(&[holder, target.as_str()]);
+    let (from, to, reason) = (Some(shard.replicas[1].clone()), Some(target), String::new());
+    let migrations = vec![NewMigration { shard: shard.id, kind: None, from, to, if_epoch: None, reason }];
+    world.apply(Command::Migrate { migrations, plan: None });
+    world.grant();
+    assert_eq!(world.granted(), [holder]);
+    world.run_queue(40);
+    assert_eq!(world.safe(), [holder]);
 }
 
 #[test]
@@ -272,7 +326,7 @@ fn a_waiting_node_that_is_stopped_anyway_keeps_its_copies() {
     world.run_queue(40);
     world.pass_ms(HOUR_MS / 2);
     world.run_queue(40);
-    assert_eq!((world.copies(), world.safe()), (before, vec![]));
+    assert_eq!((world.copies(), world.safe()), (before, vec!["d2".to_owned()]));
 }
 
 #[test]

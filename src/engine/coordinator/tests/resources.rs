@@ -89,7 +89,7 @@ fn unequal_nodes_end_below_their_watermarks_and_a_new_leader_undoes_nothing() {
     machines.run_s(COOL_DOWN_MS / 1_000 + 100);
     let percents = ["d1", "d2", "d3", "d4", "d5", "d6"].map(|node| machines.percent(node));
     assert!(percents.iter().all(|percent| (58..=72).contains(percent)), "{percents:?}");
-    for reason in ["its node has reached the memory watermark", "memory is unbalanced"] {
+    for reason in ["its node has reached the memory watermark", "copies are unbalanced"] {
         assert!(machines.reasons().contains(&reason), "{:?}", machines.reasons());
     }
     machines.world.assert_whole();
@@ -98,7 +98,7 @@ fn unequal_nodes_end_below_their_watermarks_and_a_new_leader_undoes_nothing() {
     let shard = *world.nodes[&id("d4")].held.first().unwrap();
     let explained = explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap();
     let copy = explained.copies.iter().find(|copy| copy.node == id("d4")).unwrap();
-    assert_eq!(copy.code, "resources_first", "{copy:?}");
+    assert_eq!(copy.code, "even", "{copy:?}");
 
     world.decided.clear();
     world.lead();
@@ -109,11 +109,28 @@ fn unequal_nodes_end_below_their_watermarks_and_a_new_leader_undoes_nothing() {
     assert_eq!(machines.world.decided, []);
 }
 
-/// The capacities differ, so the machines' sizes decide no share, and only shedding moves copies.
+/// The shards of d4 are half as large as the others, so it ends with more than its share of the copies.
+#[test]
+fn memory_comes_before_the_number_of_copies() {
+    let mut machines = Machines::new(32);
+    let small = machines.world.nodes[&id("d4")].held.clone();
+    for (shard, bytes) in &mut machines.world.sizes {
+        *bytes = if small.contains(shard) { GIB / 4 } else { GIB / 2 };
+    }
+    machines.run_s(COOL_DOWN_MS / 1_000 + 100);
+    assert!(machines.reasons().contains(&"memory is unbalanced"), "{:?}", machines.reasons());
+    let world = &machines.world;
+    let shard = *world.nodes[&id("d4")].held.first().unwrap();
+    let explained = explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap();
+    let copy = explained.copies.iter().find(|copy| copy.node == id("d4")).unwrap();
+    assert_eq!(copy.code, "resources_first", "{copy:?}");
+}
+
+/// The capacities make all shares equal, so only shedding moves copies.
 #[test]
 fn node_that_keeps_freed_memory_is_not_emptied() {
     let mut machines = Machines { retains: true, ..Machines::new(128) };
-    machines.world.weigh("d1", Thousandths(1_001));
+    ["d1", "d2", "d3"].into_iter().for_each(|name| machines.world.weigh(name, Thousandths(4_000)));
     machines.run_s(120);
     assert!((65..=80).contains(&machines.percent("d1")), "{}", machines.percent("d1"));
     machines.world.decided.clear();

@@ -116,7 +116,7 @@ fn full_nodes_are_named_with_the_bytes_that_they_lack() {
         &[
             "cannot drain a: 1 of its 3 copies cannot be moved",
             "There is no eligible target for 1 of them (100 B)",
-            "Nodes with too little free space below disk_watermark: c (lacks 75 B for 1 of them; it is at 0% of 250 B capacity_bytes)",
+            "Nodes that have too little free space below disk_watermark: c (lacks 75 B for 1 of them; it is at 0% of 250 B capacity_bytes)",
             "Nodes that already have a copy: b",
             "register them with a higher capacity_bytes; or add a data node with free space for 100 B",
         ],
@@ -185,9 +185,9 @@ fn ineligible_nodes_are_named_with_remedies() {
             "are draining or drained: c",
             "are in maintenance: d",
             "are down: e",
-            "Nodes with capacity 0: f",
+            "Nodes that have capacity 0: f",
             "Nodes that already have a copy: b",
-            "To fix this: `nodes undrain c`; or `nodes maintenance d end`; or start e again; or `nodes set f --capacity 1`",
+            "To fix this: start e again; or `nodes undrain c`; or `nodes maintenance d end`; or `nodes set f --capacity 1`",
         ],
     );
     cluster.apply(Command::SetIntent { node: id("c"), if_match: None, wish: Wish::EndDrain });
@@ -212,7 +212,7 @@ fn crowded_racks_are_named() {
     assert_says(
         &cluster.refusal("a"),
         &[
-            "Nodes with too little free space below disk_watermark: c (lacks 55 B for 1 of them;",
+            "Nodes that have too little free space below disk_watermark: c (lacks 55 B for 1 of them;",
             "zone or rack already has enough copies: b2 (zone none, rack r2; 1 of them)",
             "add a data node in a rack other than r2 with free space for 100 B",
         ],

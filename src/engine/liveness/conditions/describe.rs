@@ -28,6 +28,22 @@ impl Condition<'_> {
         }
     }
 
+    /// Describes several nodes with this cause, as a phrase that follows their names.
+    pub(crate) fn of_many(self) -> &'static str {
+        match self.cause {
+            Cause::Suspected | Cause::CutOff | Cause::Unreachable | Cause::BrokenLink => {
+                "are unreachable from other data nodes"
+            }
+            Cause::Stalled => "have stalled disks",
+            Cause::Unusable => "can't use the collection",
+            Cause::FailingCopies | Cause::Storage | Cause::Index | Cause::Damaged => "have failing copies",
+            Cause::Shortage => "lack disk space or file descriptors",
+            Cause::SetAside | Cause::Slow | Cause::SlowDisk => "are slow",
+            Cause::FailedTransfer => "have repeatedly failed to receive the copy",
+            Cause::Down | Cause::Cooldown | Cause::Cold | Cause::Leaving => "accept no new copies",
+        }
+    }
+
     /// Describes the condition as a phrase that follows the node's name.
     pub(crate) fn sentence(self) -> String {
         match self.evidence {

@@ -131,7 +131,8 @@ impl Case<'_> {
         if let Some(finding) = self.goes_next(index) {
             return finding;
         }
-        let state = self.describer.use_for(self.shard, index);
+        let state = self.describer.state_for(self.shard, index);
+        let state = state.map(|reason| (reason.code(), self.describer.sentence(index, &reason)));
         match self.layout.problem.shards[self.shard].usage {
             ShardUse::Unavailable => {
                 let why = infeasible.map_or("no in-sync copy is reachable", |why| &why.detail);
@@ -174,7 +175,7 @@ impl Case<'_> {
             return (code, format!("{node} {text}{}", self.prospect(index)));
         }
         match self.layout.problem.nodes[index].usage {
-            NodeUse::Away | NodeUse::Maintenance => state
+            NodeUse::Away | NodeUse::Queued | NodeUse::Maintenance => state
                 .map_or(("away", format!("{node} is temporarily absent")), |(code, text)| {
                     (code, format!("{node} {text}{}", self.prospect(index)))
                 }),

@@ -19,7 +19,7 @@ impl Case<'_> {
         let objective = self.solved.before.as_ref()?;
         let counts = |resource: &Resource| *resource == Resource::Load || objective.mean_bytes >= FLOOR_BYTES;
         let resource =
-            resources.iter().copied().rev().filter(counts).max_by_key(|it| objective.level(node, *it))?;
+            resources.iter().copied().rev().filter(counts).max_by_key(|it| objective.pressure(node, *it))?;
         let factor = Thousandths(objective.factor(node, resource));
         let (verb, what) = match resource {
             Resource::Memory => ("uses", "memory"),

@@ -9,13 +9,13 @@
 //! below its shares as the start threshold is above, and only if that is worth the transfer.
 //!
 //! The exception is a node above a collection's loose cap (`count_limits.rs`), as after a placement rule was lifted. Its excess
-//! leaves whatever the objective says, and the cap keeps it from returning.
+//! leaves whatever the sum says, as long as no target becomes the fullest node, and the cap keeps it from returning.
 
 use std::cell::Cell;
 
 use super::{Layout, Unit};
 use crate::engine::placement::goal::Goal;
-use crate::engine::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, as_gain, counts, ratio_of};
+use crate::engine::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, as_gain, ratio_of};
 use crate::engine::placement::pairing::is_settled;
 use crate::engine::placement::problem::{NodeIndex, Problem};
 use crate::engine::placement::space::{Machine, Size, Space};
@@ -158,7 +158,11 @@ impl Layout<'_> {
             |node: NodeIndex| self.against_loose_cap(self.scope_of(shard), node, guard.parts[node]);
         let has_gathered = || unit == Unit::Copies && against_cap(from).is_gt() && against_cap(to).is_lt();
         // An operator wants a node without capacity to be empty.
-        let is_spared = has_room && (is_harmless || has_gathered() || !counts(self.problem, from));
+        let is_emptied = self.problem.nodes[from].capacity == 0;
+        let is_spared = has_room
+            && (is_emptied
+                || (objective.stays_below_ceiling(to, amounts.0, amounts.1)
+                    && (is_harmless || has_gathered())));
         guard.refusals_left.set(guard.refusals_left.get().saturating_sub(u64::from(!is_spared)));
         is_spared
     }

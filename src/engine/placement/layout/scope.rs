@@ -287,7 +287,7 @@ impl Layout<'_> {
                 {
                     if is_full(&node) {
                         *usage =
-                            if giving.binary_search(&node).is_ok() { NodeUse::Open } else { NodeUse::Away };
+                            if giving.binary_search(&node).is_ok() { NodeUse::Open } else { NodeUse::Dead };
                     }
                 }
                 let group = Group { usage: &usage, shards: merged.shards, copies: &merged.copies };

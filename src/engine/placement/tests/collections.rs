@@ -186,7 +186,7 @@ fn load_and_bytes_are_exchanged_between_collections() {
                 .zip(&amounts)
                 .for_each(|(shard, amount)| shard.size = on_disk(amount << 20));
         }
-        let loads = Loads { reads: vec![0; 24], writes: amounts, least: 1_000 };
+        let loads = Loads { reads: vec![0; 24], writes: amounts, least: 1_000, light: 50_000 };
         let goal = Goal {
             counts_upto: 1_000,
             may_unbalance_counts: false,
@@ -265,7 +265,7 @@ proptest! {
         sizes.into_iter().for_each(|shards| create(&mut problem, shards, Class::unrestricted(2)));
         settle(&mut problem);
         let (reads, writes) = rates.into_iter().take(problem.shards.len()).unzip();
-        let loads = Loads { reads, writes, least: 1_000 };
+        let loads = Loads { reads, writes, least: 1_000, light: 50_000 };
         let goal = Goal { counts_upto: 1_000, ..goal(Some(&loads)) };
         let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
         carry_out(&mut problem, &solution);

@@ -42,7 +42,7 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
     let is_fit = match from {
         None => before.len() < problem.classes[0].replication_factor && fits(false),
         Some(from) => match problem.nodes[from].usage {
-            NodeUse::Maintenance | NodeUse::Away => false,
+            NodeUse::Queued | NodeUse::Maintenance | NodeUse::Away => false,
             NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff | NodeUse::Stalled => fits(false),
             NodeUse::Open | NodeUse::Closed => {
                 // A copy that exceeds a cap may go wherever the copies that stay allow it.

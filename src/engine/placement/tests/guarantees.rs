@@ -27,19 +27,19 @@ fn assert_within_one_of_quota(problem: &Problem) {
 /// A move to a second rack leaves two copies in each rack. Removing the surplus then would leave one rack with a single copy.
 #[test]
 fn surplus_copy_stays_if_a_move_of_the_same_plan_makes_it_useful() {
-    use NodeUse::{Draining, Full, Open};
+    use NodeUse::{Closed, Draining, Open};
     let nodes = [
-        (0, Full),
-        (0, Full),
+        (0, Closed),
+        (0, Closed),
         (1, Open),
         (3, Draining),
-        (0, Full),
+        (0, Closed),
         (3, Open),
-        (1, Full),
+        (1, Closed),
         (1, Open),
-        (1, Full),
-        (0, Full),
-        (0, Full),
+        (1, Closed),
+        (0, Closed),
+        (0, Closed),
     ];
     let mut problem = fresh(1, nodes.map(|(rack, usage)| NodeSpec { usage, ..node(500, rack) }).to_vec());
     (problem.zone_of_rack, problem.zones, problem.classes[0].replication_factor) = (vec![0, 1, 0, 1], 2, 3);
@@ -206,6 +206,7 @@ enum Change {
 fn change() -> impl Strategy<Value = (Change, usize)> {
     let usage = prop::sample::select(vec![
         NodeUse::Closed,
+        NodeUse::Queued,
         NodeUse::Maintenance,
         NodeUse::Away,
         NodeUse::Draining,

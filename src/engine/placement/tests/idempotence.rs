@@ -1,6 +1,6 @@
 //! Rare problems in which one planning stage makes work for an earlier one. `settle` requires the second plan to be empty.
 
-use super::NodeUse::{Away, CutOff, Full, Maintenance, Open};
+use super::NodeUse::{Away, Closed, CutOff, Maintenance, Open};
 use super::*;
 
 /// Each word of `shards` lists a shard's nodes, the primary first. The prefix `p` means pinned, and `u` unavailable.
@@ -42,7 +42,7 @@ fn later_chain_makes_room_for_an_earlier_node() {
 fn surplus_is_removable_only_with_another_primary() {
     let weights = [3, 2, 1, 3, 2, 1, 1, 2, 2, 2, 3];
     let racks = [5, 2, 5, 2, 2, 1, 1, 0, 0, 1, 0];
-    let usages = [Maintenance, Full, Maintenance, Open, Open, Open, Open, Open, CutOff, Open, CutOff];
+    let usages = [Maintenance, Closed, Maintenance, Open, Open, Open, Open, Open, CutOff, Open, CutOff];
     let shards = "2,3,4,0";
     let mut problem =
         Problem { classes: vec![Class::unrestricted(3)], ..problem(weights, racks, usages, 1, shards) };

@@ -21,7 +21,8 @@ pub(super) const STOP: u64 = 1_050;
 
 /// Returns the goal of a coordinator that has begun to balance everything.
 pub(super) fn goal(loads: Option<&Loads>) -> Goal<'_> {
-    static NONE: Recent = Recent { resting: BTreeSet::new(), arrivals: Vec::new(), shed: Vec::new() };
+    static NONE: Recent =
+        Recent { resting: BTreeSet::new(), arrivals: Vec::new(), shed: Vec::new(), incoming: Vec::new() };
     Goal {
         machines: &[],
         loads,
@@ -105,7 +106,7 @@ fn least(problem: &Problem, loads: &Loads) -> u64 {
 /// Generates loads by Zipf's law with exponent 1 over the shards, ranked by `rank`. `parts` is the ratio of reads to writes.
 pub(super) fn zipf(shards: usize, parts: (u64, u64), rank: impl Fn(usize) -> usize) -> Loads {
     let part = |part: u64| (0..shards).map(|shard| part * 10_000_000 / (1 + rank(shard) as u64)).collect();
-    Loads { reads: part(parts.0), writes: part(parts.1), least: 1_000 }
+    Loads { reads: part(parts.0), writes: part(parts.1), least: 1_000, light: 50_000 }
 }
 
 fn noisy(loads: &Loads, round: u64) -> Loads {
@@ -116,7 +117,7 @@ fn noisy(loads: &Loads, round: u64) -> Loads {
         };
         values.iter().enumerate().map(|(place, value)| value * noise(place) / 1_000).collect()
     };
-    Loads { reads: each(&loads.reads, 1), writes: each(&loads.writes, 2), least: 1_000 }
+    Loads { reads: each(&loads.reads, 1), writes: each(&loads.writes, 2), least: 1_000, light: 50_000 }
 }
 
 #[test]
@@ -205,7 +206,7 @@ fn hot_shard_stays_while_other_shards_move_off_its_node() {
 fn shard_in_cool_down_is_left_alone_and_capacity_counts() {
     let mut problem =
         settled(96, vec![node(1_000, 0), node(1_000, 0), node(2_000, 0), node(2_000, 0), node(2_000, 0)]);
-    let even = Loads { reads: vec![50_000; 96], writes: vec![50_000; 96], least: 1_000 };
+    let even = Loads { reads: vec![50_000; 96], writes: vec![50_000; 96], least: 1_000, light: 50_000 };
     assert!(hottest(&problem, &even) < STOP, "copies lie by capacity, and so does load");
     let mut loads = even.clone();
     let resting: BTreeSet<usize> =
@@ -221,7 +222,7 @@ fn shard_in_cool_down_is_left_alone_and_capacity_counts() {
 #[test]
 fn a_cluster_without_load_or_with_one_node_is_even() {
     let problem = settled(12, vec![node(1_000, 0); 4]);
-    let idle = Loads { reads: vec![0; 12], writes: vec![0; 12], least: 1_000 };
+    let idle = Loads { reads: vec![0; 12], writes: vec![0; 12], least: 1_000, light: 50_000 };
     assert_eq!(plan(&problem, &idle, START).pending, Some(Default::default()));
     let mut lone = settled(12, vec![node(1_000, 0); 3]);
     lone.nodes[0].usage = NodeUse::Away;
@@ -234,7 +235,8 @@ fn a_cluster_without_load_or_with_one_node_is_even() {
 fn huge_loads_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
     problem.nodes[0].capacity = (1 << 49) - 1;
-    let mut loads = Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], least: 1_000 };
+    let mut loads =
+        Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], least: 1_000, light: 50_000 };
     plan(&problem, &loads, STOP);
     plan_fully(&problem, &loads);
     loads.reads = (0..64).map(|shard| if shard == 0 { u64::MAX } else { 1 }).collect();
@@ -284,7 +286,7 @@ proptest! {
             carry_out(&mut problem, &solution);
         }
         let of = |part: fn(&(u64, u64, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
-        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000 };
+        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000, light: 50_000 };
         let resting: BTreeSet<usize> = (0..draws.len()).filter(|shard| draws[*shard].2 == 0).collect();
         let recent = Recent { resting: resting.clone(), ..Recent::default() };
         let goal = Goal { recent: &recent, ..goal(Some(&loads)) };

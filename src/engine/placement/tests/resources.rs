@@ -1,16 +1,20 @@
 //! Tests of plans for clusters that store enough for memory, disk and load to come before the counts.
 
 mod fleet;
+mod unequal;
+
+use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
 
 use super::super::goal::{Goal, Recent};
+use super::super::layout::Layout;
 use super::super::objective::{Doubt, Loads, Resource};
-use super::super::problem::{Action, NodeUse, ShardUse, Step, Why};
+use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Why};
 use super::super::solve::{Balancing, solve, solve_for};
 use super::super::space::{Machine, Size, Space};
-use super::load::{goal, plan_for, unevenness};
+use super::load::{STOP, goal, plan_for, unevenness};
 use super::quality::transfers;
 use super::{carry_out, cases, counts, node, on_disk, problems, settled};
 use fleet::{Fleet, GIB, Scenario};
@@ -148,7 +152,7 @@ fn transfer_for_load_waits_for_a_handover_in_its_cool_down() {
     problem.shards.iter_mut().for_each(|spec| spec.size = on_disk(GIB));
     let is_busy = |shard: &usize| problem.shards[*shard].copies[0].node == 0;
     let reads = (0..48).map(|shard| if is_busy(&shard) { 200_000 } else { 100_000 }).collect();
-    let loads = Loads { reads, writes: vec![20_000; 48], least: 1_000 };
+    let loads = Loads { reads, writes: vec![20_000; 48], least: 1_000, light: 50_000 };
     let recent = Recent { resting: (0..48).filter(is_busy).collect(), ..Recent::default() };
     let waiting = plan_for(&problem, &Goal { recent: &recent, ..goal(Some(&loads)) });
     assert_eq!((transfers(&waiting), waiting.pending.map(|pending| pending.load)), (0, Some(true)));
@@ -157,11 +161,18 @@ fn transfer_for_load_waits_for_a_handover_in_its_cool_down() {
     assert!(matches!(steps[0].action, Action::Promote { from: 0, .. }), "{steps:?}");
 }
 
-/// Explicit capacities make the shares equal, so only shedding relieves the small nodes.
+/// Returns zones of two nodes with these GiB of memory, and 12 copies each. The capacities make their shares equal, so only shedding
+/// relieves the small nodes.
+fn with_equal_shares(small_gib: u64, large_gib: u64) -> Fleet {
+    let mut fleet = Fleet::new(&[(small_gib, 1_000), (large_gib, 1_000)]);
+    fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);
+    fleet.problem.nodes.iter_mut().step_by(2).for_each(|node| node.capacity = 1_000 * large_gib / small_gib);
+    fleet
+}
+
 #[test]
 fn node_over_its_watermark_sheds_to_ten_points_below_and_nothing_returns() {
-    let mut fleet = Fleet::new(&[(32, 1_001), (128, 1_000)]);
-    fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);
+    let mut fleet = with_equal_shares(32, 128);
     assert_eq!(fleet.percent(0), 96);
     assert_eq!(fleet.plan().steps[0].why, Why::ShedMemory);
     assert_eq!(fleet.settle(0), 3 * 3 * (5 * GIB / 2));
@@ -171,10 +182,9 @@ fn node_over_its_watermark_sheds_to_ten_points_below_and_nothing_returns() {
 
 #[test]
 fn nothing_is_shed_to_a_node_that_would_lack_its_margin() {
-    let mut fleet = Fleet::new(&[(32, 1_001), (41, 1_000)]);
-    fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);
+    let mut fleet = with_equal_shares(32, 41);
     assert_eq!([0, 1].map(|node| fleet.percent(node)), [96, 75]);
-    assert_eq!(fleet.plan_for_operator().steps, []);
+    assert_eq!(transfers(&fleet.plan_for_operator()), 0);
 }
 
 /// The new node has room for four copies.
@@ -283,15 +293,23 @@ fn counts_return_only_well_below_the_floor() {
     assert!(moves(&problem) > 0);
 }
 
+/// Returns each shard's primary, its nodes and its idle copies.
+fn placement(problem: &Problem) -> Vec<(usize, BTreeSet<usize>, Vec<usize>)> {
+    let of_shard = |spec: &super::ShardSpec| {
+        (spec.copies[0].node, spec.copies.iter().map(|copy| copy.node).collect(), spec.idle.clone())
+    };
+    problem.shards.iter().map(of_shard).collect()
+}
+
 proptest! {
     #![proptest_config(cases(192))]
 
     /// `carry_out` checks the placement rules after each step.
     #[test]
-    fn plans_keep_the_rules_never_raise_the_objective_and_end(
+    fn plans_keep_the_rules_never_worsen_the_balance_and_end(
         mut problem in problems(),
         draws in prop::collection::vec((0_u64..2_000_000, 0_u64..500_000, 28_u32..36, 1_u64..4), 60),
-        memories in prop::collection::vec(8_u64..512, 14),
+        sizes in prop::collection::vec((8_u64..512, 8_u64..2_048), 14),
         is_operator in any::<bool>(),
     ) {
         for (spec, draw) in problem.shards.iter_mut().zip(&draws) {
@@ -300,22 +318,32 @@ proptest! {
             spec.size = Size { memory: draw.3 << draw.2, ..on_disk((1 << draw.2) + draw.0) };
         }
         let of = |part: fn(&(u64, u64, u32, u64)) -> u64| draws.iter().map(part).collect();
-        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000 };
-        let machine = |gib: &u64| Machine { total: Size { memory: gib * GIB, ..Size::default() }, ..Machine::default() };
-        let machines: Vec<Machine> = memories[..problem.nodes.len()].iter().map(machine).collect();
+        let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000, light: 50_000 };
+        let machine = |(memory, disk): &(u64, u64)| Machine { total: Size { memory: memory * GIB, disk: disk * GIB, stored: 0 }, ..Machine::default() };
+        let machines: Vec<Machine> = sizes[..problem.nodes.len()].iter().map(machine).collect();
+        let fullest = |problem: &Problem| {
+            let objective = Layout::new(problem).rate(&machines, None, STOP)?;
+            objective.nodes().flat_map(|node| Resource::BYTES.map(|resource| objective.factor(node, resource))).max()
+        };
+        let mut placements = BTreeSet::new();
         let goal = Goal { machines: &machines, is_complete: is_operator, doubt_of_counts: Doubt::None, ..goal(Some(&loads)) };
         let mut recent = Recent::default();
         for round in 0.. {
             let goal = Goal { recent: &recent, ..goal };
             prop_assert!(round < 64, "it does not come to rest");
+            problem.weigh(&machines);
             let solution = if is_operator { solve_for(&problem, Some(Balancing::FULL), Some(&goal)) } else { plan_for(&problem, &goal) };
             let is_balancing = |why: Why| !why.is_forced();
             let is_large = solution.objective.as_ref().is_some_and(|it| it.mean_bytes >= GIB / 2);
             let before = unevenness(&problem, &goal);
+            let fullest_before = fullest(&problem);
+            placements.insert(placement(&problem));
             carry_out(&mut problem, &solution);
             if is_large && solution.steps.iter().all(|step| is_balancing(step.why)) {
                 prop_assert!(unevenness(&problem, &goal) <= before, "{:?}", solution.steps);
+                prop_assert!(fullest(&problem) <= fullest_before.max(Some(STOP)), "{:?}", solution.steps);
             }
+            prop_assert!(solution.steps.is_empty() || !placements.contains(&placement(&problem)), "{:?} returns", solution.steps);
             let is_mislabelled = |step: &&Step| matches!(step.action, Action::Promote { .. }) && step.why.is_for_bytes();
             prop_assert_eq!(solution.steps.iter().find(is_mislabelled), None);
             solution.steps.iter().filter(|_| !is_operator).for_each(|step| recent.add(step));

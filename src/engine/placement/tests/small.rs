@@ -216,7 +216,7 @@ fn missing_copy_does_not_wait_for_balancing() {
         collections: vec![0],
         urgent: [].into(),
         last_resort: vec![],
-        standby: vec![],
+        weights: vec![],
         failed_targets: [].into(),
         classes: vec![Class::unrestricted(3)],
     };

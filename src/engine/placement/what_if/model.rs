@@ -174,6 +174,7 @@ impl<'a> Model<'a> {
         let mut recent = Recent::default();
         for _ in 0..MAX_ROUNDS {
             self.update_space();
+            self.update_weights();
             let was_load_begun = begun.load;
             let Solution { steps, assigned, unplaced, pending, .. } =
                 self.solve(is_balancing, begun, &recent);
@@ -216,6 +217,17 @@ impl<'a> Model<'a> {
         }
     }
 
+    fn machines(&self) -> Vec<Machine> {
+        self.machines.iter().map(|(_, machine)| *machine).collect()
+    }
+
+    fn update_weights(&mut self) {
+        if PlanOptions::for_operator(self.source.now_ms, self.source.policy).weighs(self.source.metadata) {
+            let machines = self.machines();
+            self.problem.weigh(&machines);
+        }
+    }
+
     fn solve(&self, is_balancing: bool, begun: Pending, recent: &Recent) -> Solution {
         let policy = RebalancePolicy { enabled: true, ..self.source.policy.clone() };
         let names: Vec<NodeId> = self.nodes.iter().map(|node| node.id.clone()).collect();
@@ -233,7 +245,7 @@ impl<'a> Model<'a> {
             load: if begun.load { LoadMoves::Settled } else { LoadMoves::Watched },
             ..PlanOptions::for_operator(self.source.now_ms, &policy)
         };
-        let machines: Vec<Machine> = self.machines.iter().map(|(_, machine)| *machine).collect();
+        let machines = self.machines();
         let mut goal = options.goal(self.source.metadata, &policy, (&machines, self.loads.as_ref(), recent));
         // The coordinator balances memory and disk only while every primary is up.
         if self.problem.shards.iter().any(|shard| shard.usage == ShardUse::Unavailable) {

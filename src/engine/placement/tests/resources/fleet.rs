@@ -32,8 +32,8 @@ impl Scenario {
 
 pub(super) struct Fleet {
     pub(super) problem: Problem,
-    machines: Vec<Machine>,
-    loads: Loads,
+    pub(super) machines: Vec<Machine>,
+    pub(super) loads: Loads,
     /// Whether the balancing of counts, of bytes and of load has begun.
     begun: [bool; 3],
     seed: u64,
@@ -51,7 +51,7 @@ impl Fleet {
             classes: vec![],
             ..fresh(0, vec![])
         };
-        let loads = Loads { least: 1_000, ..Loads::default() };
+        let loads = Loads { least: 1_000, light: 50_000, ..Loads::default() };
         let mut fleet = Self { problem, machines: Vec::new(), loads, begun: [false; 3], seed: 0, steps: 0 };
         (0..3).for_each(|number| zone.iter().for_each(|(gib, capacity)| fleet.add(number, *gib, *capacity)));
         fleet
@@ -156,6 +156,7 @@ impl Fleet {
         let (collection, first) = (self.problem.collections.len(), self.problem.shards.len());
         self.problem.collections.push(self.problem.classes.len() - 1);
         self.problem.shards.extend(vec![ShardSpec { collection, ..unassigned() }; shards]);
+        self.problem.weigh(&self.machines);
         let solution = solve(&self.problem, Some(Balancing::FULL));
         carry_out(&mut self.problem, &solution);
         for index in first..first + shards {
@@ -168,6 +169,7 @@ impl Fleet {
 
     /// Does what heartbeats would do.
     fn report(&mut self) {
+        self.problem.weigh(&self.machines);
         for (index, (_, held)) in held(&self.problem, &[]).into_iter().enumerate() {
             let spec = &mut self.problem.nodes[index];
             spec.space = self.machines[index].for_copies.after_adding(held);

@@ -1,0 +1,80 @@
+//! Plans as if a node were draining, and says why the other nodes can't take the copies that stay on it.
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Plan;
+
+use super::build::place_of;
+use super::describe::Describer;
+use super::eligibility::places;
+use super::ineligible::Ineligible;
+use super::layout::{Counting, Crowd, Layout};
+use super::plan::{LoadMoves, PlanOptions, Solved};
+use super::problem::NodeIndex;
+use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::Metadata;
+
+/// The plan of a drain that has not been requested.
+pub(crate) struct DrainTrial<'a> {
+    metadata: &'a Metadata,
+    leader_view: &'a LeaderView,
+    node: &'a NodeId,
+    now_ms: u64,
+    solved: Solved,
+    pub(crate) plan: Plan,
+}
+
+impl<'a> DrainTrial<'a> {
+    /// `now_ms` is compared with log time.
+    pub(crate) fn of(
+        metadata: &'a Metadata,
+        leader_view: &'a LeaderView,
+        node: &'a NodeId,
+        now_ms: u64,
+    ) -> Self {
+        let policy = metadata.policy();
+        let options = PlanOptions {
+            assume_draining: Some(node.clone()),
+            load: LoadMoves::Watched,
+            ..PlanOptions::for_operator(now_ms, policy)
+        };
+        let solved = Solved::of(metadata, leader_view, policy, &options, None);
+        let plan = solved.to_planned(metadata, leader_view, policy, &options).plan;
+        Self { metadata, leader_view, node, now_ms, solved, plan }
+    }
+
+    /// Returns a function that lists each other node with its reason not to take a shard's copy. That function returns `None` if some
+    /// node could take the copy, so that the shard itself has to wait.
+    pub(crate) fn reasons<'t>(&'t self) -> impl Fn(ShardId) -> Option<Vec<(&'t NodeId, Ineligible<'t>)>> {
+        let Self { metadata, leader_view, now_ms, .. } = *self;
+        let built = &self.solved.built;
+        let describer = Describer { metadata, leader_view, policy: metadata.policy(), now_ms, built };
+        let layout = Layout::with_free_space(&built.problem, &self.solved.solution.space_left);
+        move |id| {
+            let shard = place_of(&built.shards, id)?;
+            let from = built.nodes.binary_search(self.node).ok()?;
+            let others = (0..built.nodes.len()).filter(|node| *node != from);
+            others.map(|to| Some((&built.nodes[to], reason(&describer, &layout, shard, from, to)?))).collect()
+        }
+    }
+}
+
+/// Returns why `to` can't take the copy that is on `from`.
+fn reason<'a>(
+    describer: &Describer<'a>,
+    layout: &Layout<'_>,
+    shard: usize,
+    from: NodeIndex,
+    to: NodeIndex,
+) -> Option<Ineligible<'a>> {
+    let mut reason = describer.ineligible(layout, shard, to);
+    // The state of a last resort doesn't keep a required copy away.
+    if layout.problem.last_resort.contains(&to) && matches!(reason, Some(Ineligible::Impaired(_))) {
+        reason = describer.shortage(layout, shard, to);
+    }
+    // A node may have a place for another copy of the shard, and none for this one.
+    if reason.is_none() && !places(layout, shard, to).instead_of.contains(&from) {
+        let crowd = layout.crowd_in(shard, layout.problem.nodes[to].rack, Some(from), Counting::Staying);
+        return Some(Ineligible::Crowded(crowd.unwrap_or(Crowd::Rack)));
+    }
+    reason
+}

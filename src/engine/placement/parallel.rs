@@ -1,0 +1,76 @@
+//! Spreads the transfers of repairs over more targets, so that the repairs end sooner.
+//!
+//! The other phases give each new copy its final place. After a join, that is the new node for nearly all of them, and they would
+//! queue for its slots while other nodes receive nothing. So a transfer goes to the node that has the fewest bytes to receive, if
+//! it ends clearly sooner there.
+//!
+//! A lost copy may go to any node that keeps its margin, although balancing may then move it again. Any other repair only goes
+//! where it can stay.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::change::{has_room, may_move};
+use super::forced::{COMPLETE, safety};
+use super::goal::Goal;
+use super::layout::Layout;
+use super::objective::counts;
+use super::problem::NodeIndex;
+
+/// A transfer gets another target if it ends there after at most this many percent of the time. A smaller gain is not worth a worse
+/// placement.
+const SOONER_PERCENT: u64 = 80;
+
+/// The most targets that a plan examines. Later plans continue, and until then the slots have enough to do.
+const MAX_TRIALS: usize = 200_000;
+
+/// Retargets the new copies of the `repaired` shards.
+pub(crate) fn parallelize(layout: &mut Layout<'_>, goal: &Goal<'_>, repaired: &[usize]) {
+    // An operator's plan shows the final placement. A small cluster repairs at once, wherever its copies go.
+    if goal.is_complete || !layout.puts_resources_first(goal) {
+        return;
+    }
+    let problem = layout.problem;
+    let bytes = |shard: usize| problem.shards[shard].size.stored;
+    let mut transfers = Vec::new();
+    for shard in repaired.iter().copied().filter(|shard| !layout.is_new(*shard)) {
+        // A stale copy is refilled in place, since it may lack little.
+        let is_new =
+            |node: &NodeIndex| layout.is_fresh(shard, *node) && !problem.shards[shard].idle.contains(node);
+        transfers
+            .extend(layout.copies[shard].iter().map(|copy| copy.node).filter(is_new).map(|to| (shard, to)));
+    }
+    transfers.sort_by_key(|(shard, _)| Reverse(bytes(*shard)));
+
+    let mut incoming = vec![0_u64; problem.nodes.len()];
+    let planned = transfers.iter().map(|(shard, to)| (*to, bytes(*shard)));
+    for (node, bytes) in goal.recent.incoming.iter().copied().chain(planned) {
+        incoming[node] = incoming[node].saturating_add(bytes);
+    }
+    let targets = (0..incoming.len()).filter(|node| counts(problem, *node) && layout.takes(*node));
+    let mut targets: BTreeSet<(u64, NodeIndex)> = targets.map(|node| (incoming[node], node)).collect();
+
+    let mut trials = 0;
+    for (shard, planned) in transfers {
+        let Some(most) = (incoming[planned] / 100 * SOONER_PERCENT).checked_sub(bytes(shard)) else {
+            continue;
+        };
+        let is_lost = safety(layout, shard) < COMPLETE;
+        let fits = |to: NodeIndex| match is_lost {
+            true => layout.keeps_margin(goal, to, problem.shards[shard].size),
+            false => has_room(layout, goal, to, shard, None),
+        };
+        let sooner = targets.range(..(most, 0)).map(|(_, node)| *node).take(MAX_TRIALS - trials);
+        let found = sooner
+            .inspect(|_| trials += 1)
+            .find(|to| layout.is_fresh(shard, *to) && may_move(layout, shard, planned, *to) && fits(*to));
+        let Some(to) = found else { continue };
+        layout.relocate(shard, planned, to);
+        for (node, now) in [(planned, incoming[planned] - bytes(shard)), (to, incoming[to] + bytes(shard))] {
+            if targets.remove(&(incoming[node], node)) {
+                targets.insert((now, node));
+            }
+            incoming[node] = now;
+        }
+    }
+}
