@@ -109,7 +109,7 @@ const INTO_ENGINE: &[(&str, &[&str])] = &[
     ("server", &["coordinator", "metadata", "text"]),
     ("cluster", &["metadata"]),
     ("compat", &["coordinator", "leader_view", "liveness", "load", "metadata"]),
-    ("unstable", &["coordinator", "leader_view", "metadata", "placement", "text"]),
+    ("unstable", &["coordinator", "health", "leader_view", "metadata", "placement", "text"]),
 ];
 
 /// The arrows between the modules of src/engine.

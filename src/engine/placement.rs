@@ -82,7 +82,7 @@ pub use loads::COOL_DOWN_MS;
 pub use objection::objection;
 pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
-pub(crate) use preemption::{blocks_repair, is_repair, may_yield};
+pub(crate) use preemption::{blocks_repair, is_repair, may_yield, only_balances};
 pub(crate) use resources::{Excess, excesses, resources};
 pub(crate) use space::Size;
 pub(crate) use what_if::what_if;

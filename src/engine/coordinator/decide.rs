@@ -17,7 +17,7 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::batches::batches;
 use super::brought;
-use super::dispatch::may_start_repair;
+use super::dispatch::{behind_repairs, may_start_repair};
 use super::maintenance::plan_grants;
 use super::moves::{Backlog, migrations};
 use super::routine::{self, Observed};
@@ -28,7 +28,7 @@ use super::waiting::PlannedTransfers;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::{LoadWatch, SHORT_MS};
 use crate::engine::metadata::{
-    Change, Command, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand,
+    Change, Command, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand, Step,
 };
 use crate::engine::migration;
 use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, planned};
@@ -138,6 +138,8 @@ fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Ve
     let handovers = Handovers::due(&after_verdicts, leader_view, now);
     let mut steps = migration::steps(&after_verdicts, leader_view, now);
     steps.retain(|step| handovers.leaves(step) && !brought::is_premature(metadata, leader_view, step, now));
+    let behind = behind_repairs(metadata, leader_view);
+    steps.retain(|step| !matches!(step, Change::Step { migration, step: Step::Start, .. } if behind.contains(migration)));
     let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
     changes.extend(others);
     changes

@@ -3,16 +3,17 @@
 //! - A repair that lacks a slot cancels the transfers that hold it, if they only balance. So does a repair of their own shard.
 //! - No transfer that only balances starts on a node that sends or receives for a repair, since it would take half its bandwidth.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{Move, Phase};
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Move, Phase};
 
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::{Change, Metadata, MigrationRow, NewMigration, Step};
 use crate::engine::migration::{Lacking, Parties, Slots, Turn};
-use crate::engine::placement::{Room, blocks_repair, is_repair, may_yield};
+use crate::engine::placement::{Room, blocks_repair, is_repair, may_yield, only_balances};
 
 /// The changes that one decision has made so far, and what remains for further ones.
 #[derive(Clone)]
@@ -25,13 +26,27 @@ pub(super) struct Dispatch<'a> {
     yielding: Vec<&'a MigrationRow>,
     /// The nodes that send or receive for a repair, or will once it has a slot.
     repairing: BTreeSet<&'a NodeId>,
+    /// Whether a handover has a slot.
+    has_hand_over: bool,
     pub(super) changes: Vec<Change>,
 }
 
 /// Returns whether a repair could start now: a slot is free, or a transfer would yield one.
 pub(super) fn may_start_repair(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> bool {
     !Slots::wanted(metadata, leader_view, now).is_full()
-        || metadata.live_migrations().any(|row| may_yield(metadata, row))
+        || metadata.live_migrations().any(|row| may_yield(metadata, leader_view, row))
+}
+
+/// Returns the queued moves of `rebalance run` that wait for running repairs. In a slot that one has freed, they would only be
+/// cancelled for the next.
+pub(super) fn behind_repairs(metadata: &Metadata, leader_view: &LeaderView) -> BTreeSet<MigrationId> {
+    if !metadata.live_migrations().any(|row| row.has_begun() && is_repair(row)) {
+        return BTreeSet::new();
+    }
+    let waits = |row: &&MigrationRow| {
+        row.phase == Phase::Queued && row.by_operator && may_yield(metadata, leader_view, row)
+    };
+    metadata.live_migrations().filter(waits).map(|row| row.id).collect()
 }
 
 impl<'a> Dispatch<'a> {
@@ -43,11 +58,13 @@ impl<'a> Dispatch<'a> {
             room: Room::of(metadata, leader_view, metadata.policy()),
             yielding: Vec::new(),
             repairing: BTreeSet::new(),
+            has_hand_over: false,
             changes: Vec::new(),
         };
         // An operator's queued migrations hold no slot.
         for row in metadata.live_migrations().filter(|row| row.phase != Phase::Queued || !row.by_operator) {
-            if may_yield(metadata, row) {
+            dispatch.has_hand_over |= row.kind == MigrationKind::Promote;
+            if may_yield(metadata, leader_view, row) {
                 dispatch.yielding.push(row);
             } else if is_repair(row) {
                 dispatch.note_repair(dispatch.parties_of(row));
@@ -84,11 +101,21 @@ impl<'a> Dispatch<'a> {
         self.is_full() && self.yielding.is_empty()
     }
 
-    /// Cancels the transfers that keep their own shards from being repaired. The next plan has those repairs.
-    pub(super) fn free_shards(&mut self, now_ms: u64) {
-        let metadata = self.metadata;
-        for row in metadata.live_migrations().filter(|row| may_yield(metadata, row)) {
-            if blocks_repair(metadata, self.leader_view, row, now_ms) {
+    /// Cancels the transfers that hold up a repair which is not in the plan.
+    pub(super) fn unblock_repairs(&mut self, now_ms: u64) {
+        let (metadata, leader_view) = (self.metadata, self.leader_view);
+        for row in metadata.live_migrations() {
+            if may_yield(metadata, leader_view, row) && blocks_repair(metadata, leader_view, row, now_ms) {
+                // The next plan has the repair of this shard.
+                self.cancel(row);
+            }
+        }
+        // A cancellation is rejected if its transfer has just entered another phase, but the repair is queued all the same.
+        for row in metadata.live_migrations().filter(|row| row.phase == Phase::Queued && is_repair(row)) {
+            let Some(parties) = self.parties_of(row) else { continue };
+            let mut others = self.slots.clone();
+            others.release(parties);
+            for row in self.obstacles(&others, parties, Turn::QueueToo).unwrap_or_default() {
                 self.cancel(row);
             }
         }
@@ -110,17 +137,31 @@ impl<'a> Dispatch<'a> {
             return false;
         }
         self.note_repair(Some(parties));
-        let Some(obstacles) = self.obstacles(parties) else { return false };
-        obstacles.into_iter().for_each(|row| self.cancel(row));
+        // Handovers copy nothing, so one slot serves them all in turn. A surplus copy can wait.
+        let may_cancel = match step.kind {
+            MigrationKind::Move | MigrationKind::Add => true,
+            MigrationKind::Promote => !self.has_hand_over,
+            MigrationKind::Remove => false,
+        };
+        if may_cancel {
+            for row in self.obstacles(&self.slots, parties, Turn::QueueAhead).unwrap_or_default() {
+                self.cancel(row);
+            }
+        }
         self.queue(step, Turn::QueueAhead)
     }
 
     /// Returns the transfers that must yield for `parties` to get their slots, or `None` if that would not suffice.
-    fn obstacles(&self, parties: Parties<'_>) -> Option<Vec<&'a MigrationRow>> {
+    fn obstacles(
+        &self,
+        slots: &Slots<'a>,
+        parties: Parties<'_>,
+        turn: Turn,
+    ) -> Option<Vec<&'a MigrationRow>> {
         let mut obstacles = Vec::new();
         // Most repairs cancel nothing, so the slots are cloned only when one does.
-        let mut slots = std::borrow::Cow::Borrowed(&self.slots);
-        while let Some(lacking) = slots.lacking(parties, Turn::QueueAhead) {
+        let mut slots = Cow::Borrowed(slots);
+        while let Some(lacking) = slots.lacking(parties, turn) {
             let frees = |row: &'a MigrationRow| {
                 let (sender, target) = self.parties_of(row)?.copying()?;
                 let is_useful = match &lacking {
@@ -142,15 +183,15 @@ impl<'a> Dispatch<'a> {
         Some(obstacles)
     }
 
-    /// Whether a move that only balances has to wait for a repair.
+    /// Whether the move only balances, and has to wait for a repair.
     pub(super) fn is_held(&self, step: &Move) -> bool {
-        let nodes = self.parties(step).and_then(|parties| parties.copying());
-        nodes.is_some_and(|(sender, target)| {
-            self.repairing.contains(sender) || self.repairing.contains(target)
-        })
+        let Some((sender, target)) = self.parties(step).and_then(|parties| parties.copying()) else {
+            return false;
+        };
+        (self.repairing.contains(sender) || self.repairing.contains(target)) && only_balances(&step.reason)
     }
 
-    /// Queues a move that only balances. Returns whether it was queued.
+    /// Queues a move that restores no rule. Returns whether it was queued.
     pub(super) fn balance(&mut self, step: &'a Move, turn: Turn) -> bool {
         !self.is_held(step) && self.has_space(step) && self.queue(step, turn)
     }
@@ -169,6 +210,7 @@ impl<'a> Dispatch<'a> {
         if let Some(to) = &step.to {
             self.room.reserve(to, step.shard, step.bytes);
         }
+        self.has_hand_over |= step.kind == MigrationKind::Promote;
         self.changes.push(Change::Migrate(NewMigration {
             shard: step.shard,
             kind: Some(step.kind),

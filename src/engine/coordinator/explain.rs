@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::decide::{is_settled, plan_options};
+use super::dispatch::behind_repairs;
 use super::moves::{is_swap, migrations, repairs};
 use super::splits::is_dividing;
 use crate::engine::leader_view::{LeaderView, Now};
@@ -113,6 +114,9 @@ impl Case<'_> {
                 ));
             }
             let slots = Slots::taken(self.metadata, self.view, self.now);
+            if behind_repairs(self.metadata, self.view).contains(&row.id) {
+                waits.push(reason("repairs_first", "repairs are running, and they come before balancing"));
+            }
             let turn = Turn::to_start(row, self.view, self.now);
             waits.extend(
                 slots.lacking(Parties::of(row, self.row), turn).map(|lacks| lacking(self.metadata, lacks)),

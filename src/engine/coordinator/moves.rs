@@ -130,7 +130,7 @@ pub(super) fn repairs<'a>(
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
     let waits = migration::retry_waits(metadata);
     let mut dispatch = Dispatch::of(metadata, leader_view, now);
-    dispatch.free_shards(now_ms);
+    dispatch.unblock_repairs(now_ms);
     let mut seen = BTreeSet::new();
     for step in &planned.plan.moves[..planned.forced] {
         if dispatch.is_exhausted() {

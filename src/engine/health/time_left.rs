@@ -62,6 +62,7 @@ struct Queue {
 /// The transfers that estimates are made from.
 pub(crate) struct Outlook<'a> {
     state: &'a Metadata,
+    /// Sorted by source.
     transfers: Vec<Transfer<'a>>,
     waiting: u64,
 }
@@ -101,6 +102,7 @@ impl<'a> Outlook<'a> {
         transfers.extend(
             state.migrations().filter(counts).filter_map(|row| Transfer::of(state, view, row, now_ms)),
         );
+        transfers.sort_by_key(|transfer| transfer.source);
         Self { state, transfers, waiting }
     }
 
@@ -121,7 +123,8 @@ impl<'a> Outlook<'a> {
         let mut cluster = Queue::default();
         let mut targets = BTreeMap::<&NodeId, Queue>::new();
         let mut senders = BTreeMap::<&NodeId, Queue>::new();
-        for transfer in self.transfers.iter().filter(|one| source.is_none() || one.source == source) {
+        let from_first = &self.transfers[self.transfers.partition_point(|one| one.source < source)..];
+        for transfer in from_first.iter().take_while(|one| source.is_none() || one.source == source) {
             cluster.add(transfer);
             targets.entry(transfer.target).or_default().add(transfer);
             senders.entry(transfer.sender).or_default().add(transfer);

@@ -45,7 +45,8 @@ pub const FIRST_VERSION: u32 = 1;
 /// - Version 11: the failure timeout can change. A removed node's store is remembered, and expired tokens make room for new ones.
 ///   A request for maintenance waits for a grant. A slow data node can be set aside. Data nodes register with a profile, and
 ///   may be attached servers. The copies that a new store brings along are kept.
-/// - Version 12: a data node that is down, and in no in-sync set, gets its turn in maintenance at once.
+/// - Version 12: a data node that is down, and in no in-sync set, gets its turn in maintenance at once. It waits again
+///   if it returns while a neighbour has its turn.
 pub const COMMAND_VERSION: u32 = 12;
 
 /// An Idempotency-Key and the fingerprint of its request.

@@ -16,7 +16,7 @@ use super::state::Metadata;
 pub(super) const QUEUES_MAINTENANCE: u32 = 11;
 
 /// The first command version in which a down node needs no turn for the copies that have left their in-sync sets.
-const GRANTS_DOWN_NODES: u32 = 12;
+pub(super) const GRANTS_DOWN_NODES: u32 = 12;
 
 /// A request for maintenance that is not granted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

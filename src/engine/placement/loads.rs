@@ -79,7 +79,7 @@ pub(super) fn recent(metadata: &Metadata, leader_view: &LeaderView, built: &Buil
         let Some(shard) = place_of(&built.shards, row.shard) else { continue };
         recent.resting.extend(rests.then_some(shard));
         let index = |node: &Option<NodeId>| built.nodes.binary_search(node.as_ref()?).ok();
-        let why = Why::of_balancing(row);
+        let why = Why::of_balancing(&row.reason);
         if why == Some(Why::Balance) {
             recent.arrivals.extend(index(&row.to).map(|to| (shard, to)));
         }

@@ -44,7 +44,9 @@ pub(crate) fn parallelize(layout: &mut Layout<'_>, goal: &Goal<'_>, repaired: &[
 
     let mut incoming = vec![0_u64; problem.nodes.len()];
     let planned = transfers.iter().map(|(shard, to)| (*to, bytes(*shard)));
+    let mut longest = 0;
     for (node, bytes) in goal.recent.incoming.iter().copied().chain(planned) {
+        longest = longest.max(bytes);
         incoming[node] = incoming[node].saturating_add(bytes);
     }
     let targets = (0..incoming.len()).filter(|node| counts(problem, *node) && layout.takes(*node));
@@ -52,15 +54,20 @@ pub(crate) fn parallelize(layout: &mut Layout<'_>, goal: &Goal<'_>, repaired: &[
 
     let mut trials = 0;
     for (shard, planned) in transfers {
-        let Some(most) = (incoming[planned] / 100 * SOONER_PERCENT).checked_sub(bytes(shard)) else {
+        let sooner_bytes = incoming[planned] / 100 * SOONER_PERCENT;
+        // The repairs can't end before their longest transfer does.
+        if sooner_bytes <= longest {
             continue;
-        };
+        }
         let is_lost = safety(layout, shard) < COMPLETE;
         let fits = |to: NodeIndex| match is_lost {
             true => layout.keeps_margin(goal, to, problem.shards[shard].size),
             false => has_room(layout, goal, to, shard, None),
         };
-        let sooner = targets.range(..(most, 0)).map(|(_, node)| *node).take(MAX_TRIALS - trials);
+        let sooner = targets
+            .range(..(sooner_bytes - bytes(shard), 0))
+            .map(|(_, node)| *node)
+            .take(MAX_TRIALS - trials);
         let found = sooner
             .inspect(|_| trials += 1)
             .find(|to| layout.is_fresh(shard, *to) && may_move(layout, shard, planned, *to) && fits(*to));

@@ -17,7 +17,7 @@ use super::problem::{Action, Problem, Step, Tolerance, Why};
 use super::solve::{Balancing, Solution, solve_by_orders, solve_for};
 use super::space::Machine;
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::{Metadata, MigrationRow};
+use crate::engine::metadata::Metadata;
 
 /// Maximum number of unplaceable shards that a plan lists. Further ones have similar causes.
 const MAX_INFEASIBLE: usize = 1_000;
@@ -365,9 +365,9 @@ impl Built {
 }
 
 impl Why {
-    /// Returns why a plan has made this migration, if that was to balance copies or resources. The row has a field for no more
-    /// than the sentence, so these sentences are a stored format.
-    pub(super) fn of_balancing(row: &MigrationRow) -> Option<Self> {
+    /// Returns the value of a migration's reason, if a plan has made it to balance copies or resources. Its row has only the
+    /// sentence, so these sentences are a stored format.
+    pub(super) fn of_balancing(reason: &str) -> Option<Self> {
         let all = [
             Self::Balance,
             Self::ShedMemory,
@@ -376,7 +376,7 @@ impl Why {
             Self::BalanceBytes,
             Self::BalanceLoad,
         ];
-        all.into_iter().find(|why| why.sentence() == row.reason)
+        all.into_iter().find(|why| why.sentence() == reason)
     }
 
     /// Returns a human-readable reason.

@@ -49,7 +49,7 @@ impl Weights {
         let disks = sizes(problem, &staying, |node| disk_limit(totals(node), demand));
 
         let mut rooms = Vec::new();
-        let mut scarcities = Vec::new();
+        let mut scarcities: Vec<[i64; 2]> = Vec::new();
         for node in 0..problem.nodes.len() {
             let in_memory = memories.as_ref().and_then(|sizes| quotient(sizes[node], demand.memory));
             let on_disk = disks.as_ref().and_then(|sizes| quotient(sizes[node], demand.disk));
@@ -59,8 +59,11 @@ impl Weights {
         }
 
         let capacities: Vec<u64> = problem.nodes.iter().map(|node| node.capacity).collect();
-        let are_sizes =
-            [memories, disks].iter().flatten().any(|sizes| stand_for(&capacities, sizes, &staying));
+        // What a resource that limits no node says about the capacities would be chance.
+        let is_scarce = |resource: usize| staying.iter().any(|node| scarcities[*node][resource] == ONE);
+        let are_sizes = [memories, disks].iter().enumerate().any(|(resource, sizes)| {
+            is_scarce(resource) && sizes.as_ref().is_some_and(|sizes| stand_for(&capacities, sizes, &staying))
+        });
         let weights = if are_sizes { capacities } else { products(&capacities, &rooms, &staying) };
         Self { weights, scarcities }
     }
@@ -110,11 +113,15 @@ fn stand_for(capacities: &[u64], sizes: &[u64], staying: &[NodeIndex]) -> bool {
     of_capacities > 0 && 2 * deviation(staying.iter().map(per_byte).collect()) <= of_capacities
 }
 
-/// Sums up how far positive values are from their median. Each adds less than 1,000, so that no single outlier decides.
+/// Sums up how far positive values are from their median. Each adds less than 1,000, so that no single outlier decides. The first
+/// 5% add nothing, or the small differences among many machines of one type would.
 fn deviation(mut values: Vec<u128>) -> u128 {
     values.sort_unstable();
     let median = values.get(values.len() / 2).copied().unwrap_or(1);
-    values.into_iter().map(|value| value.abs_diff(median) * 1_000 / value.max(median)).sum()
+    values
+        .into_iter()
+        .map(|value| (value.abs_diff(median) * 1_000 / value.max(median)).saturating_sub(50))
+        .sum()
 }
 
 /// Returns each capacity times its room, in a common unit.

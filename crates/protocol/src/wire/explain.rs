@@ -54,7 +54,7 @@ pub struct Explanation {
     /// Another move comes first:
     ///
     /// - `moves_first`: other planned moves are ahead of this one.
-    /// - `repairs_first`: a repair uses the node that would send or receive the copy.
+    /// - `repairs_first`: the move only balances, and waits for repairs.
     /// - `copies_first`: primaries are balanced only when no transfer is running.
     /// - `exchange`: two nodes are to trade copies or primary roles, and the other move is waiting.
     /// - `room_first`: the target has space only after other copies leave.

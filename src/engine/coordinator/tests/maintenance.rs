@@ -138,10 +138,13 @@ fn a_queued_node_that_dies_gets_its_turn_once_it_has_left_the_in_sync_sets() {
     world.kill("d1");
     world.run_queue(40);
     assert_eq!((world.granted(), world.safe()), (vec!["d1", "d2"], vec!["d1".to_owned()]));
+    // It returns before its script has seen that.
     world.join("d1", "r1");
-    world.wish("d1", Wish::EndMaintenance);
     world.run_queue(40);
-    assert_eq!(world.safe(), ["d2"]);
+    assert_eq!((world.safe(), world.code("d1")), (vec!["d2".to_owned()], "queued".to_owned()));
+    world.wish("d2", Wish::EndMaintenance);
+    world.run_queue(40);
+    assert_eq!(world.safe(), ["d1"]);
 }
 
 #[test]

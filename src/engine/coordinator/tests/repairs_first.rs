@@ -8,12 +8,12 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::world::{World, id};
-use crate::engine::coordinator::decide::plan_options;
+use crate::engine::coordinator::decide::{Lane, decide, plan_options};
 use crate::engine::coordinator::explain;
 use crate::engine::load::SHORT_MS;
-use crate::engine::metadata::{MigrationRow, Wish};
+use crate::engine::metadata::{Change, Command, MigrationRow, NewMigration, Wish};
 use crate::engine::migration::{Parties, Slots, Turn, retry_waits};
-use crate::engine::placement::{may_yield, planned};
+use crate::engine::placement::{is_repair, may_yield, planned};
 
 impl World {
     /// Returns a balanced cluster whose shards have 2 GiB each.
@@ -56,7 +56,7 @@ impl World {
     fn needlessly_waiting(&self) -> Option<String> {
         let (state, view) = (&self.metadata, &self.leader_view);
         let mut slots = Slots::wanted(state, view, self.now());
-        for row in state.live_migrations().filter(|row| may_yield(state, row)) {
+        for row in state.live_migrations().filter(|row| may_yield(state, view, row)) {
             let shard = state.shard(row.shard).unwrap();
             if shard.full_copies().any(|node| !state.is_alive(node)) {
                 return Some(format!("the rebuild of {row:?}"));
@@ -73,7 +73,11 @@ impl World {
         firsts.into_values().find_map(|step| {
             let shard = state.shard(step.shard).unwrap();
             let parties = Parties { shard, kind: step.kind, from: step.from.as_ref(), to: step.to.as_ref() };
-            slots.lacking(parties, Turn::QueueAhead).is_none().then(|| format!("{step:?}"))
+            // A handover may wait for another one.
+            let awaits_hand_over = step.kind == MigrationKind::Promote
+                && state.live_migrations().any(|row| row.kind == MigrationKind::Promote);
+            (!awaits_hand_over && slots.lacking(parties, Turn::QueueAhead).is_none())
+                .then(|| format!("{step:?}"))
         })
     }
 }
@@ -109,6 +113,57 @@ fn transfer_that_is_being_admitted_does_not_yield() {
     world.wish(&world.bystander(), Wish::Drain);
     world.run_ms(2_000);
     assert_eq!(world.ended(Phase::Aborted), []);
+}
+
+#[test]
+fn repair_that_was_queued_without_a_slot_gets_one() {
+    let mut world = World::with_large_shards(9, 36);
+    world.set_policy(|policy| policy.max_migrations = 1);
+    world.begin_join("new");
+    world.wish(&world.bystander(), Wish::Drain);
+    let ops = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).ops;
+    let mut changes = ops[0].changes().unwrap().to_vec();
+    assert!(matches!(changes.remove(0), Change::Step { .. }), "this cancellation is lost");
+    world.apply(Command::Coordinate { changes });
+    world.run_ms(1_000);
+    assert!(
+        matches!(&world.transfers()[..], [row] if row.has_begun() && is_repair(row)),
+        "{:?}",
+        world.transfers()
+    );
+}
+
+#[test]
+fn handovers_for_maintenance_cancel_only_one_transfer() {
+    let mut world = World::with_large_shards(12, 72);
+    world.set_policy(|policy| (policy.max_migrations, policy.max_in_per_node) = (3, 3));
+    world.begin_join("new");
+    let patched = world.bystander();
+    world.nodes.get_mut(&id(&patched)).unwrap().idles = false;
+    world.wish(&patched, Wish::Maintain { duration_ms: 600_000 });
+    world.tick_until(|world| world.metadata.primaries_of(&id(&patched)) == 0);
+    assert_eq!(world.ended(Phase::Aborted).len(), 1);
+}
+
+#[test]
+fn moves_of_an_operators_plan_wait_for_running_repairs() {
+    let mut world = World::with_large_shards(9, 36);
+    world.set_policy(|policy| policy.enabled = false);
+    world.hold_transfers(true);
+    world.wish("d0", Wish::Drain);
+    world.run_ms(1_000);
+    world.join("new", "");
+    let shard = world.metadata.shards().find(|row| row.role_of(&id("d0")).is_none()).unwrap();
+    let (from, to) = (shard.replicas.first().cloned(), Some(id("new")));
+    let reason = "copies are unbalanced".to_owned();
+    let migrations = vec![NewMigration { shard: shard.id, kind: None, from, to, if_epoch: None, reason }];
+    world.apply(Command::Migrate { migrations, plan: None });
+    let phase = |world: &World| world.metadata.migrations().find(|row| row.by_operator).unwrap().phase;
+    world.run_ms(2_000);
+    assert_eq!(phase(&world), Phase::Queued);
+    world.hold_transfers(false);
+    world.settle();
+    assert_eq!(phase(&world), Phase::Done);
 }
 
 #[test]

@@ -93,6 +93,7 @@ impl Tx<'_> {
         self.drop_unchanged();
         self.record_returns();
         self.record_maintenance_ends();
+        self.queue_returned();
         self.activate_collections();
         let mut touched = self.touched();
         let changed = self.founded

@@ -4,7 +4,9 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Intent;
 
 use super::tx::{About, Tx};
-use crate::engine::metadata::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE, Waiting};
+use crate::engine::metadata::maintenance::{
+    GRANTS_DOWN_NODES, GrantMaintenance, QUEUES_MAINTENANCE, Waiting,
+};
 use crate::engine::metadata::messages::{Message, Reason};
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::outcome::Rejection;
@@ -51,6 +53,33 @@ impl Tx<'_> {
             Message::MaintenanceGranted { node: node.clone() },
         );
         Ok(())
+    }
+
+    /// Queues a granted node again if it has returned, and shares a shard with another granted node. One of them got its turn because
+    /// it was down. Each would now need the other's copies, and neither could stop.
+    pub(super) fn queue_returned(&mut self) {
+        if self.state.command_version() < GRANTS_DOWN_NODES {
+            return;
+        }
+        let now_ms = self.now_ms();
+        for (id, before) in &self.before.nodes {
+            let state = &*self.state;
+            let has_returned = before.as_ref().is_some_and(|row| row.is_down()) && state.is_alive(id);
+            let is_other_granted = |node: &NodeId| node != id && state.is_granted(node);
+            let shares_shard = || {
+                let mut shards = state.shards_of(id).filter_map(|shard| state.shard(shard));
+                shards.any(|shard| shard.full_copies().any(is_other_granted))
+            };
+            if has_returned && state.is_granted(id) && shares_shard() {
+                let until_ms = state.node(id).and_then(|row| row.maintenance_until_ms).unwrap_or(now_ms);
+                let waiting = Waiting {
+                    requested: self.revision,
+                    duration_ms: until_ms.saturating_sub(now_ms),
+                    competes: true,
+                };
+                self.rows.insert(self.state.tables.maintenance_queue.put(id.clone(), waiting));
+            }
+        }
     }
 
     /// Takes the nodes whose maintenance this command has ended out of the queue, and records the time.

@@ -97,6 +97,18 @@ fn lowering_a_capacity_lowers_only_that_weight() {
 }
 
 #[test]
+fn small_differences_do_not_decide_whether_capacities_stand_for_sizes() {
+    let mut fleet = with_disks(&[(32, 1_024), (64, 1_024), (64, 1_024), (64, 1_024)]);
+    fleet.machines[1].total.disk = 920 * GIB;
+    fleet.problem.nodes[1].capacity = 900;
+    assert_eq!(weights(&fleet), [500, 900, 1_000, 1_000]);
+
+    let mut zone = [(62, 1_000), (64, 1_000)].repeat(20);
+    zone.push((128, 2_000));
+    assert_eq!(weights(&Fleet::new(&zone))[38..], [500, 500, 1_000]);
+}
+
+#[test]
 fn machines_of_one_type_have_one_weight() {
     let mut fleet = Fleet::new(&[(64, 1_000); 4]);
     for (number, machine) in fleet.machines.iter_mut().enumerate() {
