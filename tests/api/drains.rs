@@ -74,7 +74,7 @@ async fn a_drain_that_cannot_finish_names_who_could_help(served: &Served) {
     let refused = call(api, "POST", "/v1/nodes/d3/drain", dry_run(), 422).await;
     let detail = refused.body["detail"].as_str().unwrap();
     assert!(
-        detail.contains("with capacity 0: d4") && detail.contains("`nodes set d4 --capacity 1`"),
+        detail.contains("have capacity 0: d4") && detail.contains("`nodes set d4 --capacity 1`"),
         "{detail}"
     );
     call(api, "PATCH", "/v1/nodes/d4", Some(json!({"capacity": 1})), 200).await;

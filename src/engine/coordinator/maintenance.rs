@@ -167,7 +167,8 @@ fn describe(state: &Metadata, Shortfall { shard, remaining, absent }: &Shortfall
     let mut text = format!("Shard {shard}{collection} would be left with {remaining} of {factor} copies");
     for (node, absence) in absent {
         let why = match absence {
-            Absence::Granted => "has its turn in maintenance",
+            Absence::Granted if state.is_alive(node) => "has its turn in maintenance",
+            Absence::Granted => "has its turn in maintenance, and is down",
             Absence::Down => "is down",
             Absence::OutOfSync => "is out of sync",
             Absence::Leaving => "is giving its copy away",

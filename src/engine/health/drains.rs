@@ -24,6 +24,18 @@ const QUIET_MS: u64 = 5_000;
 const MAX_LISTED: usize = 3;
 /// The codes of `explain` which mean that a move is only waiting for its turn.
 const QUEUED: [&str; 5] = ["no_free_slot", "giver_busy", "taker_busy", "throttled", "moves_first"];
+/// The codes that are about the balance of the shard's other nodes. No drain waits for that.
+const BALANCING: [&str; 9] = [
+    "load_watched",
+    "load_cool_down",
+    "no_gain",
+    "over_watermark",
+    "levelling_off",
+    "within_thresholds",
+    "no_taker",
+    "others_first",
+    "resources_first",
+];
 
 const PAUSED: &str = "automatic migrations are paused: `rebalance resume` lets them start";
 
@@ -175,8 +187,8 @@ pub(crate) fn blocked(
     }
     let explained = state.shards_of(node).take(plans).filter_map(|shard| {
         let waits = explain(state, Some(leader_view), now, shard)?.waits.into_iter();
-        let waits: Vec<String> =
-            waits.filter(|wait| !QUEUED.contains(&wait.code.as_str())).map(|wait| wait.detail).collect();
+        let blocks = |code: &str| !QUEUED.contains(&code) && !BALANCING.contains(&code);
+        let waits: Vec<String> = waits.filter(|wait| blocks(&wait.code)).map(|wait| wait.detail).collect();
         (!waits.is_empty()).then(|| BlockedShard { shard, detail: waits.join("; ") })
     });
     let mut explained: Vec<BlockedShard> = explained.collect();

@@ -164,7 +164,12 @@ impl<'a> Describer<'a> {
         if unplaced.is_empty() {
             return Vec::new();
         }
-        // Apply the plan's steps for these shards, then examine what remains. `space_left` already reflects the plan.
+        let layout = self.after_plan(solution, unplaced);
+        unplaced.iter().map(|(shard, blocked)| self.infeasible_shard(&layout, *shard, *blocked)).collect()
+    }
+
+    /// Returns the free space after the plan, and the `unplaced` shards after their steps.
+    pub(super) fn after_plan(&self, solution: &Solution, unplaced: &[(usize, Blocked)]) -> Layout<'a> {
         let mut layout = Layout::with_free_space(&self.built.problem, &solution.space_left);
         let shards: BTreeSet<usize> = unplaced.iter().map(|(shard, _)| *shard).collect();
         for step in solution.steps.iter().filter(|step| shards.contains(&step.shard)) {
@@ -179,7 +184,7 @@ impl<'a> Describer<'a> {
                 Action::Promote { .. } => {}
             }
         }
-        unplaced.iter().map(|(shard, blocked)| self.infeasible_shard(&layout, *shard, *blocked)).collect()
+        layout
     }
 
     fn infeasible_shard(&self, layout: &Layout<'_>, shard: usize, blocked: Blocked) -> Infeasible {

@@ -48,7 +48,7 @@ impl<'a> DrainTrial<'a> {
         let Self { metadata, leader_view, now_ms, .. } = *self;
         let built = &self.solved.built;
         let describer = Describer { metadata, leader_view, policy: metadata.policy(), now_ms, built };
-        let layout = Layout::with_free_space(&built.problem, &self.solved.solution.space_left);
+        let layout = describer.after_plan(&self.solved.solution, &self.solved.solution.unplaced);
         move |id| {
             let shard = place_of(&built.shards, id)?;
             let from = built.nodes.binary_search(self.node).ok()?;

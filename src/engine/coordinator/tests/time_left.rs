@@ -5,8 +5,9 @@ use ruvector_cluster_protocol::wire::{Phase, Report};
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::waiting::PlannedTransfers;
+use crate::engine::health::drains;
 use crate::engine::health::time_left::Outlook;
-use crate::engine::metadata::{Command, Wish};
+use crate::engine::metadata::{Command, ShardRow, Wish};
 
 const MIB: u64 = 1 << 20;
 
@@ -67,4 +68,16 @@ fn drain_has_the_time_of_its_own_transfers() {
     assert!(outlook.moving().eta_ms > Some(300_000), "{:?}", outlook.moving());
     assert_eq!(outlook.time_left_ms(Some(&id("d0"))), outlook.moving().eta_ms);
     assert_eq!(outlook.time_left_ms(Some(&id("d1"))), None);
+}
+
+#[test]
+fn throttled_drain_is_not_stalled_by_an_uneven_load() {
+    let mut world = World::with_large_shards(4, 16);
+    let is_busy = |row: &&ShardRow| row.primary == Some(id("d1"));
+    world.load = world.metadata.shards().filter(is_busy).map(|row| (row.id, (900_000, 0))).collect();
+    world.set_policy(|policy| policy.max_bytes_per_s = MIB);
+    world.wish("d0", Wish::Drain);
+    world.run_ms(30_000);
+    assert!(world.metadata.copies_of(&id("d0")) > 3);
+    assert_eq!(drains::blocked(&world.metadata, &world.leader_view, &id("d0"), world.now(), 16), []);
 }

@@ -197,6 +197,17 @@ fn ineligible_nodes_are_named_with_remedies() {
 }
 
 #[test]
+fn target_that_another_drain_needs_is_named() {
+    let nodes = [("a", "r", None), ("b", "r", None), ("c", "r", None)];
+    let mut cluster = Cluster::of(&nodes, &[&["a", "b"]]);
+    cluster.apply(Command::SetIntent { node: id("a"), if_match: None, wish: Wish::Drain });
+    assert_says(
+        &cluster.refusal("b"),
+        &["There is no eligible target for 1 of them", "already have a copy: c"],
+    );
+}
+
+#[test]
 fn last_node_of_a_rack_can_drain_to_another_rack() {
     let nodes = [("a", "r1", None), ("b", "r2", None), ("c", "r2", None)];
     let cluster = Cluster::of(&nodes, &[&["a", "b"], &["a", "c"]]);
