@@ -95,8 +95,8 @@ pub struct Limits {
 /// Sized for the heartbeats, reports and registrations of thousands of data nodes. They have a separate limit, so client load
 /// can't block lease renewal.
 const MAX_NODE_WRITES: usize = 4_096;
-/// A data node sends a slow heartbeat to the followers too. This bounds what they add to a slow leader's queue. It allows over 1,000
-/// heartbeats per second even at a round trip of 200 ms.
+/// A data node sends a slow heartbeat to the followers too. This bounds what they add to a slow leader's queue. It allows over
+/// 1,000 heartbeats per second even at a round trip of 200 ms.
 const MAX_FORWARDED_HEARTBEATS: usize = 256;
 /// About 2,000 reports, which are applied within 50 ms. More would only delay everything else in the log, until their senders give
 /// up and repeat them.

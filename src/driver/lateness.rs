@@ -118,7 +118,8 @@ pub(super) async fn keep_probing(shared: &Shared) {
 }
 
 impl Coordinator {
-    /// Waits until a response with assignments may be built, or a large heartbeat may be parsed. A node is not blamed for the time that it waits here.
+    /// Waits until a response with assignments may be built, or a large heartbeat may be parsed. A node is not blamed for the
+    /// time that it waits here.
     pub(crate) async fn turn_for_large_work(&self) -> Option<SemaphorePermit<'_>> {
         self.shared.lateness.turns.acquire().await.ok()
     }

@@ -47,8 +47,8 @@ const MAX_PREFETCH_BYTES: usize = 16 << 10;
 /// A long poll's response takes no more events once it reaches this size.
 const MAX_POLL_BYTES: usize = 1 << 20;
 
-/// The time that is set aside for each KiB that a watcher gets, and for each event. That allows 200 MB per second, which takes about
-/// a fifth of a core.
+/// The time that is set aside for each KiB that a watcher gets, and for each event. That allows 200 MB per second, which takes
+/// about a fifth of a core.
 const COST_PER_KIB: Duration = Duration::from_micros(5);
 /// An overloaded leader sends this many times less.
 const OVERLOAD_FACTOR: u32 = 16;

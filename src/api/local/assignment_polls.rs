@@ -1,7 +1,7 @@
 //! Wakes the long poll of each data node whose assignments have changed, and no other.
 //!
-//! A change of one node alters the assignments of hundreds of others. If many nodes change at once, each of those would get hundreds
-//! of responses. So the responses are paced, and each then has all changes since the last.
+//! A change of one node alters the assignments of hundreds of others. If many nodes change at once, each of those would get
+//! hundreds of responses. So the responses are paced, and each then has all changes since the last.
 
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;

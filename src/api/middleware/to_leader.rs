@@ -66,8 +66,8 @@ pub(super) async fn serve(
     Box::pin(forward_or_retry(route, request, kind, recheck, wait, failed_attempt)).await
 }
 
-/// Lets other requests pass between the large heartbeats that a new leader gets from all nodes at once. Otherwise all would time out
-/// together, and be repeated.
+/// Lets other requests pass between the large heartbeats that a new leader gets from all nodes at once. Otherwise all would time
+/// out together, and be repeated.
 async fn wait_for_turn(app: &App) {
     let _turn = app.coordinator.turn_for_large_work().await;
     tokio::task::yield_now().await;

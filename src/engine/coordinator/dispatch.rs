@@ -1,6 +1,7 @@
 //! Gives slots and free space to planned moves, and puts repairs first.
 //!
 //! - A repair that lacks a slot cancels the transfers that hold it, if they only balance. So does a repair of their own shard.
+//!   So does one that waits for the bandwidth limit.
 //! - No transfer that only balances starts on a node that sends or receives for a repair, since it would take half its bandwidth.
 
 use std::borrow::Cow;
@@ -102,8 +103,9 @@ impl<'a> Dispatch<'a> {
     }
 
     /// Cancels the transfers that hold up a repair which is not in the plan.
-    pub(super) fn unblock_repairs(&mut self, now_ms: u64) {
+    pub(super) fn unblock_repairs(&mut self, now: Now) {
         let (metadata, leader_view) = (self.metadata, self.leader_view);
+        let now_ms = now.wall_ms.max(metadata.log_time_ms());
         for row in metadata.live_migrations() {
             if may_yield(metadata, leader_view, row) && blocks_repair(metadata, leader_view, row, now_ms) {
                 // The next plan has the repair of this shard.
@@ -118,6 +120,21 @@ impl<'a> Dispatch<'a> {
             for row in self.obstacles(&others, parties, Turn::QueueToo).unwrap_or_default() {
                 self.cancel(row);
             }
+        }
+    }
+
+    /// Cancels the transfer that started last, if it only balances and a queued repair waits for `max_bytes_per_s`. That transfer
+    /// occupies the budget for its whole size, but only until its abort.
+    pub(super) fn free_budget(&mut self, now: Now) {
+        let metadata = self.metadata;
+        let repair = metadata.live_migrations().find(|row| row.phase == Phase::Queued && is_repair(row));
+        let Some(parties) = repair.and_then(|row| self.parties_of(row)) else { return };
+        let lacking =
+            Slots::taken(metadata, self.leader_view, now).lacking(parties, Turn::Start { known_ms: 0 });
+        let last_ms = metadata.migrations().filter_map(|row| row.started_ms).max();
+        let last = self.yielding.iter().copied().find(|row| row.has_begun() && row.started_ms == last_ms);
+        if let (Some(Lacking::Rate { from_ms: Some(_), .. }), Some(last)) = (lacking, last) {
+            self.cancel(last);
         }
     }
 

@@ -189,22 +189,26 @@ impl Case<'_> {
         (is_default && !is_settled(self.metadata, self.now_ms)).then(|| reason("settling", detail))
     }
 
+    /// Returns the wait after the shard's last migration has failed.
+    fn backoff(&self) -> Option<Reason> {
+        let until_ms = migration::retry_waits(self.metadata).get(&self.row.id).copied();
+        let until_ms = until_ms.filter(|until_ms| self.now_ms < *until_ms)?;
+        let failed = |row: &&MigrationRow| {
+            row.shard == self.row.id && row.phase == Phase::Aborted && !row.has_yielded()
+        };
+        let last = self.metadata.migrations().filter(failed).max_by_key(|row| row.updated_ms);
+        let error = reword_stored(last.and_then(|row| row.error.as_deref()).unwrap_or_default());
+        let until = at(self.metadata, until_ms);
+        Some(reason(
+            "failed_lately",
+            format!("the shard's last migration failed, and is not retried before {until}: {error}"),
+        ))
+    }
+
     /// Appends the reasons why the planned move doesn't start.
     fn holds(&self, first: &Move, waits: &mut Vec<Reason>) {
         let before = waits.len();
-        let until_ms = migration::retry_waits(self.metadata).get(&self.row.id).copied();
-        if let Some(until_ms) = until_ms.filter(|until_ms| self.now_ms < *until_ms) {
-            let failed = |row: &&MigrationRow| {
-                row.shard == self.row.id && row.phase == Phase::Aborted && !row.has_yielded()
-            };
-            let error = self.metadata.migrations().filter(failed).max_by_key(|row| row.updated_ms);
-            let error = reword_stored(error.and_then(|row| row.error.as_deref()).unwrap_or_default());
-            let detail = format!(
-                "the shard's last migration failed, and is not retried before {}: {error}",
-                at(self.metadata, until_ms)
-            );
-            waits.push(reason("failed_lately", detail));
-        }
+        waits.extend(self.backoff());
         let planned = &self.explained.planned;
         let others = planned.plan.moves.iter().take_while(|other| *other != first).count();
         let is_forced = others < planned.forced;

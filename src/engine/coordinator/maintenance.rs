@@ -39,8 +39,8 @@ pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, changes: &[Change
     ops
 }
 
-/// Returns the targets of the transfers that have yet to start. Such a node has no role in the shard yet. If it were granted together
-/// with a node that has one, the transfer would leave both needed, and neither could ever stop.
+/// Returns the targets of the transfers that have yet to start. Such a node has no role in the shard yet. If it were granted
+/// together with a node that has one, the transfer would leave both needed, and neither could ever stop.
 fn future_targets<'a>(state: &'a Metadata, changes: &'a [Change]) -> BTreeSet<&'a NodeId> {
     let is_transfer = |kind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
     let queued = state.active_migrations().filter(|row| row.phase == Phase::Queued && is_transfer(row.kind));

@@ -130,7 +130,8 @@ pub(super) fn repairs<'a>(
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
     let waits = migration::retry_waits(metadata);
     let mut dispatch = Dispatch::of(metadata, leader_view, now);
-    dispatch.unblock_repairs(now_ms);
+    dispatch.unblock_repairs(now);
+    dispatch.free_budget(now);
     let mut seen = BTreeSet::new();
     for step in &planned.plan.moves[..planned.forced] {
         if dispatch.is_exhausted() {
@@ -146,8 +147,8 @@ pub(super) fn repairs<'a>(
     dispatch
 }
 
-/// Returns the changes that start the planned moves: first the [`repairs`], and then those that balance. The latter also skip shards
-/// that are cooling down. Primaries are balanced only once no copy is being moved, so that none is handed over twice.
+/// Returns the changes that start the planned moves: first the [`repairs`], and then those that balance. The latter also skip
+/// shards that are cooling down. Primaries are balanced only once no copy is being moved, so that none is handed over twice.
 pub(super) fn migrations(
     metadata: &Metadata,
     leader_view: &LeaderView,

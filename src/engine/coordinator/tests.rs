@@ -29,7 +29,6 @@ mod stale_plans;
 mod stalled_disks;
 mod suspicion;
 mod throttle;
-mod time_left;
 mod timeout;
 mod unfit;
 mod what_if;

@@ -1,8 +1,8 @@
 //! Estimates how long the running and the waiting transfers will take. `status` and the progress of drains both ask here.
 //!
 //! Transfers queue in three places: at their target, at their sender, and in the cluster as a whole. Each queue has a throughput,
-//! which is the bytes of its recent transfers over the time in which it had any. The queue that needs longest for its remaining bytes
-//! decides. So the estimate allows for slots, for shared bandwidth and for a slow node, without knowing of them.
+//! which is the bytes of its recent transfers over the time in which it had any. The queue that needs longest for its remaining
+//! bytes decides. So the estimate allows for slots, for shared bandwidth and for a slow node, without knowing of them.
 //!
 //! Caveat: it covers the leader's last plan. Balancing may need further plans, after a cooldown.
 
@@ -22,8 +22,8 @@ const RECENT_MS: u64 = 600_000;
 /// Each transfer counts as this many bytes more, so that a series of empty ones has an estimate too.
 const OVERHEAD_BYTES: u64 = 1 << 10;
 
-/// A queue is assumed to have copied its remaining bytes divided by this, as fast as all queues together. That outweighs a few small
-/// transfers, which say little about large ones. After a tenth of its bytes, a queue's own speed counts for about a third.
+/// A queue is assumed to have copied its remaining bytes divided by this, as fast as all queues together. That outweighs a few
+/// small transfers, which say little about large ones. After a tenth of its bytes, a queue's own speed counts for about a third.
 const ASSUMED_PART: u128 = 4;
 
 /// A transfer that is waiting, running or has recently ended.
@@ -117,8 +117,8 @@ impl<'a> Outlook<'a> {
         moving
     }
 
-    /// Returns the time that all transfers need, or those off the node `source`. Returns `None` if there are none, or nothing is known
-    /// of their speed.
+    /// Returns the time that all transfers need, or those off the node `source`. Returns `None` if there are none, or nothing is
+    /// known of their speed.
     pub(crate) fn time_left_ms(&self, source: Option<&NodeId>) -> Option<u64> {
         let mut cluster = Queue::default();
         let mut targets = BTreeMap::<&NodeId, Queue>::new();

@@ -6,8 +6,8 @@
 //! The next probe is due [`PROBE_EVERY_MS`] after the last one has arrived. If it takes more than [`TOLERANCE_MS`], the leader was
 //! late from when it was due until it arrives. The nodes' timers are paused for that time.
 //!
-//! The pause between two late probes still counts as timely, if any heartbeat got through. So an overload that never ends only slows
-//! the timers down, and hides no dead node. They stop only while the leader hears nobody at all.
+//! The pause between two late probes still counts as timely, if any heartbeat got through. So an overload that never ends only
+//! slows the timers down, and hides no dead node. They stop only while the leader hears nobody at all.
 
 use std::ops::Range;
 
@@ -22,8 +22,8 @@ const TOLERANCE_MS: u64 = 150;
 /// single stall of less than a second is no overload.
 const OVERLOADED_FROM_MS: u64 = 1_000;
 
-/// What each probe takes off the accumulated lateness. So the leader becomes overloaded if it keeps being late for more than a third
-/// of the time, and is no longer after at most 2 s of timely service.
+/// What each probe takes off the accumulated lateness. So the leader becomes overloaded if it keeps being late for more than a
+/// third of the time, and is no longer after at most 2 s of timely service.
 const RECOVERED_PER_PROBE_MS: u64 = PROBE_EVERY_MS / 2;
 
 /// The leader's own lateness. All times are of its boot clock.

@@ -59,8 +59,8 @@ pub struct MigrationRow {
 /// source's copy remains if the target is declared down during the hand-over. Otherwise the target's copy remains.
 pub(super) const AWAITS_PRIMARY_REPORT: u32 = 2;
 
-/// The error of a transfer that only balanced, and was cancelled for a repair. The row has no other field for that, so this sentence is
-/// a stored format.
+/// The error of a transfer that only balanced, and was cancelled for a repair. The row has no other field for that, so this
+/// sentence is a stored format.
 const YIELDED: &str = "cancelled, so that a repair can start";
 
 impl Step {

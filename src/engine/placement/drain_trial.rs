@@ -42,8 +42,8 @@ impl<'a> DrainTrial<'a> {
         Self { metadata, leader_view, node, now_ms, solved, plan }
     }
 
-    /// Returns a function that lists each other node with its reason not to take a shard's copy. That function returns `None` if some
-    /// node could take the copy, so that the shard itself has to wait.
+    /// Returns a function that lists each other node with its reason not to take a shard's copy. That function returns `None` if
+    /// some node could take the copy, so that the shard itself has to wait.
     pub(crate) fn reasons<'t>(&'t self) -> impl Fn(ShardId) -> Option<Vec<(&'t NodeId, Ineligible<'t>)>> {
         let Self { metadata, leader_view, now_ms, .. } = *self;
         let built = &self.solved.built;

@@ -115,8 +115,8 @@ impl Ineligible<'_> {
         }
     }
 
-    /// Returns what an operator can do about `node`. Disk space and racks have none here, since what helps depends on all the copies
-    /// that have to move.
+    /// Returns what an operator can do about `node`. Disk space and racks have none here, since what helps depends on all the
+    /// copies that have to move.
     pub(crate) fn remedy(&self, node: &NodeId) -> Option<String> {
         Some(match self {
             Self::Draining => format!("`nodes undrain {node}`"),

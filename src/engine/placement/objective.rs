@@ -9,8 +9,9 @@
 //! of load their capacities. Zones, racks and placement rules limit shares (`shares.rs`).
 //!
 //! A *pressure* is a level times the resource's scarcity on that node. So the scarcest resource counts five times, and the other
-//! one only as far as it is about as full. The levels keep a resource that is not scarce from gathering on a node for nothing, since
-//! its bytes would prolong that node's rebuild. They restrain changes, but are never the reason for one ([`Objective::matters`]).
+//! one only as far as it is about as full. The levels keep a resource that is not scarce from gathering on a node for nothing,
+//! since its bytes would prolong that node's rebuild. They restrain changes, but are never the reason for one
+//! ([`Objective::matters`]).
 //!
 //! The *knee* is halfway between 1 and `stop_imbalance`, so that the last step to that threshold still gains more than it costs.
 //!
@@ -305,8 +306,8 @@ impl Objective {
         }
     }
 
-    /// Whether the node can take `given` for `returned` without getting fuller than the fullest node was, or than the stop threshold.
-    /// The sum alone would allow that, for a gain in load or on several other nodes.
+    /// Whether the node can take `given` for `returned` without getting fuller than the fullest node was, or than the stop
+    /// threshold. The sum alone would allow that, for a gain in load or on several other nodes.
     pub(crate) fn stays_below_ceiling(&self, node: NodeIndex, given: Amounts, returned: Amounts) -> bool {
         Resource::BYTES.into_iter().all(|resource| {
             let at = resource as usize;

@@ -21,8 +21,8 @@ pub(crate) fn only_balances(reason: &str) -> bool {
     Why::of_balancing(reason).is_some_and(|why| !matches!(why, Why::ShedMemory | Why::ShedDisk))
 }
 
-/// Returns whether the migration is a transfer that only balances, and has not reached `admitting`. From that phase on it ends within
-/// moments, and a cancellation would waste the whole transfer.
+/// Returns whether the migration is a transfer that only balances, and has not reached `admitting`. From that phase on it ends
+/// within moments, and a cancellation would waste the whole transfer.
 pub(crate) fn may_yield(metadata: &Metadata, leader_view: &LeaderView, row: &MigrationRow) -> bool {
     row.kind == MigrationKind::Move
         && matches!(row.phase, Phase::Queued | Phase::Preparing | Phase::Copying)

@@ -98,7 +98,8 @@ fn quotient(dividend: u64, divisor: u64) -> Option<u128> {
     Some((u128::from(dividend) << PLACES).checked_div(divisor.into())?.max(1))
 }
 
-/// Returns the lesser room, and the scarcities of memory and disk. A resource of unknown size is not scarce, unless both are unknown.
+/// Returns the lesser room, and the scarcities of memory and disk. A resource of unknown size is not scarce, unless both are
+/// unknown.
 fn scarcest(in_memory: Option<u128>, on_disk: Option<u128>) -> (u128, [i64; 2]) {
     let Some(least) = in_memory.into_iter().chain(on_disk).min() else { return (1, [0, ONE]) };
     let scarcity = |room: Option<u128>| room.map_or(0, |room| (least * ONE as u128 / room) as i64);

@@ -93,8 +93,8 @@ impl Reader {
         Ok(if self.cache.version() == before { Difference::Behind(at) } else { Difference::Applied(at) })
     }
 
-    /// Fetches the events of a watch since the cached revision, waiting up to `wait_ms` for one. Loads the whole map if the control node
-    /// can't return changes. `turn` selects the control node to try first.
+    /// Fetches the events of a watch since the cached revision, waiting up to `wait_ms` for one. Loads the whole map if the
+    /// control node can't return changes. `turn` selects the control node to try first.
     pub(crate) async fn catch_up(&mut self, wait_ms: u64, turn: usize) -> Result<Found, ControlError> {
         let Some(held) = self.cache.version() else {
             return self.read_map().await.map(|()| Found::Map);

@@ -12,7 +12,6 @@ use super::settled;
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::maintenance::stop_safety;
-use crate::engine::health::drain_plan;
 use crate::engine::metadata::{Change, Command, NewMigration, Op, Wish};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -155,17 +154,6 @@ fn primaries_do_not_gather_while_the_whole_fleet_waits() {
     let serving = 9 - world.granted().len() as u64;
     assert!(!world.safe().is_empty());
     assert!(world.primaries().iter().all(|held| *held <= 36 / serving + 1), "{:?}", world.primaries());
-}
-
-#[test]
-fn a_node_that_dies_in_its_maintenance_can_be_drained() {
-    let mut world = cluster(8, 3, &[1, 2, 3, 4]);
-    world.request(&["d1"]);
-    world.run_queue(40);
-    world.kill("d1");
-    world.run_queue(40);
-    let plan = drain_plan::plan(&world.metadata, &world.leader_view, &id("d1"), world.now_ms).unwrap();
-    assert_eq!(plan.moves.iter().filter(|step| step.from == Some(id("d1"))).count(), 6);
 }
 
 #[test]

@@ -133,6 +133,18 @@ fn repair_that_was_queued_without_a_slot_gets_one() {
     );
 }
 
+/// The running transfer would occupy the budget for over half an hour.
+#[test]
+fn repair_does_not_wait_for_the_bandwidth_of_a_transfer_that_balances() {
+    let mut world = World::with_large_shards(9, 36);
+    world.set_policy(|policy| policy.max_bytes_per_s = 1 << 20);
+    world.begin_join("new");
+    world.kill(&world.bystander());
+    world.run_ms(9_000);
+    let running: Vec<_> = world.transfers().into_iter().filter(MigrationRow::has_begun).collect();
+    assert!(matches!(&running[..], [row] if is_repair(row)), "{running:?}");
+}
+
 #[test]
 fn handovers_for_maintenance_cancel_only_one_transfer() {
     let mut world = World::with_large_shards(12, 72);

@@ -214,22 +214,3 @@ fn split_gives_way_during_a_stall_and_starts_again_once_the_copy_is_rebuilt() {
     world.tick_until(|world| world.metadata.copies_of(&replica) == 0);
     assert_eq!(step(&mut world), SplitPhase::Dividing);
 }
-
-#[test]
-fn refused_drain_and_explanation_name_the_same_stalled_disk() {
-    let mut world = World::founded(6, 2);
-    ["d1", "d2", "d3"].into_iter().for_each(|name| world.join(name, ""));
-    world.settle();
-    world.stall("d3");
-    world.run_ms(10_000);
-    let (state, view) = (&world.metadata, &world.leader_view);
-    let refusal =
-        crate::engine::health::drain_plan::plan(state, view, &id("d1"), world.now_ms).unwrap_err().detail;
-    assert!(
-        refusal.contains("which has a stalled disk") && refusal.contains("fix the fault of d3"),
-        "{refusal}"
-    );
-    let shard = state.shards().find(|row| row.role_of(&id("d3")).is_none()).unwrap().id;
-    let explained = crate::engine::coordinator::explain(state, Some(view), world.now(), shard).unwrap();
-    assert!(explained.nodes[2].detail.starts_with("d3 has a stalled disk"), "{:?}", explained.nodes[2]);
-}

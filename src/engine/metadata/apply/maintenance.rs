@@ -55,8 +55,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Queues a granted node again if it has returned, and shares a shard with another granted node. One of them got its turn because
-    /// it was down. Each would now need the other's copies, and neither could stop.
+    /// Queues a granted node again if it has returned, and shares a shard with another granted node. One of them got its turn
+    /// because it was down. Each would now need the other's copies, and neither could stop.
     pub(super) fn queue_returned(&mut self) {
         if self.state.command_version() < GRANTS_DOWN_NODES {
             return;

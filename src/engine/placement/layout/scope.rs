@@ -1,7 +1,7 @@
 //! Counts copies and primaries for each collection, and for all collections together.
 //!
-//! Balancing works in one [`CountScope`] at a time. It sees only that scope's shards, counts and shares, so the same code balances a
-//! collection and the nodes' totals. A problem with a single collection has only the scope [`CountScope::Totals`].
+//! Balancing works in one [`CountScope`] at a time. It sees only that scope's shards, counts and shares, so the same code
+//! balances a collection and the nodes' totals. A problem with a single collection has only the scope [`CountScope::Totals`].
 //!
 //! Balancing each collection is not enough. For a collection with one shard, both 0 and 1 copies count as balanced, so hundreds of
 //! them could share the same nodes. The totals are therefore balanced last. That pass takes a copy or primary only from a node

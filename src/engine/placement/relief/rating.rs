@@ -28,8 +28,8 @@ const SMALL_HAND_OVER_COST: i128 = 1 << 35;
 /// handovers that are in their cooldown, if they will gain an eighth as much.
 pub(super) const HAND_OVERS_PER_TRANSFER: i128 = 8;
 
-/// A transfer of the load `a` gains at most `0.4 a`. That is the slope `2 w e` at `e = 0.1`, or 1.125 times a share. A node whose one
-/// hot shard keeps it far above that would otherwise give all its other copies away, for little.
+/// A transfer of the load `a` gains at most `0.4 a`. That is the slope `2 w e` at `e = 0.1`, or 1.125 times a share. A node whose
+/// one hot shard keeps it far above that would otherwise give all its other copies away, for little.
 const MAX_LOAD_GAIN_PERCENT: i128 = 40;
 
 /// A hot shard moves before its neighbours only if it is worth this many times as much, since it disturbs more requests. By default

@@ -161,8 +161,8 @@ fn transfer_for_load_waits_for_a_handover_in_its_cool_down() {
     assert!(matches!(steps[0].action, Action::Promote { from: 0, .. }), "{steps:?}");
 }
 
-/// Returns zones of two nodes with these GiB of memory, and 12 copies each. The capacities make their shares equal, so only shedding
-/// relieves the small nodes.
+/// Returns zones of two nodes with these GiB of memory, and 12 copies each. The capacities make their shares equal, so only
+/// shedding relieves the small nodes.
 fn with_equal_shares(small_gib: u64, large_gib: u64) -> Fleet {
     let mut fleet = Fleet::new(&[(small_gib, 1_000), (large_gib, 1_000)]);
     fleet.create(24, |_| (5 * GIB / 2, 0, 0), &[]);

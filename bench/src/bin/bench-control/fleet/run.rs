@@ -32,7 +32,8 @@ const STARVED_FOR: Duration = Duration::from_secs(20);
 /// How long a steady state is measured.
 pub(super) const STEADY_FOR: Duration = Duration::from_secs(15);
 const QUERY_EVERY: Duration = Duration::from_millis(20);
-/// Real data nodes have their own CPUs. The simulator's few threads would get a fifth of those that they share with the control nodes.
+/// Real data nodes have their own CPUs. The simulator's few threads would get a fifth of those that they share with the control
+/// nodes.
 const NICENESS: u8 = 4;
 /// Further lost primary roles all count as failovers.
 const MAX_LOOKUPS: usize = 500;

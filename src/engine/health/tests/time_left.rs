@@ -2,8 +2,8 @@
 
 use ruvector_cluster_protocol::wire::{Phase, Report};
 
-use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
+use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::coordinator::waiting::PlannedTransfers;
 use crate::engine::health::drains;
 use crate::engine::health::time_left::Outlook;

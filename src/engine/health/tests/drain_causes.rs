@@ -1,0 +1,40 @@
+//! Tests that a drain is refused only for a true cause, and names it.
+
+use crate::engine::coordinator::explain;
+use crate::engine::coordinator::tests::world::{World, id};
+use crate::engine::health::drain_plan;
+use crate::engine::metadata::Wish;
+
+fn cluster(shards: u32, factor: u32, names: &[&str]) -> World {
+    let mut world = World::founded(shards, factor);
+    names.iter().for_each(|name| world.join(name, ""));
+    world.settle();
+    world
+}
+
+#[test]
+fn node_that_dies_in_its_maintenance_can_be_drained() {
+    let mut world = cluster(8, 3, &["d1", "d2", "d3", "d4"]);
+    world.wish("d1", Wish::Maintain { duration_ms: 3_600_000 });
+    world.settle();
+    world.kill("d1");
+    world.run_ms(10_000);
+    let plan = drain_plan::plan(&world.metadata, &world.leader_view, &id("d1"), world.now_ms).unwrap();
+    assert_eq!(plan.moves.iter().filter(|step| step.from == Some(id("d1"))).count(), 6);
+}
+
+#[test]
+fn refusal_and_explanation_name_the_same_stalled_disk() {
+    let mut world = cluster(6, 2, &["d1", "d2", "d3"]);
+    world.stall("d3");
+    world.run_ms(10_000);
+    let (state, view) = (&world.metadata, &world.leader_view);
+    let refusal = drain_plan::plan(state, view, &id("d1"), world.now_ms).unwrap_err().detail;
+    assert!(
+        refusal.contains("which has a stalled disk") && refusal.contains("fix the fault of d3"),
+        "{refusal}"
+    );
+    let shard = state.shards().find(|row| row.role_of(&id("d3")).is_none()).unwrap().id;
+    let explained = explain(state, Some(view), world.now(), shard).unwrap();
+    assert!(explained.nodes[2].detail.starts_with("d3 has a stalled disk"), "{:?}", explained.nodes[2]);
+}
