@@ -37,6 +37,9 @@ impl SmallDisk {
     }
 
     fn empty(&self) {
+        // A process that another test is starting holds this one's descriptors until its `exec`. Unlinking alone would free the
+        // space only then.
+        File::create(self.ballast()).unwrap();
         std::fs::remove_file(self.ballast()).unwrap();
     }
 }
