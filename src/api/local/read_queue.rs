@@ -45,10 +45,13 @@ impl Row {
     }
 
     /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain or a split,
-    /// whether a node may stop, and the copies of an unavailable shard.
+    /// whether a node may stop, and the copies of an unavailable shard. A down node's start reports use no revision, so a
+    /// follower that has reached the leader's revision may still lack the last one.
     pub(crate) fn is_covered_by_view(&self, state: &Metadata) -> bool {
         match self {
-            Self::Node(id) => state.node(id).is_none_or(|row| row.intent == Intent::Schedulable),
+            Self::Node(id) => {
+                state.node(id).is_none_or(|row| row.intent == Intent::Schedulable && !row.is_down())
+            }
             Self::Shard(id) => {
                 state.split_of(*id).is_none()
                     && !state.shard(*id).is_some_and(|row| may_be_forced(state, row))
@@ -132,6 +135,18 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::coordinator::tests::world::{World, id};
+
+    #[test]
+    fn down_node_is_read_from_the_leader() {
+        let mut world = World::founded(1, 1);
+        world.join("a", "");
+        let row = Row::Node(id("a"));
+        assert!(row.is_covered_by_view(&world.metadata));
+        world.kill("a");
+        world.tick_until(|world| !world.metadata.is_alive(&id("a")));
+        assert!(!row.is_covered_by_view(&world.metadata));
+    }
 
     /// Otherwise they would stay queued until the leader responds.
     #[test]

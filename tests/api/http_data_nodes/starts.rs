@@ -26,7 +26,7 @@ async fn starting_node_stays_down_and_shows_its_progress() {
     let mut metrics = String::new();
     for api in (0..3).map(|at| world.cluster.api(at)) {
         let node = call(&api, "GET", "/v1/nodes/a", None, 200).await.body;
-        assert_eq!((&node["status"], &node["starting"]["copies_opened"]), (&json!("down"), &json!(1)));
+        assert!(node["status"] == "down" && node["starting"]["copies_opened"] == 1, "{node}");
         metrics += call(&api, "GET", "/metrics", None, 200).await.body.as_str().unwrap();
     }
     assert!(metrics.contains("data_node_starting{node=\"a\"} 1"));
