@@ -139,6 +139,102 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: up{cluster="bad",job="ruvector-attach",instance="d1"}
+        values: 0x9
+      - series: up{cluster="bad",job="ruvector-proxy",instance="p1"}
+        values: 0x9
+    alert_rule_test:
+      - {alertname: RuvectorScrapeFailing, eval_time: 4m, exp_alerts: []}
+      - alertname: RuvectorScrapeFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-attach, instance: d1}
+            exp_annotations:
+              summary: "Prometheus can't scrape d1"
+              remedy: ruvector-cluster status
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#scrape-failing
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-proxy, instance: p1}
+            exp_annotations:
+              summary: "Prometheus can't scrape p1"
+              remedy: ruvector-cluster status
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#scrape-failing
+
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_attach_server_polls{cluster="bad",job="ruvector-attach",instance="d1"}
+        values: 1 0x8
+      - series: ruvector_cluster_attach_server_polls{cluster="good",job="ruvector-attach",instance="d1"}
+        values: 1 0 0 1x6
+    alert_rule_test:
+      - {alertname: RuvectorServerNotPolling, eval_time: 2m, exp_alerts: []}
+      - alertname: RuvectorServerNotPolling
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-attach, instance: d1}
+            exp_annotations:
+              summary: "The server of sidecar d1 is not polling"
+              remedy: journalctl -u ruvector-attach --since=-30min
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#server-not-polling
+
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_proxy_errors_total{cluster="bad",job="ruvector-proxy",instance="p1",status="503"}
+        values: 0+3x20
+      - series: ruvector_cluster_proxy_errors_total{cluster="bad",job="ruvector-proxy",instance="p1",status="429"}
+        values: 0+3x20
+      - series: ruvector_cluster_proxy_responses_total{cluster="bad",job="ruvector-proxy",instance="p1"}
+        values: 0+94x20
+      - series: ruvector_cluster_proxy_responses_total{cluster="bad",job="ruvector-proxy",instance="p2"}
+        values: 0+9000x20
+      - series: ruvector_cluster_proxy_errors_total{cluster="good",job="ruvector-proxy",instance="p1",status="504"}
+        values: 0+4x20
+      - series: ruvector_cluster_proxy_errors_total{cluster="good",job="ruvector-proxy",instance="p1",status="400"}
+        values: 0+50x20
+      - series: ruvector_cluster_proxy_responses_total{cluster="good",job="ruvector-proxy",instance="p1"}
+        values: 0+46x20
+    alert_rule_test:
+      - {alertname: RuvectorProxyRequestsFailing, eval_time: 9m, exp_alerts: []}
+      - alertname: RuvectorProxyRequestsFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-proxy, instance: p1}
+            exp_annotations:
+              summary: "Proxy p1 fails or sheds over 5% of its requests"
+              remedy: journalctl -u ruvector-proxy --since=-30min
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#proxy-requests-failing
+
+  - interval: 1m
+    input_series:
+      - series: up{cluster="bad",job="ruvector-proxy",instance="p1"}
+        values: 1x9
+      - series: ruvector_cluster_proxy_map_age_seconds{cluster="bad",job="ruvector-proxy",instance="p1"}
+        values: 0+60x9
+      - series: up{cluster="bad",job="ruvector-proxy",instance="p2"}
+        values: 1x9
+      - series: up{cluster="good",job="ruvector-proxy",instance="p1"}
+        values: 1x9
+      - series: ruvector_cluster_proxy_map_age_seconds{cluster="good",job="ruvector-proxy",instance="p1"}
+        values: 0 60 120 4x6
+      - series: up{cluster="good",job="ruvector-proxy",instance="p2"}
+        values: 0x9
+    alert_rule_test:
+      - {alertname: RuvectorProxyMapStale, eval_time: 1m, exp_alerts: []}
+      - alertname: RuvectorProxyMapStale
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-proxy, instance: p1}
+            exp_annotations:
+              summary: "Proxy p1 has no current shard map"
+              remedy: journalctl -u ruvector-proxy --since=-30min
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#proxy-map-stale
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-proxy, instance: p2}
+            exp_annotations:
+              summary: "Proxy p2 has no current shard map"
+              remedy: journalctl -u ruvector-proxy --since=-30min
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#proxy-map-stale
+
+  - interval: 1m
+    input_series:
       - series: process_start_time_seconds{cluster="bad",job="vector-node",instance="d1"}
         values: 0+60x9
       - series: process_start_time_seconds{cluster="good",job="vector-node",instance="d1"}

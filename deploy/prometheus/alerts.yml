@@ -94,7 +94,7 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#control-node-cut-off
 
       - alert: RuvectorScrapeFailing
-        expr: up{job=~"ruvector-cluster|vector-node|ruvector-sidecar"} == 0
+        expr: up{job=~"ruvector-cluster|vector-node|ruvector-sidecar|ruvector-attach|ruvector-proxy"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -103,7 +103,7 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#scrape-failing
 
       - alert: RuvectorRestarting
-        expr: changes(process_start_time_seconds{job=~"ruvector-cluster|vector-node|ruvector-sidecar"}[30m]) > 3
+        expr: changes(process_start_time_seconds{job=~"ruvector-cluster|vector-node|ruvector-sidecar|ruvector-attach|ruvector-proxy"}[30m]) > 3
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -129,6 +129,42 @@ groups:
           summary: "The program of sidecar {{ $labels.instance }} keeps restarting"
           remedy: journalctl -u {{ $labels.job }} --since=-30min
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#program-restarting
+
+      # Health doesn't know a server that has never polled, since its sidecar registers only after a poll.
+      - alert: RuvectorServerNotPolling
+        expr: ruvector_cluster_attach_server_polls == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The server of sidecar {{ $labels.instance }} is not polling"
+          remedy: journalctl -u {{ $labels.job }} --since=-30min
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#server-not-polling
+
+      # For each proxy, so that a busy one doesn't hide another that can't reach the servers. Only the errors have the label
+      # `status`, so `or` keeps the series of both sides.
+      - alert: RuvectorProxyRequestsFailing
+        expr: |
+          sum without (status) (rate(ruvector_cluster_proxy_errors_total{status=~"429|5.."}[5m]))
+            / sum without (status) (
+              rate(ruvector_cluster_proxy_errors_total[5m]) or rate(ruvector_cluster_proxy_responses_total[5m])
+            ) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Proxy {{ $labels.instance }} fails or sheds over 5% of its requests"
+          remedy: journalctl -u {{ $labels.job }} --since=-30min
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#proxy-requests-failing
+
+      # A proxy with an old map works until a shard moves, so this warns before requests fail. It is based on `up`, since a proxy
+      # that has never had a map reports no age.
+      - alert: RuvectorProxyMapStale
+        expr: up{job="ruvector-proxy"} == 1 unless ruvector_cluster_proxy_map_age_seconds < 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Proxy {{ $labels.instance }} has no current shard map"
+          remedy: journalctl -u {{ $labels.job }} --since=-30min
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#proxy-map-stale
 
       - alert: RuvectorFrequentElections
         expr: max by (cluster) (changes(ruvector_cluster_raft_term[15m])) > 4
@@ -191,7 +227,8 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#memory-filling
 
       - alert: RuvectorDescriptorsLow
-        expr: process_open_fds{job=~"ruvector-cluster|vector-node|ruvector-sidecar"} / process_max_fds > 0.8
+        expr: |
+          process_open_fds{job=~"ruvector-cluster|vector-node|ruvector-sidecar|ruvector-attach|ruvector-proxy"} / process_max_fds > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:

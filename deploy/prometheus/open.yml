@@ -16,3 +16,13 @@ scrape_configs:
     static_configs:
       - targets: ["10.0.0.11:7100", "10.0.0.12:7100", "10.0.0.13:7100"]
         labels: {cluster: main}
+  # For attached servers, keep these jobs instead of vector-node. Otherwise delete them. The targets are the --probe-listen
+  # addresses of the sidecars and proxies.
+  - job_name: ruvector-attach
+    static_configs:
+      - targets: ["10.0.0.11:7310", "10.0.0.12:7310", "10.0.0.13:7310"]
+        labels: {cluster: main}
+  - job_name: ruvector-proxy
+    static_configs:
+      - targets: ["10.0.0.21:7410"]
+        labels: {cluster: main}

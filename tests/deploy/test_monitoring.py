@@ -8,6 +8,7 @@ import signal
 from urllib.parse import urlencode
 
 import yaml
+from attached import Server
 from harness import BIN, CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, Endpoint, kill, replaced, run, wait_for
 
 ALERTS = (DEPLOY / "prometheus/alerts.yml").read_text()
@@ -17,6 +18,8 @@ MANUAL = (ROOT / "docs/operating/monitoring.md").read_text()
 SELECTOR = r"\b(?:ruvector_cluster_\w+|process_\w+|up\b)(?:\{[^}]*\})?"
 # The metrics that only a sidecar has.
 SIDECAR_ONLY = re.compile("ruvector_cluster_node_(program|rejected)_")
+# The series that only a cluster of attached servers has.
+ATTACHED_ONLY = re.compile('ruvector_cluster_(attach|proxy)_|job="ruvector-proxy"')
 
 
 class Rules(Case):
@@ -34,6 +37,16 @@ class Rules(Case):
             page, anchor = rule["annotations"]["runbook_url"].split("#")
             self.assertEqual(page, "file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md")
             self.assertIn(f'| <a id="{anchor}"></a>`{rule["alert"]}` | {rule["for"]} |', MANUAL)
+
+    def test_each_job_is_named_after_a_unit_and_has_the_alerts_and_panels_of_processes(self):
+        dashboard = (DEPLOY / "grafana/dashboard.json").read_text()
+        matchers = re.findall(r'job=~\\?"([\w|-]+)', ALERTS + dashboard)
+        self.assertTrue(matchers)
+        for name in ["open.yml", "secure.yml"]:
+            for job in yaml.safe_load((DEPLOY / "prometheus" / name).read_text())["scrape_configs"]:
+                self.assertTrue((DEPLOY / f"systemd/{job['job_name']}.service").exists())
+                for matcher in matchers:
+                    self.assertIn(job["job_name"], matcher.split("|"))
 
     def test_remedies_are_commands_of_the_binary(self):
         for rule in RULES:
@@ -73,9 +86,7 @@ class Live(Case):
     def test_a_secure_cluster_feeds_alerts_and_dashboard(self):
         cluster = Cluster(self, secure=True, data_nodes=3)
         admin = ["--access", self.dir / "sec/admin.json"]
-        reader = json.loads(run(CLI, "tokens", "create", "prometheus", "--role", "reader", *admin))
-        self.write("ruvector-ca.pem", reader["ca_pem"])
-        self.write("ruvector-token", reader["token"] + "\n")
+        reader = self.create_reader()
         self.scrape("secure.yml", {**cluster.addresses, "TRUST": reader["trust"]})
         points = {"points": [{"id": "a", "vector": [1, 2, 3]}]}
         wait_for("a write", lambda: cluster.data[0].text("/v1/vectors", "POST", points))
@@ -103,10 +114,72 @@ class Live(Case):
         # By now everything that the rules select has happened.
         for rule in RULES:
             for selector in re.findall(SELECTOR, rule["expr"]):
-                if not SIDECAR_ONLY.search(selector):
+                if not SIDECAR_ONLY.search(selector) and not ATTACHED_ONLY.search(selector):
                     self.wait_for_series(f"last_over_time({selector}[1h])")
         for group in self.prometheus.json("/api/v1/rules")["data"]["groups"]:
             self.assertEqual([rule for rule in group["rules"] if rule["health"] != "ok"], [])
+
+    def test_attached_servers_and_a_proxy_feed_their_alerts_in_an_open_cluster(self):
+        cluster = Cluster(self, secure=False, data_nodes=0)
+        options = ["--coordinators", ",".join(node.addr for node in cluster.control)]
+        self.check_attached(cluster, "open.yml", {}, options, options)
+
+    def test_attached_servers_and_a_proxy_feed_their_alerts_in_a_secure_cluster(self):
+        cluster = Cluster(self, secure=True, data_nodes=0)
+        reader = self.create_reader()
+        access = self.write("reader.json", json.dumps(reader))
+        join = self.dir / "sec/join.json"
+        self.check_attached(cluster, "secure.yml", {"TRUST": reader["trust"]}, ["--access", join], ["--access", access])
+
+    def check_attached(self, cluster, config, edits, attach_options, proxy_options):
+        probes, servers = {}, []
+        for n in (1, 2, 3):
+            addr, polls, probe = (self.free_addr() for _ in range(3))
+            options = ["--node-id", f"d{n}", "--data-dir", self.dir / f"d{n}", "--storage", "shared", *attach_options]
+            addresses = ["--advertise", addr, "--listen", polls, "--probe-listen", probe]
+            cluster.processes[f"d{n}"] = self.start(f"d{n}", BIN / "ruvector-sidecar", "attach", *options, *addresses)
+            wait_for("a live sidecar", lambda polls=polls: Endpoint(polls).text("/livez"))
+            servers.append(Server(self, addr, polls))
+            probes[f"10.0.0.1{n}:7310"] = probe
+        proxy, proxy_probe = Endpoint(self.free_addr()), self.free_addr()
+        options = ["--shard", "path:1", "--timeout", "1s", "--listen", proxy.addr, "--probe-listen", proxy_probe]
+        command = [BIN / "ruvector-sidecar", "proxy", *options, *proxy_options]
+        first_proxy = self.start("proxy", *command)
+        probes["10.0.0.21:7410"] = proxy_probe
+        self.scrape(config, {**cluster.addresses, **probes, **edits}, without=["vector-node"])
+        cluster.control[0].wait_until_healthy()
+        wait_for("a response through the proxy", lambda: proxy.text("/2") == "2")
+        names = ["RuvectorServerNotPolling", "RuvectorProxyRequestsFailing", "RuvectorProxyMapStale"]
+        wait_for("no alert", lambda: not any(self.firing(name) for name in names))
+
+        servers[0].attachment.close()
+        (alert,) = wait_for(names[0], lambda: self.firing(names[0]))
+        self.assertEqual(alert["labels"]["instance"], probes["10.0.0.11:7310"])
+        self.assertIn("journalctl -u ruvector-attach ", alert["annotations"]["remedy"])
+
+        for server in servers:
+            server.attachment.close()
+        (alert,) = wait_for(names[1], lambda: proxy.text("/2", status=503) and self.firing(names[1]))
+        self.assertIn("journalctl -u ruvector-proxy ", alert["annotations"]["remedy"])
+        for probe in probes.values():
+            self.check_metrics(Endpoint(probe))
+
+        for name in ["n1", "n2", "n3", "d1"]:
+            kill(cluster.processes[name])
+        kill(first_proxy)
+        jobs = {"ruvector-cluster", "ruvector-attach", "ruvector-proxy"}
+        wait_for("RuvectorScrapeFailing", lambda: {one["labels"]["job"] for one in self.firing("RuvectorScrapeFailing")} == jobs)
+        # Without control nodes, a new proxy gets no map.
+        self.start("proxy", *command)
+        wait_for(names[2], lambda: self.firing(names[2]))
+
+    def create_reader(self):
+        """Creates the files that secure.yml names, and returns the access that they are from."""
+        admin = ["--access", self.dir / "sec/admin.json"]
+        reader = json.loads(run(CLI, "tokens", "create", "prometheus", "--role", "reader", *admin))
+        self.write("ruvector-ca.pem", reader["ca_pem"])
+        self.write("ruvector-token", reader["token"] + "\n")
+        return reader
 
     def check_metrics(self, node):
         documented = set(re.findall(r"`(\w+)[`{]", MANUAL))
@@ -115,16 +188,20 @@ class Live(Case):
         run("promtool", "check", "metrics", input=text)
         self.assertEqual(set(re.findall(r"^# TYPE (?:ruvector_cluster_)?(\w+)", text, re.M)) - documented, set())
 
-    def scrape(self, name, edits):
-        """Starts Prometheus on the shipped files, with short intervals and without the alerts' delays."""
+    def scrape(self, name, edits, without=("ruvector-attach", "ruvector-proxy")):
+        """Starts Prometheus on the shipped files, with short intervals, and without the alerts' delays and the given jobs."""
         self.write("alerts.yml", re.sub(r"^ +for: .*\n", "", ALERTS, flags=re.M))
         edits = {**edits, "scrape_interval: 15s": "scrape_interval: 2s", "15s": "1s"}
-        config = self.write(name, replaced((DEPLOY / "prometheus" / name).read_text(), edits))
+        settings = yaml.safe_load(replaced((DEPLOY / "prometheus" / name).read_text(), edits))
+        jobs = settings["scrape_configs"] = [job for job in settings["scrape_configs"] if job["job_name"] not in without]
+        targets = [target for job in jobs for group in job["static_configs"] for target in group["targets"]]
+        self.assertEqual([target for target in targets if not target.startswith("127.")], [], "example addresses remain")
+        config = self.write(name, yaml.safe_dump(settings))
         run("promtool", "check", "config", config)
         self.prometheus = Endpoint(self.free_addr())
         options = [f"--storage.tsdb.path={self.dir}/tsdb", f"--web.listen-address={self.prometheus.addr}"]
         self.start("prometheus", "prometheus", f"--config.file={config}", *options)
-        self.wait_for_series("sum(up) == 6")
+        self.wait_for_series(f"sum(up) == {len(targets)}")
 
     def wait_for_series(self, query):
         path = "/api/v1/query?" + urlencode({"query": query})

@@ -7,6 +7,7 @@ from harness import BIN, DEPLOY, ROOT, Case, run
 
 # Each has a unit of the same name.
 PROGRAMS = ["ruvector-cluster", "vector-node", "ruvector-sidecar"]
+UNITS = [*PROGRAMS, "ruvector-attach", "ruvector-proxy"]
 
 
 class Package(Case):
@@ -31,7 +32,9 @@ class Package(Case):
         for unit in (DEPLOY / "systemd").glob("*.service"):
             self.assertIn(re.search(r"^User=(.*)", unit.read_text(), re.M)[1] + ":x:", (root / "etc/passwd").read_text())
         self.assertEqual(list(root.glob("etc/systemd/system/*/*")), [], "the package enables nothing")
-        run("systemctl", f"--root={root}", "enable", *PROGRAMS, "ruvector-cluster-backup.timer")
+        run("systemctl", f"--root={root}", "enable", *UNITS, "ruvector-cluster-backup.timer")
+        self.write("root/etc/systemd/system/my-server.service", "[Service]\nExecStart=/bin/true\n")
+        run("systemctl", f"--root={root}", "add-wants", "my-server.service", "ruvector-attach.service")
 
         config = self.write("root/etc/ruvector-cluster/server.toml", "# edited")
         data = [self.write(f"root/var/lib/{unit.stem}/file", "data") for unit in (DEPLOY / "systemd").glob("*.service")]
@@ -42,11 +45,18 @@ class Package(Case):
         dpkg("--purge", "ruvector-cluster")
         self.assertFalse(config.exists())
         self.assertEqual(list(root.glob("etc/systemd/system/*/*")), [])
-        self.assertEqual([path.read_text() for path in data], ["data"] * 4)
+        self.assertEqual([path.read_text() for path in data], ["data"] * 6)
+
+    def test_a_removal_stops_every_unit(self):
+        stopped = re.findall(r"[\w-]+\.(?:service|timer)", (DEPLOY / "debian/prerm").read_text())
+        shipped = [path.name for path in (DEPLOY / "systemd").iterdir() if path.suffix in (".service", ".timer")]
+        self.assertCountEqual(stopped, shipped)
 
     def check_files(self, root):
         for program in PROGRAMS:
             run(root / "usr/bin" / program, "--version")
+        for unit in UNITS:
+            self.assertTrue((root / f"usr/lib/systemd/system/{unit}.service").exists(), unit)
         share = root / "usr/share"
         for file in [*root.glob("usr/lib/systemd/system/*"), share / "ruvector-cluster/prometheus/alerts.yml"]:
             # The operator creates the credentials.

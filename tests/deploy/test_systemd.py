@@ -6,8 +6,10 @@ import shlex
 import shutil
 import socket
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
-from harness import BIN, CLI, DEADLINE_S, DEPLOY, PROGRAM, ROOT, Case, endpoint, replaced, run, wait_for
+from attached import Server
+from harness import BIN, CLI, DEADLINE_S, DEPLOY, PROGRAM, ROOT, Case, Endpoint, endpoint, replaced, run, wait_for
 
 UNITS = DEPLOY / "systemd"
 SHIPPED_PROGRAM = "/opt/store/venv/bin/python /opt/store/store.py"
@@ -24,9 +26,11 @@ class Service:
 
     def __init__(self, name, root):
         self.text = relocated((UNITS / f"{name}.service").read_text(), root).replace("\\\n", " ")
-        self.state = root / "var/lib" / self.values("StateDirectory")[0]
-        self.state.mkdir(parents=True, exist_ok=True)
-        self.env = {"PATH": os.defpath, "HOME": str(self.state), "STATE_DIRECTORY": str(self.state)}
+        self.env = {"PATH": os.defpath, "HOME": "/"}
+        for directory in self.values("StateDirectory"):
+            self.state = root / "var/lib" / directory
+            self.state.mkdir(parents=True, exist_ok=True)
+            self.env.update(HOME=str(self.state), STATE_DIRECTORY=str(self.state))
         for path in self.values("EnvironmentFile"):
             if path.startswith("-") and not os.path.exists(path[1:]):
                 continue
@@ -63,8 +67,10 @@ class Units(Case):
 
     def test_a_wrong_option_exits_with_the_code_that_prevents_restarts(self):
         typos = {"server.toml": {"num_shards": "num_shard"}, "vector-node.env": {"--dimensions": "--size"}}
+        typos["ruvector-attach.env"] = {"--storage read-only": "--storage remote"}
+        typos["ruvector-proxy.env"] = {"header:x-tenant": "x-tenant"}
         self.configure({**typos, "ruvector-sidecar.env": {SHIPPED_PROGRAM: self.dir / "missing"}})
-        for name in ["ruvector-cluster", "vector-node", "ruvector-sidecar"]:
+        for name in ["ruvector-cluster", "vector-node", "ruvector-sidecar", "ruvector-attach", "ruvector-proxy"]:
             service = Service(name, self.dir)
             run(*service.commands[0], env=service.env, code=int(service.values("RestartPreventExitStatus")[0]))
 
@@ -178,11 +184,87 @@ class Units(Case):
         self.stop_unit(data)
         self.assertRaises(ProcessLookupError, os.kill, program, 0)
 
+    def test_the_manual_orders_the_sidecar_after_its_server_without_a_cycle(self):
+        manual = (ROOT / "docs/operating/deploy.md").read_text()
+        drop_in = re.search(r"ruvector-attach.service.d/server.conf <<END\n(.*?)^END", manual, re.M | re.S)[1]
+        self.write("ruvector-attach.service.d/server.conf", drop_in)
+        server = self.write("my-server.service", "[Unit]\nWants=ruvector-attach.service\n[Service]\nExecStart=/bin/true\n")
+        sidecar = self.write("ruvector-attach.service", relocated((UNITS / "ruvector-attach.service").read_text(), self.dir))
+        verify = ["systemd-analyze", "verify", server, sidecar]
+        self.assertNotRegex(run(*verify, stderr=subprocess.STDOUT), "ruvector-attach|my-server")
+        # At this level, it prints each unit with its dependencies.
+        loaded = run(*verify, env={"PATH": os.defpath, "SYSTEMD_LOG_LEVEL": "debug"})
+        for dependency in ["After", "PartOf"]:
+            self.assertIn(f"{dependency}: my-server.service", loaded)
+
+    def test_a_proxy_without_its_access_file_is_not_restarted(self):
+        self.configure({"ruvector-proxy.env": {"#CLUSTER_OPTIONS": "CLUSTER_OPTIONS"}})
+        service = Service("ruvector-proxy", self.dir)
+        self.assertIn("access.json", run(*service.commands[0], env=service.env, code=2, stderr=subprocess.STDOUT))
+
+    def test_an_attached_server_is_served_through_the_proxy_in_an_open_cluster(self):
+        self.configure({"ruvector-attach.env": {"--storage read-only": "--storage shared"}})
+        self.check_attached(None)
+
+    def test_an_attached_server_is_served_through_the_proxy_from_credentials(self):
+        secure = {"#CLUSTER_OPTIONS": "CLUSTER_OPTIONS"}
+        attach = {**secure, "--storage read-only": "--storage shared"}
+        control = {"#security_dir": "security_dir"}
+        self.configure({"server.toml": control, "ruvector-attach.env": attach, "ruvector-proxy.env": secure})
+        access = self.init_security(self.addr)
+        for path in (self.dir / "sec/control").iterdir():
+            self.write(f"etc/credstore/ruvector-cluster.{path.name}", path.read_text())
+        self.write("etc/credstore/ruvector-attach.join.json", (self.dir / "sec/join.json").read_text())
+
+        control = self.start_unit("ruvector-cluster")
+        wait_for("a ready control node", lambda: endpoint(self.addr, "control", access).text("/readyz"))
+        reader = run(CLI, "tokens", "create", "proxy", "--role", "reader", "--access", self.dir / "sec/admin.json")
+        self.write("etc/credstore/ruvector-proxy.access.json", reader)
+        self.stop_unit(control)
+        self.check_attached(access)
+
+    def check_attached(self, access):
+        # Both units become active without the control nodes and the server. Their probes never have TLS.
+        sidecar, proxy = self.start_unit("ruvector-attach"), self.start_unit("ruvector-proxy")
+        probes = [Endpoint(self.attach_probe_addr), Endpoint(self.proxy_probe_addr)]
+        for probe in probes:
+            probe.text("/livez")
+            probe.text("/readyz", status=503)
+        self.start_unit("ruvector-cluster")
+        server = Server(self, self.data_addr, self.poll_addr)
+        endpoint(self.addr, "control", access).wait_until_healthy()
+        for probe in probes:
+            wait_for("readiness", lambda probe=probe: probe.text("/readyz"))
+
+        # The proxy finishes a request in flight.
+        server.requests.close()
+        with ThreadPoolExecutor() as pool:
+            response = pool.submit(Endpoint(self.proxy_addr).text, "/", headers={"X-Tenant": "a"})
+            self.assertTrue(server.requests.reached.wait(DEADLINE_S))
+            proxy.terminate()
+            wait_for("a stopping proxy", lambda: probes[1].text("/readyz", status=503))
+            server.requests.open()
+            self.assertIn(int(response.result()), range(4))
+        self.assertEqual(proxy.wait(DEADLINE_S), 0)
+
+        # The sidecar needs its server while it stops.
+        server.flushes.close()
+        sidecar.terminate()
+        self.assertTrue(server.flushes.reached.wait(DEADLINE_S))
+        self.assertIsNone(sidecar.poll())
+        server.flushes.open()
+        self.assertEqual(sidecar.wait(DEADLINE_S), 0)
+
     def configure(self, edits):
         self.addr, self.data_addr = self.free_addr(), self.free_addr()
         small = {"num_shards = 64": "num_shards = 4", "replication_factor = 3": "replication_factor = 1"}
         data = {"127.0.0.1:7100": self.data_addr}
         files = {"server.toml": small, "vector-node.env": data, "ruvector-sidecar.env": data, "backup.env": {}}
+        self.poll_addr, self.attach_probe_addr = self.free_addr(), self.free_addr()
+        self.proxy_addr, self.proxy_probe_addr = self.free_addr(), self.free_addr()
+        sidecar = {"127.0.0.1:7300": self.poll_addr, "127.0.0.1:7310": self.attach_probe_addr}
+        files["ruvector-attach.env"] = {"127.0.0.1:8080": self.data_addr, **sidecar}
+        files["ruvector-proxy.env"] = {"127.0.0.1:7400": self.proxy_addr, "127.0.0.1:7410": self.proxy_probe_addr}
         for name, own in files.items():
             text = replaced((UNITS / name).read_text(), {"127.0.0.1:7000": self.addr, **own, **edits.get(name, {})})
             self.write(f"etc/ruvector-cluster/{name}", relocated(text, self.dir))
