@@ -67,7 +67,7 @@ impl Maintenance {
             return target.output.print(&json, &View::done(id, &text));
         };
         let mut json = cluster.write(Method::POST, &path, &MaintenanceRequest { duration_ms }).await?;
-        blockers::note_all(target, cluster, id).await;
+        blockers::note_all(target, cluster, &typed(&json)?).await;
         caveats::note_pause(target, cluster).await;
         let mut next = "Don't stop it yet: with --wait this command returns once stopping it is safe.";
         if self.wait.wait {

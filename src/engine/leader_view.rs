@@ -16,11 +16,11 @@ mod split_limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Report, SET_BACK};
 use serde::{Deserialize, Serialize};
 
-use crate::engine::liveness::Liveness;
+use crate::engine::liveness::{ListedCopies, Liveness};
 use crate::engine::load::{LoadWatch, NodeLoad};
 use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::engine::node_report::NodeReport;
@@ -118,10 +118,16 @@ impl LastHeartbeat {
     }
 }
 
+impl ListedCopies for LeaderView {
+    fn listed_epoch(&self, node: &NodeId, shard: ShardId) -> Option<Epoch> {
+        self.held(node, shard).map(|held| held.epoch)
+    }
+}
+
 impl LeaderView {
     /// Returns what is wrong with the data nodes, and what that rules out.
     pub(crate) fn conditions<'a>(&'a self, metadata: &'a Metadata) -> Conditions<'a> {
-        Conditions::new(metadata, &self.liveness)
+        Conditions::new(metadata, &self.liveness, self)
     }
 
     /// Returns whether every live node with copies has sent this leader a heartbeat, and so has reported its faults.
@@ -269,6 +275,7 @@ impl LeaderView {
         }
         self.liveness.observe_timeout(metadata, boot_ms);
         self.liveness.observe_reach(metadata, boot_ms);
+        self.liveness.observe_arrivals(metadata, boot_ms);
         self.transfer_loads_of_down_nodes(metadata);
         self.observe_migrations(metadata, boot_ms);
     }

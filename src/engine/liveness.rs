@@ -29,6 +29,7 @@
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
 //! no lease depends on those reports. Decisions see them only through `Conditions`.
 
+mod arrivals;
 mod conditions;
 mod lease;
 mod overload;
@@ -50,6 +51,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::metadata::Metadata;
 use crate::engine::node_report::NodeReport;
+use arrivals::{Arrival, Arrivals};
 use lease::NodeLease;
 use reach::LastContact;
 use slowness::Slowness;
@@ -58,7 +60,7 @@ use suspicion::Contact;
 use trouble::Troubles;
 use waits::Waits;
 
-pub(crate) use conditions::{Cause, Condition, Conditions, Effect, Need, Scope};
+pub(crate) use conditions::{Cause, Condition, Conditions, Effect, ListedCopies, Need, Scope};
 pub(crate) use reach::Complaint;
 pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicions};
 pub(crate) use timeliness::{PROBE_EVERY_MS, Timeliness, paused};
@@ -94,6 +96,8 @@ pub struct Liveness {
     stalls: Stalls,
     #[serde(default, skip_serializing_if = "Slowness::is_empty")]
     slowness: Slowness,
+    #[serde(default, skip_serializing_if = "Arrivals::is_empty")]
+    arrivals: Arrivals,
 }
 
 /// A heartbeat as received.
@@ -300,6 +304,15 @@ impl Liveness {
             contact,
             (now_ms, self.heartbeat_interval_ms),
         );
+    }
+
+    pub(crate) fn observe_arrivals(&mut self, metadata: &Metadata, now_ms: u64) {
+        self.arrivals.observe(metadata, now_ms);
+    }
+
+    /// Returns when a server of shared storage last registered or returned, if that was under this leader.
+    pub(crate) fn arrival(&self, node: &NodeId) -> Option<Arrival> {
+        self.arrivals.get(node)
     }
 
     /// Returns the report of the node's tracked incarnation.

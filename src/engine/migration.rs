@@ -6,7 +6,7 @@
 //!   one.
 //! - A planned promotion also waits until its target's index is ready (`leader_view/indexes.rs`).
 //! - The leader completes a handover once the old primary can no longer serve: every lease that was granted to its node before
-//!   the handover has expired.
+//!   the handover has expired. It also waits while that primary reports that it is still flushing.
 //! - The leader rolls back a handover whose target is down or out of sync.
 //! - If the moved copy was the primary, one more step follows the completed handover. The leader waits for the new primary to
 //!   report that it has taken over, and then finishes the migration.
@@ -433,6 +433,10 @@ fn hand_over(
         // A move waits for the primary to report, because the primary may be unresponsive too.
         let take_back = Step::TakeBack { error: "the target is down or no longer in sync".to_owned() };
         return Some(take_back).filter(|_| row.kind == MigrationKind::Promote || is_heard());
+    }
+    // The target would open the shard without what the flush has yet to write.
+    if leader_view.report(primary).serving.as_ref().is_some_and(|serving| serving.is_flushing(shard.id)) {
+        return None;
     }
     let taken = row.taken_revision?;
     leader_view.liveness.is_lease_over_below(primary, taken, now.boot_ms).then_some(Step::CutOver)

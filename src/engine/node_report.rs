@@ -15,6 +15,7 @@
 mod collections;
 mod index_sizes;
 mod indexes;
+mod serving;
 mod splits;
 mod storage;
 
@@ -32,10 +33,11 @@ use indexes::Backlogs;
 use splits::ReportedSplits;
 
 pub(crate) use collections::{MAX_LISTED, ReportedCollections};
+pub(crate) use serving::Serving;
 pub(crate) use storage::StorageReport;
 
-/// The protocol's limit for the description of a slow call.
-const MAX_DISK_DETAIL_BYTES: usize = 256;
+/// The protocol's limit for a description, such as that of a slow call.
+const MAX_DETAIL_BYTES: usize = 256;
 /// The protocol's limit for an index version.
 const MAX_INDEX_VERSION_BYTES: usize = 64;
 
@@ -82,6 +84,9 @@ pub(crate) struct NodeReport {
     /// The copies with rows that wait for a repair.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) damaged: Vec<ShardId>,
+    /// Present if the node reports which of its copies serve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) serving: Option<Serving>,
     #[serde(skip)]
     pub(crate) details: Details,
 }
@@ -105,8 +110,8 @@ pub(crate) struct Details {
 }
 
 impl NodeReport {
-    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `disk`, `integrity`, `index_sizes`
-    /// and the contents of `splits` out of the heartbeat, instead of copying them.
+    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `disk`, `integrity`, `index_sizes`,
+    /// `serving` and the contents of `splits` out of the heartbeat, instead of copying them.
     pub(crate) fn take_from(beat: &mut FullHeartbeat, state: &Metadata, received_ms: u64) -> Self {
         let storage = StorageReport {
             integrity: beat.integrity.take(),
@@ -148,6 +153,10 @@ impl NodeReport {
                 .filter(|copy| copy.damaged_rows > 0)
                 .map(|copy| copy.shard)
                 .collect(),
+            serving: beat
+                .serving
+                .take()
+                .map(|report| Serving::new(report, beat.installed_revision, state.shard_id_bound())),
             details: Details {
                 storage: Some(Arc::new(storage)),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
@@ -177,6 +186,7 @@ impl NodeReport {
             splits,
             errors,
             damaged,
+            serving,
             details,
         } = self;
         let Details { storage, collections, index_version } = details;
@@ -199,6 +209,10 @@ impl NodeReport {
         if storage.is_none() {
             storage.clone_from(&previous.details.storage);
             damaged.clone_from(&previous.damaged);
+        }
+        // The heartbeat was overtaken by a later one.
+        if previous.serving.as_ref().is_some_and(|known| known.installed > beat.installed_revision) {
+            serving.clone_from(&previous.serving);
         }
         if collections.is_none() {
             errors.clone_from(&previous.errors);
@@ -229,11 +243,14 @@ fn bounded_ratios(listed: &[CollectionDisk]) -> Vec<CollectionDisk> {
     listed.iter().filter(|entry| entry.ratio.0 > 0).take(MAX_LISTED).copied().collect()
 }
 
-/// Limits the detail to one short line, since health and events quote it.
 fn bounded_disk(mut disk: DiskReport) -> DiskReport {
-    let kept = &disk.detail[..disk.detail.floor_char_boundary(MAX_DISK_DETAIL_BYTES)];
-    disk.detail = kept.replace(char::is_control, " ");
+    disk.detail = one_line(&disk.detail);
     disk
+}
+
+/// Limits a node's text to one short line, since health and events quote it.
+fn one_line(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_DETAIL_BYTES)].replace(char::is_control, " ")
 }
 
 impl PartialEq for Details {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState};
 
 use crate::admin::collections::catalog::{Catalog, all_shards};
@@ -12,7 +13,8 @@ use crate::admin::target::Target;
 use crate::admin::terminal::note;
 
 /// Prints each such collection with a remedy. If a request fails, prints nothing: the wait has its own checks.
-pub(super) async fn note_all(target: &Target, cluster: &Connected, node: &NodeId) {
+pub(super) async fn note_all(target: &Target, cluster: &Connected, details: &NodeDetails) {
+    let node = &details.node.id;
     let call = Call::get("/v1/shards").query("node", node);
     let (_, shards) = all_shards(cluster, &call).await.unwrap_or_default();
     let mut fewest_copies = BTreeMap::new();
@@ -25,7 +27,7 @@ pub(super) async fn note_all(target: &Target, cluster: &Connected, node: &NodeId
     let Catalog(all) = Catalog::fetch(cluster).await.unwrap_or_default();
     for record in all.iter().map(|one| &one.record) {
         if let Some((text, remedy)) =
-            fewest_copies.get(&record.id).and_then(|copies| blocker(record, *copies))
+            fewest_copies.get(&record.id).and_then(|copies| blocker(record, *copies, details))
         {
             let command = target.aimed(&format!("ruvector-cluster {remedy}"));
             note(&format!("{node} can't stop safely: {} (@{}) {text}:\n  {command}", record.name, record.id));
@@ -34,11 +36,18 @@ pub(super) async fn note_all(target: &Target, cluster: &Connected, node: &NodeId
 }
 
 /// Returns the cause with its advice, and the remedy's arguments. `copies` is the fewest that any of the node's shards has.
-fn blocker(record: &CollectionRecord, copies: usize) -> Option<(String, String)> {
+fn blocker(record: &CollectionRecord, copies: usize, node: &NodeDetails) -> Option<(String, String)> {
     let CollectionRecord { id, replication_factor: factor, min_in_sync, .. } = *record;
     let (cause, advice, remedy) = if copies < factor as usize {
         let cause = format!("has shards with only {copies} of {factor} copies");
         (cause, "To see whether they get more", "health".to_owned())
+    } else if factor == 1 && node.attached.is_some() {
+        let cause = "has only one copy, and would be unavailable".to_owned();
+        (
+            cause,
+            "Accept the outage, or move its shards to the other servers",
+            format!("nodes drain --wait {}", node.node.id),
+        )
     } else if factor == 1 {
         let cause = "has only one copy, and would be unavailable".to_owned();
         let advice = "Accept the outage, or add a copy on another eligible data node";

@@ -104,7 +104,12 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
 }
 
 /// Returns a shard with the given soft fields.
-pub(crate) fn shard(state: &Metadata, row: &ShardRow, soft_fields: ShardSoft) -> ShardDetails {
+pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft) -> ShardDetails {
+    // An attached server counts no vectors, and needn't report sizes.
+    if state.attached_storage().is_some() {
+        soft_fields =
+            ShardSoft { vectors: None, size_bytes: soft_fields.size_bytes.filter(|bytes| *bytes > 0) };
+    }
     let mut shard = ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row));
     shard.must_stop = must_stop::for_shard(state, row);
     shard.collection = Some(state.collection_of(row.id)).filter(|id| !id.is_default());

@@ -1,5 +1,6 @@
 //! Endpoints for shards and key routing.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use axum::extract::{Path, State};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteBatch, RouteRequest, ShardStatus,
+    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteBatch, RouteDetails, RouteRequest, ShardStatus,
 };
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -22,6 +23,7 @@ use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
 use crate::engine::admission::shards::unconfirmed_force;
 use crate::engine::health::must_stop;
+use crate::engine::health::serving::Service;
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Answer, Command, Metadata, view};
 
@@ -166,9 +168,29 @@ pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> Handle
         }
         (Some(key), _) => {
             collection.check_key(key).map_err(|error| invalid("key", &error))?;
-            let route = view::route_in(&state, collection.id, key).ok_or_else(no_route)?;
+            let mut route = view::route_in(&state, collection.id, key).ok_or_else(no_route)?;
+            show_service(&app, &state, std::slice::from_mut(&mut route));
             response::ok(state.revision(), &route)
         }
+    }
+}
+
+/// Lowers the status of the routes whose attached servers don't serve.
+fn show_service(app: &App, state: &Metadata, routes: &mut [RouteDetails]) {
+    if state.attached_storage().is_none() {
+        return;
+    }
+    // Heartbeats wait meanwhile, so each shard is judged once.
+    let mut statuses: BTreeMap<ShardId, ShardStatus> =
+        routes.iter().filter_map(|one| Some((one.route.shard, one.health.status?))).collect();
+    app.with_leader_view(|view| {
+        let service = Service::new(state, view);
+        for (shard, status) in &mut statuses {
+            *status = service.status(*shard, *status);
+        }
+    });
+    for RouteDetails { route, health, .. } in routes {
+        health.status = statuses.get(&route.shard).copied();
     }
 }
 
@@ -200,6 +222,7 @@ pub(crate) async fn route_many(
             .map_err(|error| HttpError::invalid(format!("field `keys[{index}]`: {error}")))?;
         view::route_in(&state, collection.id, key).ok_or_else(no_route)
     });
-    let routes = routes.collect::<Result<_, _>>()?;
+    let mut routes = routes.collect::<Result<Vec<_>, _>>()?;
+    show_service(&app, &state, &mut routes);
     response::ok(state.revision(), &RouteBatch::new(state.revision(), routes))
 }

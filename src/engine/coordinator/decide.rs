@@ -27,8 +27,9 @@ use super::verdicts::{MAX_FAILOVERS, Verdicts};
 use super::waiting::PlannedTransfers;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::{LoadWatch, SHORT_MS};
+use crate::engine::metadata::attached::TakeOver;
 use crate::engine::metadata::{
-    Change, Command, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand, Step,
+    Change, Command, CoordinateStops, MAX_BATCH, Metadata, NewMigration, NodeRow, Op, SplitCommand, Step,
 };
 use crate::engine::migration;
 use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, planned};
@@ -88,8 +89,9 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
             // After a restore, the map is outdated until the operator resumes.
             Lane::Urgent | Lane::Background if metadata.is_suspended() => {}
             Lane::Urgent => {
-                changes.extend(urgent_changes(metadata, leader_view, now));
-                decision.ops.extend(super::takeovers::due(metadata, leader_view, now));
+                let takeovers = super::takeovers::due(metadata, leader_view, now);
+                changes.extend(except_taken_over(urgent_changes(metadata, leader_view, now), &takeovers));
+                decision.ops.extend(takeovers.chunks(MAX_BATCH).map(|batch| Op::TakeOver(batch.to_vec())));
             }
             Lane::Background => {
                 changes.extend(intents(metadata, leader_view, now.wall_ms.max(metadata.log_time_ms())));
@@ -214,6 +216,13 @@ fn automatic_splits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> 
     let may_queue = metadata.any_split_policy(|policy| policy.is_automatic())
         && plan_split_steps(metadata, leader_view, now).is_empty();
     if may_queue { plan_automatic_splits(metadata, leader_view, now) } else { Vec::new() }
+}
+
+/// Removes the failovers that `takeovers` replace.
+fn except_taken_over(mut changes: Vec<Change>, takeovers: &[TakeOver]) -> Vec<Change> {
+    let taken: BTreeSet<ShardId> = takeovers.iter().map(|one| one.shard).collect();
+    changes.retain(|change| !matches!(change, Change::Failover { shard, .. } if taken.contains(shard)));
+    changes
 }
 
 /// Returns the `others` that don't concern a shard with a failover in `changes`. The failover makes such a change stale.

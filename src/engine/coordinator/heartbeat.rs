@@ -17,13 +17,15 @@
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::{
-    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, SlowPeer, Trouble,
+    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, RepairSource,
+    SlowPeer, Trouble,
 };
 
 use super::routine::Observed;
 use super::storage_reports::{copies_to_verify, request_of};
-use crate::engine::leader_view::{Cause, LeaderView, Now};
+use crate::engine::leader_view::{Cause, LeaderView, Need, Now};
 use crate::engine::liveness::{Beat, Committed, Grant};
 use crate::engine::metadata::{Metadata, NodeRow};
 use crate::engine::node_report::NodeReport;
@@ -192,6 +194,7 @@ impl<'a> Heartbeat<'a> {
         response.edited_labels = edited_labels;
         response.urgent_moves = view.urgent_moves(state, &request);
         response.shared_faults = super::shared_faults::of(state, view, node);
+        response.repair_sources = repair_sources(state, view, node);
         response
     }
 }
@@ -226,6 +229,8 @@ pub fn handle_heartbeat(
     heartbeat.record_checkpoints(state, view, observed, installed);
     // For a new incarnation, this creates the lease entry that holds the report.
     let (grant, has_new_trouble) = heartbeat.record_liveness(row, view, now_ms);
+    let serving = view.report(heartbeat.node).serving.as_ref().map(|serving| &serving.report);
+    let serves_otherwise = serving != heartbeat.report.serving.as_ref().map(|serving| &serving.report);
     heartbeat.record_report(state, view, observed);
 
     let lease_ms = match grant {
@@ -254,8 +259,26 @@ pub fn handle_heartbeat(
             || grant == Grant::Returning
             || may_suspect
             || may_end_handover
+            || serves_otherwise
             || is_first_list,
     })
+}
+
+/// Returns, for each failing read-only copy on the node, a server that has reported that its own copy serves. Any other source
+/// could replace a copy that only fails to open with one that is corrupt.
+fn repair_sources(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<RepairSource> {
+    if state.attached_storage() != Some(AttachedStorage::ReadOnly) {
+        return Vec::new();
+    }
+    let conditions = view.conditions(state);
+    let source = |shard: ShardId| {
+        let serves = |other: &&NodeId| {
+            view.report(other).serving.is_some() && conditions.allows(other, shard, Need::Serve)
+        };
+        let other = state.shard(shard)?.in_sync.iter().find(serves)?;
+        Some(RepairSource::new(shard, state.node(other)?.addr.clone()))
+    };
+    conditions.failing_on(node).filter_map(|(shard, _)| source(shard)).collect()
 }
 
 /// Returns the row of a heartbeat's sender.

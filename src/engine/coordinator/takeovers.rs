@@ -1,16 +1,22 @@
-//! Chooses a new primary for each shard in shared storage whose holders have all failed (`metadata/attached.rs`).
+//! Chooses a new primary for each shard in shared storage that no standby is ready for (`metadata/attached.rs`). Its primary is
+//! down, or has given the shard up.
 //!
 //! A takeover copies nothing, and the shard doesn't serve until it happens. So it waits for no pause, grace period or maintenance.
 
 use std::collections::BTreeSet;
 
+use ruvector_cluster_protocol::hashing::hash_of_key;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 
 use super::verdicts::{MAX_FAILOVERS, Verdicts};
-use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
+use crate::engine::leader_view::{Cause, Effect, LeaderView, Need, Now, Scope};
 use crate::engine::metadata::attached::TakeOver;
-use crate::engine::metadata::{MAX_BATCH, Metadata, NodeRow, Op};
+use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
+use crate::engine::migration::Answering;
+
+/// How long a server that has just arrived takes over only one share. Servers that start together arrive within this time.
+const ARRIVING_MS: u64 = 30_000;
 
 /// A live node. Better ones sort first: those in the best condition, then those with the fewest primaries for their capacity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,13 +26,11 @@ struct Candidate<'a> {
     node: &'a NodeId,
     primaries: u64,
     capacity: u64,
+    /// It takes over nothing once it has this many primaries.
+    limit: u64,
 }
 
-impl<'a> Candidate<'a> {
-    fn new(row: &'a NodeRow, condition: (Effect, u32), primaries: u64) -> Self {
-        Self { condition, load: 0, node: &row.id, primaries, capacity: row.capacity.0 }.with(0)
-    }
-
+impl Candidate<'_> {
     /// Returns it with `more` primaries. Its load includes the one that it is a candidate for.
     fn with(self, more: u64) -> Self {
         let primaries = self.primaries + more;
@@ -35,8 +39,8 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Returns the takeovers that are due once the pending verdicts are committed.
-pub(super) fn due(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Op> {
+/// Returns the takeovers that are due once the pending verdicts are committed. Each replaces its shard's failover, if it has one.
+pub(super) fn due(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<TakeOver> {
     if metadata.attached_storage() != Some(AttachedStorage::Shared) {
         return Vec::new();
     }
@@ -45,35 +49,93 @@ pub(super) fn due(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Ve
         return Vec::new();
     }
     let answering = verdicts.answering(metadata);
-    let (conditions, is_alive) =
-        (answering.conditions(leader_view), |node: &NodeId| answering.is_alive(node));
-    let live = metadata.nodes_in_use().filter(|row| is_alive(&row.id)).map(|row| {
-        // A node whose server fails to open shards would fail with this one too.
-        let ranks =
-            [Need::Promote, Need::Receive].map(|to| conditions.check(&row.id, Scope::Node, to).rank());
-        Candidate::new(row, ranks[0].max(ranks[1]), metadata.primaries_of(&row.id))
-    });
-    let mut candidates: BTreeSet<Candidate<'_>> = live.collect();
-    if candidates.is_empty() {
-        return Vec::new();
-    }
+    let conditions = answering.conditions(leader_view);
+    let is_alive = |node: &NodeId| answering.is_alive(node);
+    // A standby opens the shard only after its `load`, which another server needn't wait for.
+    let has_standby = |shard: &ShardRow| {
+        shard.heirs(is_alive).any(|node| conditions.confirmed(node, shard.id, Cause::Opening).is_none())
+    };
+    let is_orphaned = |shard: &&ShardRow| {
+        shard.lost || (shard.primary.as_ref().is_some_and(|node| !is_alive(node)) && !has_standby(shard))
+    };
+    let mut candidates = candidates(&answering, leader_view, now);
     let mut due = Vec::new();
-    for shard in metadata
-        .shards()
-        .filter(|row| row.lost || (row.primary.is_some() && !row.in_sync.iter().any(is_alive)))
-    {
-        let mut allowed = candidates.iter().copied().filter(|one| shard.may_take_over(one.node, is_alive));
-        // A holder has warmed its cache.
-        let has_holder = shard.copies().any(is_alive);
-        let holder = allowed.clone().take_while(|_| has_holder).find(|one| shard.role_of(one.node).is_some());
-        let may_take_copy = |one: &Candidate<'_>| metadata.check_takes_copy(shard, one.node).is_ok();
-        let Some(best) = holder.or_else(|| allowed.find(may_take_copy)) else { continue };
-        candidates.remove(&best);
-        candidates.insert(best.with(1));
-        due.push(TakeOver { shard: shard.id, if_epoch: shard.epoch, to: best.node.clone() });
+    for shard in metadata.shards().filter(is_orphaned) {
+        let best = choose(&answering, &candidates, shard);
+        if let Some(best) = best {
+            candidates.remove(&best);
+            candidates.extend(Some(best.with(1)).filter(|next| next.primaries < next.limit));
+        }
+        // If no other server can take it, the one that has given it up tries again.
+        let own = shard.primary.as_ref().filter(|node| is_alive(node));
+        let Some(to) = best.map(|best| best.node).or(own) else { continue };
+        due.push(TakeOver { shard: shard.id, if_epoch: shard.epoch, to: to.clone() });
         if due.len() == MAX_FAILOVERS {
             break;
         }
     }
-    due.chunks(MAX_BATCH).map(|batch| Op::TakeOver(batch.to_vec())).collect()
+    due
+}
+
+/// Returns the servers that may take over a shard.
+fn candidates<'a>(
+    answering: &Answering<'a>,
+    leader_view: &'a LeaderView,
+    now: Now,
+) -> BTreeSet<Candidate<'a>> {
+    let (metadata, conditions) = (answering.metadata, answering.conditions(leader_view));
+    // Servers that are down count too, since they may be about to arrive.
+    let total: u128 =
+        metadata.nodes().filter(|row| !row.is_leaving()).map(|row| u128::from(row.capacity.0)).sum();
+    let share = |row: &NodeRow| {
+        let share =
+            (u128::from(metadata.shard_counts().total) * u128::from(row.capacity.0)).div_ceil(total.max(1));
+        u64::try_from(share).unwrap_or(u64::MAX)
+    };
+    let arriving_ms = ARRIVING_MS.min(metadata.policy().down_grace_ms);
+    let candidate = |row: &'a NodeRow| {
+        // A node whose server fails to open shards would fail with this one too.
+        let ranks =
+            [Need::Promote, Need::Receive].map(|to| conditions.check(&row.id, Scope::Node, to).rank());
+        let limit = match leader_view.liveness.arrival(&row.id) {
+            Some(arrival) if now.boot_ms < arrival.at_ms.saturating_add(arriving_ms) => {
+                arrival.primaries.saturating_add(share(row))
+            }
+            Some(_) | None => u64::MAX,
+        };
+        let primaries = metadata.primaries_of(&row.id);
+        let condition = ranks[0].max(ranks[1]);
+        Candidate { condition, load: 0, node: &row.id, primaries, capacity: row.capacity.0, limit }.with(0)
+    };
+    let is_running = |row: &&NodeRow| answering.is_alive(&row.id) && !conditions.is(&row.id, Cause::Paused);
+    metadata
+        .nodes_in_use()
+        .filter(is_running)
+        .map(candidate)
+        .filter(|one| one.primaries < one.limit)
+        .collect()
+}
+
+/// Returns the best server that is not in the shard's in-sync set.
+fn choose<'a>(
+    answering: &Answering<'_>,
+    candidates: &BTreeSet<Candidate<'a>>,
+    shard: &ShardRow,
+) -> Option<Candidate<'a>> {
+    let metadata = answering.metadata;
+    let is_alive = |node: &NodeId| answering.is_alive(node);
+    let is_holder = |one: &Candidate<'_>| shard.role_of(one.node).is_some();
+    let mut allowed = candidates.iter().copied().filter(|one| {
+        !shard.in_sync.contains(one.node)
+            && metadata.may_take_over(shard, one.node, is_alive)
+            && (is_holder(one) || metadata.check_takes_copy(shard, one.node).is_ok())
+    });
+    if let Some(failed) = shard.primary.as_ref().filter(|node| is_alive(node)) {
+        // The servers take turns, or two that can't open the shard would pass it back and forth. Each shard has its own order.
+        let turn = |node: &NodeId| hash_of_key(&format!("{}/{node}", shard.id));
+        return allowed.min_by_key(|one| turn(one.node).wrapping_sub(turn(failed)));
+    }
+    // A holder has warmed its cache.
+    let holder = if shard.copies().any(is_alive) { allowed.clone().find(is_holder) } else { None };
+    holder.or_else(|| allowed.next())
 }

@@ -24,6 +24,7 @@ mod restarts;
 mod restored_collections;
 mod resume;
 mod retired;
+mod serving;
 mod splits;
 mod stale_plans;
 mod stalled_disks;

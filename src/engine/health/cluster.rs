@@ -60,6 +60,7 @@ impl LeaderReport {
             findings.extend(drains::stalled(state, node, &drain.blocked));
         }
         findings.extend(drains::stalled_migrations(state, leader_view, now));
+        findings.extend(super::failed_migrations::finding(state, now.wall_ms.max(state.log_time_ms())));
         findings.extend(splits::findings(state, leader_view, now));
         findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
         findings.extend(collections::findings::from_reports(state, reports));

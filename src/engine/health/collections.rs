@@ -37,7 +37,9 @@ pub(crate) fn describe(
     let Some(leader_view) = leader_view else { return collection };
     let vectors = |shard: &ShardRow| {
         let primary = shard.primary.as_ref().filter(|node| !shard.lost && state.is_alive(node))?;
-        leader_view.held(primary, shard.id).filter(|held| !held.filling).map(|held| held.vectors)
+        let held = leader_view.held(primary, shard.id)?;
+        // An attached server counts no vectors.
+        (!held.filling && state.attached_storage().is_none()).then_some(held.vectors)
     };
     let mut shards = state.shards_in(row.id).take_while(|_| !is_unused);
     collection.vectors = shards.try_fold(0_u64, |sum, shard| Some(sum.saturating_add(vectors(shard)?)));

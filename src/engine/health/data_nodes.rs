@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{CopyFault, Intent, Phase};
+use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
 use super::collections::{self, is_active, naming};
@@ -16,11 +16,6 @@ use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 use crate::engine::placement::Room;
 use crate::engine::text::{percent, share, some};
-
-/// How the sidecar of an attached server begins the errors that abort a migration.
-const TASK_ERRORS: [&str; 3] = ["load failed: ", "open failed: ", "flush failed: "];
-/// How long such an error is shown, in log time.
-const TASK_ERROR_MS: u64 = 600_000;
 
 /// Returns the findings about faults and full disks of data nodes.
 pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
@@ -34,7 +29,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     let full = over_watermark(state, leader_view, &targets);
     let blockers = &Blockers::new(state, &targets, full.as_slice());
     all.extend(failing(state, leader_view, blockers));
-    all.extend(failed_tasks(state));
+    all.extend(super::serving::findings(state, leader_view));
     let cut_off = unreachable(state, leader_view).into_iter().chain(cut_off(state, leader_view));
     all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blockers)));
     all.extend(broken_links(leader_view));
@@ -175,27 +170,6 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
         }
     };
     by_cause.into_iter().map(finding).collect()
-}
-
-/// Returns the notice for the shards whose last migration an attached server has failed. The abort retires the target's copy, so
-/// no heartbeat keeps reporting that error.
-fn failed_tasks(state: &Metadata) -> Option<Finding> {
-    state.attached_storage()?;
-    let last: BTreeMap<ShardId, _> = state.migrations().map(|row| (row.shard, row)).collect();
-    let failed = last.values().filter_map(|row| {
-        let (to, error) = (row.to.as_ref()?, row.error.as_ref()?);
-        let is_recent = state.log_time_ms().saturating_sub(row.updated_ms) < TASK_ERROR_MS;
-        let is_from_task = TASK_ERRORS.iter().any(|start| error.starts_with(*start));
-        (row.phase == Phase::Aborted && is_recent && is_from_task)
-            .then(|| (row.shard, format!("shard {} to {to} ({error})", row.shard)))
-    });
-    let (shards, texts): (Vec<ShardId>, Vec<String>) = failed.unzip();
-    let command = format!("shards explain {}", shards.first()?);
-    let detail = format!("migrations that an attached server has failed: {}", some(texts));
-    Some(
-        Finding::new(Healthy, "migrations_failed", detail)
-            .remedy("See the servers' logs. To see the shard", &command),
-    )
 }
 
 fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {

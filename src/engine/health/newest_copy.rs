@@ -93,8 +93,12 @@ pub(crate) fn summary<'a>(
 
 /// Returns sentences that compare the shard's copies. There are none unless the shard is unavailable.
 pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
-    let describe =
-        |copy: &Candidate| format!("{} (epoch {}, write {})", copy.node, copy.epoch, copy.position);
+    // An attached server reports no writes, and a copy that it has brought along no epoch.
+    let describe = |copy: &Candidate| match (copy.epoch.0, copy.position) {
+        (0, 0) => format!("{} (no reported epoch or write)", copy.node),
+        (epoch, 0) => format!("{} (epoch {epoch}, no reported write)", copy.node),
+        (epoch, write) => format!("{} (epoch {epoch}, write {write})", copy.node),
+    };
     let mut sentences = Vec::new();
     if let [newest, others @ ..] = &shard.candidates[..] {
         sentences.push(format!("The newest copy on a live node is on {}.", describe(newest)));
@@ -120,7 +124,15 @@ pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
     const LOSS: &str = "It overwrites all other copies: the writes that it lacks will be lost permanently";
     let shard = &details.shard;
     if let Some(copy) = details.candidates.iter().find(|copy| copy.node == *chosen) {
-        format!("Its copy is complete, with {}, but may be outdated. {LOSS}", counted(copy.vectors, "row"))
+        // A node that counts no rows reports 0 too.
+        match copy.vectors {
+            0 => format!(
+                "Its copy is complete, but has no reported row count, and may be empty or outdated. {LOSS}"
+            ),
+            rows => {
+                format!("Its copy is complete, with {}, but may be outdated. {LOSS}", counted(rows, "row"))
+            }
+        }
     } else if let Some(copy) = details.partial_copies.iter().find(|copy| copy.node == *chosen) {
         format!("Its copy {}, which it keeps. {LOSS}, and {OLD_ROWS_RETURN}", describe_partial(copy))
     } else if details.unreported.contains(chosen) {

@@ -68,7 +68,7 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
     }
     if state.attached_storage() == Some(AttachedStorage::Shared) {
         let advice = "The data is in shared storage, and any server takes these shards over. Start one, or end a drain or a \
-                      maintenance. To see the servers";
+                      maintenance. A server that has just started takes only its share for up to 30 s. To see the servers";
         return Some(finding.remedy(advice, "nodes list"));
     }
     let stray = match state.has_named_only_nodes() && affected.rows().any(|row| row.id.is_default()) {

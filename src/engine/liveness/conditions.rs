@@ -1,7 +1,8 @@
 //! Judges data nodes and their copies. Every decision that chooses a node, or relies on one, asks this module.
 //!
 //! A *condition* is something that is wrong with a node or a copy. The other modules of `liveness` detect the conditions, and
-//! decide when one is *confirmed*. `table.rs` gives each condition's effect on each need. No decision reads the detectors.
+//! decide when one is *confirmed*. `table.rs` gives each condition's effect on each need. Only the decisions about
+//! a detector's own subject read it directly: failovers after a suspicion, and setting a slow node aside.
 //!
 //! Invariants:
 //! - No lease depends on a judgement. A wrong one costs only a needless change, or a delay.
@@ -9,12 +10,14 @@
 //!
 //! Caveat: most conditions are not replicated. A new leader knows them once the nodes have sent it heartbeats.
 
+mod affected;
 mod describe;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::{CopyFault, DiskReport, Intent, MigrationKind, Phase};
 
 use super::Liveness;
@@ -87,11 +90,17 @@ impl Judgement<'_> {
     }
 }
 
+/// The copies that the nodes' heartbeats list. The leader view has them.
+pub(crate) trait ListedCopies: std::fmt::Debug {
+    fn listed_epoch(&self, node: &NodeId, shard: ShardId) -> Option<Epoch>;
+}
+
 /// The conditions of all data nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions<'a> {
     metadata: &'a Metadata,
     liveness: &'a Liveness,
+    listed: &'a dyn ListedCopies,
     /// The nodes that are about to be committed as down, and as alive.
     verdicts: Option<(&'a BTreeSet<NodeId>, &'a BTreeSet<NodeId>)>,
 }
@@ -105,8 +114,8 @@ struct Subject<'a, 'n> {
 }
 
 impl<'a> Conditions<'a> {
-    pub(crate) fn new(metadata: &'a Metadata, liveness: &'a Liveness) -> Self {
-        Self { metadata, liveness, verdicts: None }
+    pub(crate) fn new(metadata: &'a Metadata, liveness: &'a Liveness, listed: &'a dyn ListedCopies) -> Self {
+        Self { metadata, liveness, listed, verdicts: None }
     }
 
     /// Returns the conditions as they will be once these verdicts are committed.
@@ -159,7 +168,12 @@ impl<'a> Conditions<'a> {
     ) -> Option<Condition<'a>> {
         self.obstacle(staying, shard, Need::HoldRows).or_else(|| {
             let serves = self.check(staying, shard, Need::Serve);
-            serves.condition.filter(|_| serves.effect > self.check(leaving, shard, Need::Serve).effect)
+            let other = self.check(leaving, shard, Need::Serve);
+            // A copy that is opening or paused may serve by now.
+            let is_passing =
+                other.condition.is_some_and(|it| matches!(it.cause, Cause::Opening | Cause::Paused));
+            let tolerated = if is_passing { Effect::Allow } else { other.effect };
+            if serves.effect > tolerated { serves.condition } else { None }
         })
     }
 
@@ -241,6 +255,8 @@ impl<'a> Conditions<'a> {
                 let is_wanted = |one: &&Failing| (one.cause == CopyFault::Index) == (cause == Cause::Index);
                 troubles.copy(node, shard?).filter(is_wanted).map(of_failing)
             }
+            Cause::Paused => Some(with(Evidence::Error(report()?.serving.as_ref()?.report.paused.as_ref()?))),
+            Cause::Opening => self.opening(node, shard?, report()?),
             Cause::BrokenLink => {
                 let others = troubles.reach.disputed_ends().get(node)?;
                 let primary = self.metadata.shard(shard?)?.primary.as_ref()?;
@@ -248,11 +264,7 @@ impl<'a> Conditions<'a> {
             }
             Cause::SetAside => when(self.metadata.is_set_aside(node), "is set aside because it was slow"),
             Cause::Slow => when(self.liveness.slowness.get(node).is_some(), "is slow"),
-            Cause::SlowDisk => {
-                let slowest_ms = report()?.disk.as_ref()?.slowest_ms;
-                let condition = when(slowest_ms > SLOW_DISK_MS, "has a slow disk")?;
-                Some(Condition { is_confirmed: slowest_ms >= DiskReport::HUNG_MS, ..condition })
-            }
+            Cause::SlowDisk => slow_disk(report()?.disk.as_ref()?),
             Cause::Cold => when(report()?.index_backlog(shard?).is_some(), "has an index that is not ready"),
             Cause::FailingCopies => {
                 // A caller may see only one collection, so the phrase quotes nothing.
@@ -277,6 +289,51 @@ impl<'a> Conditions<'a> {
                 row?.intent != Intent::Schedulable && !self.metadata.is_standby(node),
                 "is draining or in maintenance",
             ),
+        }
+    }
+
+    fn opening(self, node: &NodeId, shard: ShardId, report: &NodeReport) -> Option<Condition<'a>> {
+        let is_confirmed = report.serving.as_ref().is_some_and(|serving| serving.is_opening(shard));
+        if !is_confirmed && !self.is_unreported(node, shard, report) {
+            return None;
+        }
+        let phrase =
+            if is_confirmed { "is still opening its copy" } else { "has yet to report that it serves" };
+        Some(Condition {
+            cause: Cause::Opening,
+            is_confirmed,
+            age_ms: None,
+            evidence: Evidence::Phrase(phrase),
+        })
+    }
+
+    /// Returns whether the copy got a role that it has to open for after the node's last report.
+    fn is_unreported(self, node: &NodeId, shard: ShardId, report: &NodeReport) -> bool {
+        let Some(installed) = self.reported_revision(node, report) else { return false };
+        let Some(row) = self.metadata.shard(shard) else { return false };
+        if installed == Revision(0) {
+            return row.in_sync.contains(node);
+        }
+        // Such a server opens a shard again in each epoch, and its sidecar lists the epoch from the assignment on.
+        let storage = self.metadata.attached_storage();
+        matches!(storage, Some(AttachedStorage::Shared | AttachedStorage::Local))
+            && row.primary.as_ref() == Some(node)
+            && self.metadata.assignment_changed_at(node, shard) > Some(installed)
+            && self.listed.listed_epoch(node, shard) < Some(row.epoch)
+    }
+
+    /// Returns the revision of the assignments on which the node has reported, unless its copies serve without a report.
+    fn reported_revision(self, node: &NodeId, report: &NodeReport) -> Option<Revision> {
+        // A suspended cluster assigns nothing, and health names the nodes that a new leader has not heard from.
+        let has_just_registered = || {
+            report.lists_copies.is_none()
+                && self.metadata.attached_storage().is_some()
+                && !self.liveness.is_unheard(node)
+        };
+        match &report.serving {
+            _ if self.metadata.is_suspended() => None,
+            Some(serving) => Some(serving.installed),
+            None => has_just_registered().then_some(Revision(0)),
         }
     }
 
@@ -309,25 +366,6 @@ impl<'a> Conditions<'a> {
     /// Returns the in-sync copies that may replace the shard's refused primary.
     pub(crate) fn candidates(self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
         shard.heirs(move |node| self.allows(node, shard.id, Need::Promote))
-    }
-
-    /// Returns the nodes that have a confirmed condition with this cause, sorted by id. They may be down.
-    pub(crate) fn nodes(self, cause: Cause) -> impl Iterator<Item = (&'a NodeId, Condition<'a>)> {
-        // Each heartbeat calls this, so it visits no other detector's nodes.
-        let nodes: Box<dyn Iterator<Item = &'a NodeId>> = match cause {
-            Cause::Suspected | Cause::CutOff => Box::new(self.liveness.suspicions.nodes()),
-            Cause::Unreachable => Box::new(self.liveness.troubles.reach.nodes()),
-            Cause::Stalled => Box::new(self.liveness.stalls.nodes()),
-            _ => Box::new(self.metadata.nodes().map(|row| &row.id)),
-        };
-        nodes.filter_map(move |node| Some((node, self.confirmed(node, Scope::Node, cause)?)))
-    }
-
-    /// Returns the nodes of which a detector has a record.
-    fn detected(self) -> BTreeSet<&'a NodeId> {
-        let Liveness { troubles, stalls, suspicions, .. } = self.liveness;
-        let set_aside = self.metadata.set_aside().map(|(node, _)| node);
-        troubles.reach.nodes().chain(stalls.nodes()).chain(suspicions.nodes()).chain(set_aside).collect()
     }
 
     /// Returns the copies whose storage or index fails now, sorted by node and shard. Their nodes may be down.
@@ -386,50 +424,15 @@ impl<'a> Conditions<'a> {
     pub(crate) fn unusable_collections(self) -> BTreeSet<CollectionId> {
         self.liveness.reports().flat_map(|(_, _, report)| &report.errors).map(|(id, _)| *id).collect()
     }
+}
 
-    /// Returns at least the shards with a copy on a live node that can't use their collection.
-    fn unusable_shards(self) -> Vec<ShardId> {
-        let (metadata, mut shards) = (self.metadata, Vec::new());
-        for (node, _, report) in self.liveness.reports() {
-            for (id, _) in report.errors.iter().take_while(|_| metadata.is_alive(node)) {
-                // Either list would do, so take the shorter.
-                if metadata.shard_counts_in(*id).total < metadata.copies_of(node) {
-                    shards.extend(metadata.shards_in(*id).map(|shard| shard.id));
-                } else {
-                    shards.extend(metadata.shards_of(node));
-                }
-            }
-        }
-        shards
-    }
-
-    /// Returns the shards for which a condition of a live node may mean more than to avoid that node.
-    pub(crate) fn ailing(self) -> BTreeSet<ShardId> {
-        let troubles = &self.liveness.troubles;
-        let nodes = self.detected().into_iter().chain(troubles.reach.disputed_ends().keys());
-        let damaged = self.liveness.reports().flat_map(|(_, _, report)| report.damaged.iter().copied());
-        let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
-        nodes
-            .flat_map(|node| self.metadata.shards_of(node))
-            .chain(failing)
-            .chain(damaged)
-            .chain(self.unusable_shards())
-            .collect()
-    }
-
-    /// Returns the shards whose live primary may not keep its role, each with the reason, sorted by id.
-    pub(crate) fn refused_primaries(self) -> impl Iterator<Item = (&'a ShardRow, Condition<'a>)> {
-        let is_refused = |node: &&NodeId| self.refuses(node, Scope::Node, Need::KeepPrimary);
-        let on_nodes =
-            self.detected().into_iter().filter(is_refused).flat_map(|node| self.metadata.shards_of(node));
-        let shards: BTreeSet<ShardId> = on_nodes
-            .chain(self.failing_copies().map(|(_, shard, _)| shard))
-            .chain(self.unusable_shards())
-            .collect();
-        shards.into_iter().filter_map(move |id| {
-            let shard = self.metadata.shard(id).filter(|shard| !shard.lost)?;
-            let primary = shard.primary.as_ref().filter(|node| !self.is(node, Cause::Down))?;
-            Some((shard, self.refusal(primary, id, Need::KeepPrimary)?))
-        })
-    }
+fn slow_disk(disk: &DiskReport) -> Option<Condition<'static>> {
+    let is_confirmed = disk.slowest_ms >= DiskReport::HUNG_MS;
+    let evidence = Evidence::Phrase("has a slow disk");
+    (disk.slowest_ms > SLOW_DISK_MS).then_some(Condition {
+        cause: Cause::SlowDisk,
+        is_confirmed,
+        age_ms: None,
+        evidence,
+    })
 }

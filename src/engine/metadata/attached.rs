@@ -14,7 +14,11 @@ use super::state::Metadata;
 /// The first command version that knows attached servers.
 pub(crate) const KNOWS_ATTACHED: u32 = AttachedStorage::COMMAND_VERSION;
 
-/// Makes `to` the primary of a shard in shared storage that no failover can save.
+/// The first command version in which any server may take over a shard whose primary is down or has given it up, and in which
+/// a promotion in shared storage lasts until its target has opened the shard.
+const FOLLOWS_SERVICE: u32 = 12;
+
+/// Makes `to` the primary of a shard in shared storage, although it is not in sync.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TakeOver {
@@ -43,13 +47,25 @@ impl Metadata {
     pub(super) fn storage_named(&self, kind: Option<&str>) -> Option<AttachedStorage> {
         kind.filter(|_| self.command_version() >= KNOWS_ATTACHED).and_then(AttachedStorage::from_kind)
     }
-}
 
-impl ShardRow {
-    /// Returns whether `to` may take this shard over, if the storage is shared. No other node may still serve it, and no failover
-    /// may be possible. So a lost shard whose primary is alive stays on that node.
-    pub(crate) fn may_take_over(&self, to: &NodeId, is_alive: impl Fn(&NodeId) -> bool) -> bool {
-        let is_out_of_the_way = |member: &NodeId| !is_alive(member) || (self.lost && member == to);
-        self.primary.is_some() && is_alive(to) && self.in_sync.iter().all(is_out_of_the_way)
+    /// Returns whether the storage is shared, and the rules of [`FOLLOWS_SERVICE`] apply.
+    pub(super) fn follows_service(&self) -> bool {
+        self.attached_storage() == Some(AttachedStorage::Shared) && self.command_version() >= FOLLOWS_SERVICE
+    }
+
+    /// Returns whether `to` may take the shard over, if the storage is shared. No other node may still serve it. A standby never
+    /// does, and a primary reports a loss only after its grant has ended.
+    pub(crate) fn may_take_over(
+        &self,
+        shard: &ShardRow,
+        to: &NodeId,
+        is_alive: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        let Some(primary) = &shard.primary else { return false };
+        if self.follows_service() {
+            return is_alive(to) && (shard.lost || !is_alive(primary));
+        }
+        let is_out_of_the_way = |member: &NodeId| !is_alive(member) || (shard.lost && member == to);
+        is_alive(to) && shard.in_sync.iter().all(is_out_of_the_way)
     }
 }

@@ -42,7 +42,8 @@
 //!     of the old primary's node. Despite its name, that field is the last revision in which the node lost a primary role.
 //! 12. A change of the in-sync set raises the set's version.
 //! 13. A new primary was in sync before the command, with five exceptions:
-//!     - This node took the shard over in shared storage, and no other member of the in-sync set is alive.
+//!     - This node took the shard over in shared storage, whose primary is down or has given it up. Before command version 12,
+//!       no other member of the in-sync set may be alive.
 //!     - An operator forced this copy to become primary.
 //!     - The shard is initializing.
 //!     - The old primary restarted, and gave up its role because this copy has later writes.

@@ -120,7 +120,7 @@ impl Built {
         is_measured: impl Fn(&NodeId) -> bool,
     ) -> Self {
         let metadata = source.metadata;
-        source.spare_brought(&nodes, &shards, &mut specs_of_shards);
+        let duplicates = source.spare_brought(&nodes, &shards, &mut specs_of_shards);
         let (racks, zone_of_rack, zones) =
             number_racks(metadata.nodes().map(|node| (node.zone.as_deref(), node.rack.as_deref())));
         let is_held_back = is_mass_failure(metadata, source.policy, source.now_ms)
@@ -158,6 +158,7 @@ impl Built {
             urgent: BTreeMap::new(),
             last_resort,
             weights: Vec::new(),
+            duplicates,
             failed_targets: failed
                 .filter_map(|(shard, node, count)| {
                     Some(((place_of(&shards, shard)?, index(&nodes, node)?), count))

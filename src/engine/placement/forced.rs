@@ -10,7 +10,7 @@
 //!
 //! Each new copy goes to the eligible node with the fewest copies for its weight. This greedy choice never leaves the shard's
 //! remaining copies without an allowed zone and rack, because each rack lies within one zone (`caps.rs`). An impaired node gets a
-//! copy only if no other node can take it.
+//! copy only if no other node can take it. A node that has a read-only duplicate comes first.
 //!
 //! Caveat: the planner removes a shard's excess copies before it places new ones. So it may remove an out-of-sync copy from the
 //! very node that would be the best target for a new copy of that shard.
@@ -144,8 +144,24 @@ impl Force<'_, '_> {
 
     /// Chooses a target. Respects the caps counting all copies if possible, else counting only those that stay.
     fn best_target(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
-        let clean = self.candidates.best_target(self.layout, self.shard, leaving, Counting::All);
-        clean.or_else(|| self.candidates.best_target(self.layout, self.shard, leaving, Counting::Staying))
+        self.target(leaving, Counting::All).or_else(|| self.target(leaving, Counting::Staying))
+    }
+
+    /// Chooses a node that has a duplicate of the shard, or else the least loaded one.
+    fn target(&self, leaving: Option<NodeIndex>, counting: Counting) -> Option<NodeIndex> {
+        let (layout, shard) = (&*self.layout, self.shard);
+        let fits = |to: &NodeIndex| {
+            let may_replace = |from: NodeIndex| {
+                layout.may_inherit(shard, from, *to)
+                    && !layout.narrows(shard, from, Some(layout.problem.nodes[*to].rack))
+            };
+            layout.may_take(shard, *to)
+                && layout.is_spread(shard, *to, leaving, counting)
+                && leaving.is_none_or(may_replace)
+        };
+        let duplicates = layout.problem.duplicates.get(&shard).into_iter().flatten().copied();
+        let duplicate = duplicates.filter(fits).min_by_key(|node| (load(layout, *node), *node));
+        duplicate.or_else(|| self.candidates.best_target(layout, shard, leaving, counting))
     }
 
     /// Chooses a target among the nodes that the plan avoids.
@@ -318,9 +334,7 @@ impl Force<'_, '_> {
         });
         let next = |this: &Self, bad: &[NodeIndex]| {
             [Counting::All, Counting::Staying].into_iter().find_map(|counting| {
-                let to = |from: &NodeIndex| {
-                    this.candidates.best_target(this.layout, this.shard, Some(*from), counting)
-                };
+                let to = |from: &NodeIndex| this.target(Some(*from), counting);
                 bad.iter().enumerate().find_map(|(place, from)| Some((place, to(from)?)))
             })
         };

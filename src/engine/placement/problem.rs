@@ -208,6 +208,8 @@ pub(crate) struct Problem {
     pub(crate) weights: Vec<u64>,
     /// Shards with a node that is a last resort only for them, and how often it has failed to receive them.
     pub(crate) failed_targets: BTreeMap<(usize, NodeIndex), u32>,
+    /// By shard, the nodes that have an unassigned read-only copy, which needs no transfer.
+    pub(crate) duplicates: BTreeMap<usize, Vec<NodeIndex>>,
 }
 
 impl Problem {

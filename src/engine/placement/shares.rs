@@ -279,6 +279,7 @@ mod tests {
             last_resort: vec![],
             weights: vec![],
             failed_targets: [].into(),
+            duplicates: [].into(),
             classes: vec![Class::unrestricted(3)],
         }
     }

@@ -68,6 +68,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
         last_resort: vec![],
         weights: vec![],
         failed_targets: [].into(),
+        duplicates: [].into(),
         classes: vec![Class::unrestricted(3)],
     }
 }
@@ -275,7 +276,7 @@ prop_compose! {
             ShardSpec { usage, copies, has_primary: true, idle, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
-        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], weights: vec![], failed_targets: [].into(), classes }
+        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], weights: vec![], failed_targets: [].into(), duplicates: [].into(), classes }
     }
 }
 

@@ -83,6 +83,7 @@ impl From<Heartbeat> for FullHeartbeat {
             index_version: None,
             disk: None,
             slow_peers: None,
+            serving: None,
             integrity: None,
             memory: None,
             enforces_min_in_sync: false,

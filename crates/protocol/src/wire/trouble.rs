@@ -83,6 +83,9 @@ pub struct FullHeartbeat {
     /// Present if the node's primaries time their peers, and obey the response's `set_aside`. Lists up to 8 slow peers.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub slow_peers: Option<Vec<super::SlowPeer>>,
+    /// Present if the node reports which of its copies serve. Without it, each assigned copy counts as serving.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub serving: Option<super::ServingReport>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -115,6 +118,7 @@ impl FullHeartbeat {
             index_version: None,
             disk: None,
             slow_peers: None,
+            serving: None,
             trouble: Trouble::default(),
         }
     }
@@ -184,6 +188,9 @@ pub struct FullHeartbeatResponse {
     /// Whether the next heartbeat may set `partial_index_sizes`. Absent unless the leader holds index sizes of this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_partial_index_sizes: bool,
+    /// For an attached server with read-only storage: the failing copies that another server serves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repair_sources: Vec<super::RepairSource>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -203,6 +210,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             slow_nodes: Vec::new(),
             set_aside: None,
             takes_partial_index_sizes: false,
+            repair_sources: Vec::new(),
         }
     }
 }

@@ -70,6 +70,8 @@ fn shared(shards: u32, factor: u32, names: &[&str]) -> World {
     names.iter().for_each(|name| world.attach(name, Shared));
     world.settle();
     world.assert_whole();
+    // A server that has just registered takes over only its share.
+    world.pass_ms(30_000);
     world
 }
 

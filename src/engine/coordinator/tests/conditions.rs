@@ -31,6 +31,12 @@ fn unreachable(node: &NodeId) -> Vec<UnreachableNode> {
     vec![UnreachableNode { node: node.clone(), addr: format!("{node}:1"), detail: String::new() }]
 }
 
+/// Returns those of `shards` that have no migration.
+fn at_rest(world: &World, shards: &BTreeSet<ShardId>) -> Vec<ShardId> {
+    let rows = shards.iter().filter_map(|shard| world.metadata.shard(*shard));
+    rows.filter(|row| row.migration.is_none()).map(|row| row.id).collect()
+}
+
 /// A cluster with the collection "docs", and the nodes that have a fault.
 struct Scene {
     world: World,
@@ -126,6 +132,9 @@ impl Scene {
                     ids.iter().map(|id| json!({"id": id, "detail": "unknown metric"})).collect();
                 own.collections = Some(serde_json::from_value(json!({"errors": errors})).unwrap());
             }
+            Cause::Paused => own.serving.get_or_insert_default().paused = Some("silent".to_owned()),
+            // A new primary has to begin, or its move would never end.
+            Cause::Opening => own.serving.get_or_insert_default().opening = at_rest(world, &held),
             Cause::Damaged => {
                 let copies: Vec<_> =
                     held.iter().map(|shard| json!({"shard": shard, "damaged_rows": 1})).collect();
@@ -175,6 +184,7 @@ impl Scene {
             }
         }
         self.world.tick();
+        self.world.check_lists_of_conditions();
     }
 
     fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
@@ -262,7 +272,7 @@ fn work_beside(cause: Cause, spare: usize, shards: u32, factor: u32, drains_itse
     let most = scene.attempts(&bad).into_iter().max().unwrap();
     let allowed = match cause {
         // These don't affect a target, or only for some shards.
-        Cause::Damaged | Cause::BrokenLink | Cause::Cooldown | Cause::SlowDisk => usize::MAX,
+        Cause::Opening | Cause::Damaged | Cause::BrokenLink | Cause::Cooldown | Cause::SlowDisk => usize::MAX,
         // Nothing shows these before a shard's first copy, or its second failed transfer.
         Cause::Unusable => 1,
         Cause::FailedTransfer | Cause::Cold => 2,

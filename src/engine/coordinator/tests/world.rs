@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{CollectionsReport, IntegrityReport, SplitReport};
+use ruvector_cluster_protocol::wire::{CollectionsReport, IntegrityReport, ServingReport, SplitReport};
 use ruvector_cluster_protocol::wire::{
     DiskReport, FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport,
     MigrationKind, PatchNodeRequest, Phase, RebalancePolicy, Report, Role, SlowPeer, Trouble,
@@ -42,6 +42,8 @@ pub(crate) struct DataNode {
     pub(crate) is_broken: bool,
     pub(crate) collections: Option<CollectionsReport>,
     pub(crate) integrity: Option<IntegrityReport>,
+    /// If set, its heartbeats also list the shards' epochs, and an opening primary has not begun.
+    pub(crate) serving: Option<ServingReport>,
 }
 
 pub(crate) struct World {
@@ -215,6 +217,7 @@ impl World {
             is_broken: false,
             collections: None,
             integrity: None,
+            serving: None,
         };
         let known = self.nodes.entry(node).or_insert(data);
         known.incarnation = row.incarnation;
@@ -314,7 +317,10 @@ impl World {
         self.leader_view.observe_decision(decision.balancing, decision.load_watch);
         let mut decided = 0;
         for op in decision.ops {
-            if matches!(op, Op::Brought(_)) {
+            // The tests of the maintenance queue apply its grants by hand.
+            let is_grant =
+                matches!(op, Op::GrantMaintenance(_)) && self.metadata.attached_storage().is_some();
+            if is_grant || matches!(op, Op::Brought(_) | Op::TakeOver(_)) {
                 self.apply(op);
                 decided += 1;
                 continue;
@@ -340,14 +346,16 @@ impl World {
         let leads = |shard| self.metadata.shard(shard).is_some_and(|row| row.primary.as_ref() == Some(node));
         let load = |shard| self.load.get(&shard).filter(|_| leads(shard)).copied().unwrap_or_default();
         let reported = data.held.iter().filter(|_| !self.reports_no_sizes);
+        let epoch = |shard| data.serving.as_ref().and(self.metadata.shard(shard)).map(|row| row.epoch);
         let held = reported.map(|shard| HeldShard {
             id: *shard,
+            epoch: epoch(*shard).unwrap_or_default(),
             position: data.position,
             size_bytes: size_bytes(shard),
             vectors: self.vectors,
             reads_per_s: Thousandths(load(*shard).0),
             writes_per_s: Thousandths(load(*shard).1),
-            begins: self.is_stalled(node) && leads(*shard),
+            begins: (self.is_stalled(node) || self.is_opening(node, *shard)) && leads(*shard),
             ..HeldShard::default()
         });
         let installed = data.installed.unwrap_or(self.metadata.revision());
@@ -360,12 +368,17 @@ impl World {
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
         request.trouble = data.trouble.clone();
+        request.serving.clone_from(&data.serving);
         (request.collections, request.integrity) = (data.collections.clone(), data.integrity.clone());
         let now = self.now();
         let HeartbeatOutcome { response, grant, .. } =
             deliver(&self.metadata, &mut self.leader_view, node, request, now);
         let granted = matches!(grant, Grant::Granted(_)) && !self.metadata.is_suspended();
         assert_eq!(response.lease.lease_ms > 0, granted);
+    }
+
+    fn is_opening(&self, node: &NodeId, shard: ShardId) -> bool {
+        self.nodes[node].serving.as_ref().is_some_and(|serving| serving.opening.contains(&shard))
     }
 
     fn is_stalled(&self, node: &NodeId) -> bool {
@@ -422,7 +435,7 @@ impl World {
         let is_mine = match row.phase {
             Phase::Preparing => (takes && !row.target_ready) || (leads && !row.primary_ready),
             Phase::Copying => takes && !self.awaits_index(node, row),
-            Phase::HandingOver => leads,
+            Phase::HandingOver => leads && !(takes && self.is_opening(node, shard.id)),
             Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
         };
         is_mine.then(|| Report {

@@ -18,8 +18,9 @@ use ruvector_cluster_protocol::wire::{CollectionHealth, CollectionState, ShardCo
 use super::{argument, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
+use crate::engine::health::serving::Service;
 use crate::engine::health::{Remedy, damage, data_nodes, remedy, unheard};
-use crate::engine::leader_view::{Cause, Condition, LeaderView, Need};
+use crate::engine::leader_view::{Cause, Condition, LeaderView};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::text::{counted, some};
@@ -78,6 +79,7 @@ const FEW_SHARDS: u64 = if cfg!(test) { 1 } else { 100 };
 pub(crate) struct Assessor<'a> {
     state: &'a Metadata,
     view: &'a LeaderView,
+    service: Service<'a>,
     storage: StorageReports,
     reports: CollectionReports,
     stopped: BTreeSet<NodeId>,
@@ -91,6 +93,7 @@ impl<'a> Assessor<'a> {
         Self {
             state,
             view,
+            service: Service::new(state, view),
             storage: StorageReports::new(state, view),
             reports: CollectionReports::new(state, view),
             stopped: data_nodes::stopped(state, view).into_iter().collect(),
@@ -186,14 +189,17 @@ impl<'a> Assessor<'a> {
         by_collection
     }
 
-    fn problem(&self, row: &CollectionRow, shard: &ShardRow) -> Option<Problem> {
+    fn problem(&self, row: &CollectionRow, shard: &'a ShardRow) -> Option<Problem> {
         let status = self.state.shard_status(shard);
         let Some(primary) = shard.primary.as_ref().filter(|_| status != ShardStatus::Unassigned) else {
             return Some(Problem::Unassigned);
         };
         let conditions = self.view.conditions(self.state);
         let works = |node: &NodeId| !self.stopped.contains(node) && self.refusal(node, shard.id).is_none();
-        let is_served = works(primary) || conditions.candidates(shard).any(works);
+        // A new primary that has yet to report may well serve.
+        let is_in_doubt = self.refusal(primary, shard.id).is_some_and(|refusal| !refusal.is_confirmed);
+        let is_served = works(primary) || is_in_doubt || conditions.candidates(shard).any(works);
+        let is_served = is_served && !self.service.is_waiting(shard);
         let is_epoch_behind = self.state.restored().is_some()
             && self.view.held(primary, shard.id).is_some_and(|held| held.epoch > shard.epoch);
         let live = shard.in_sync.iter().filter(|node| self.state.is_alive(node)).count();
@@ -223,7 +229,7 @@ impl<'a> Assessor<'a> {
     }
 
     fn refusal(&self, node: &NodeId, shard: ShardId) -> Option<Condition<'a>> {
-        self.view.conditions(self.state).refusal(node, shard, Need::Serve)
+        self.service.refusal(node, shard)
     }
 
     /// Names the shards, and the first obstacle on each of their nodes.

@@ -22,6 +22,8 @@ impl Condition<'_> {
             Cause::Cooldown => "recently_failed",
             Cause::SetAside | Cause::Slow | Cause::SlowDisk => "slow",
             Cause::FailedTransfer => "failed_transfers",
+            Cause::Paused => "paused",
+            Cause::Opening => "opening",
             Cause::Damaged => "damaged",
             Cause::Cold => "cold",
             Cause::Leaving => "away",
@@ -40,7 +42,10 @@ impl Condition<'_> {
             Cause::Shortage => "lack disk space or file descriptors",
             Cause::SetAside | Cause::Slow | Cause::SlowDisk => "are slow",
             Cause::FailedTransfer => "have repeatedly failed to receive the copy",
-            Cause::Down | Cause::Cooldown | Cause::Cold | Cause::Leaving => "accept no new copies",
+            Cause::Paused => "serve nothing for now",
+            Cause::Down | Cause::Opening | Cause::Cooldown | Cause::Cold | Cause::Leaving => {
+                "accept no new copies"
+            }
         }
     }
 
@@ -48,6 +53,7 @@ impl Condition<'_> {
     pub(crate) fn sentence(self) -> String {
         match self.evidence {
             Evidence::Phrase(phrase) => phrase.to_owned(),
+            Evidence::Error(why) if self.cause == Cause::Paused => format!("serves nothing for now ({why})"),
             Evidence::Error(error) => format!("has an error ({error})"),
             Evidence::Failing(failing) => of_failing(failing),
             Evidence::Unreached(unreached) => {

@@ -23,6 +23,10 @@ pub(crate) enum Cause {
     Storage,
     /// The copy's rows are intact, but its index can't answer queries.
     Index,
+    /// None of the node's copies serves for now, for example because its attached server doesn't poll.
+    Paused,
+    /// The copy doesn't serve yet. It is in doubt until the node has reported on its new role.
+    Opening,
     /// Rows of the copy wait for a repair from another copy.
     Damaged,
     /// Copies fail on the node, and bad rows don't explain that.
@@ -92,6 +96,8 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::Unusable,        [Refuse,     Refuse, Refuse, Allow,   Allow,  Wait,   Wait]),
     (Cause::Storage,         [Refuse,     Refuse, Refuse, Refuse,  Allow,  Refuse, Wait]),
     (Cause::Index,           [Refuse,     Refuse, Refuse, Allow,   Allow,  Allow,  Allow]),
+    (Cause::Paused,          [Allow,      Wait,   Refuse, Allow,   Allow,  Wait,   Wait]),
+    (Cause::Opening,         [Allow,      Avoid,  Refuse, Allow,   Allow,  Allow,  Allow]),
     (Cause::Damaged,         [Allow,      Avoid,  Wait,   Wait,    Allow,  Allow,  Wait]),
     (Cause::FailingCopies,   [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::FailedTransfer,  [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),

@@ -23,7 +23,7 @@ impl Tx<'_> {
     fn take_over(&mut self, TakeOver { shard: id, if_epoch, to }: &TakeOver) -> Result<(), Rejection> {
         let mut shard = self.shard_at(*id, *if_epoch)?;
         let is_shared = self.state.attached_storage() == Some(AttachedStorage::Shared);
-        let is_allowed = is_shared && shard.may_take_over(to, |node| self.state.is_alive(node));
+        let is_allowed = is_shared && self.state.may_take_over(&shard, to, |node| self.state.is_alive(node));
         let Some(from) = shard.primary.clone().filter(|_| is_allowed) else {
             return Err(Reason::NoTakeOver { shard: *id, to: to.clone() }.into());
         };
@@ -31,7 +31,7 @@ impl Tx<'_> {
             self.state.check_takes_copy(&shard, to)?;
         }
         self.make_only_primary(&mut shard, to, "the shard was taken over");
-        self.retire_dead_surplus(&mut shard);
+        self.retire_surplus(&mut shard, &from);
         self.reset_checkpoint(&shard);
         self.put_shard(shard);
         let about = About { node: Some(to), shard: Some(*id), migration: None };
@@ -40,11 +40,13 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A down node has nothing that the shared storage lacks. If it stayed, each takeover would add a copy to the shard.
-    fn retire_dead_surplus(&mut self, shard: &mut ShardRow) {
+    /// Retires the copies on down nodes, and then that of the primary that has given the shard up. They have nothing that the
+    /// shared storage lacks. If they stayed, each takeover would add a copy to the shard.
+    fn retire_surplus(&mut self, shard: &mut ShardRow, from: &NodeId) {
         let surplus = shard.copies().count().saturating_sub(self.state.replication_factor_of(shard.id));
         let down = shard.copies().filter(|node| !self.state.is_alive(node));
-        for node in down.take(surplus).cloned().collect::<Vec<NodeId>>() {
+        let failed = shard.learners.iter().filter(|node| *node == from && self.state.is_alive(node));
+        for node in down.chain(failed).take(surplus).cloned().collect::<Vec<NodeId>>() {
             shard.remove_copy(&node);
             self.retire_copy(shard.id, &node, shard.epoch);
         }

@@ -234,8 +234,10 @@ impl Tx<'_> {
         for shard in self.handed_over_to(id) {
             let mut shard = self.shard(shard)?;
             let migration = self.migration_of(&shard).filter(|m| m.to.as_ref() == Some(id));
-            let migration =
-                migration.filter(|m| m.phase == Phase::HandingOver && !self.awaits_primary_report(m));
+            // If the target is the primary already, a failover follows.
+            let migration = migration.filter(|m| {
+                m.phase == Phase::HandingOver && !self.awaits_primary_report(m) && !m.has_arrived(&shard)
+            });
             if let Some(migration) = migration {
                 self.roll_back_hand_over(&mut shard, migration, "the target is down");
                 self.put_shard(shard);

@@ -193,7 +193,8 @@ impl Tx<'_> {
         if !migration.has_arrived(shard) && self.cut_over(shard, &migration).is_ok() {
             return;
         }
-        if self.awaits_primary_report(&migration) {
+        let is_opening = self.state.follows_service() && migration.has_arrived(shard);
+        if is_opening || self.awaits_primary_report(&migration) {
             shard.raise_epoch();
             self.continue_hand_over(shard, migration);
         } else {
@@ -214,6 +215,8 @@ impl Tx<'_> {
             }
         } else if self.lose_copy(&mut shard, node, "another store took the node's name") {
             shard.raise_epoch();
+            // The new store opens the shard in this epoch. A lost shard could be taken over meanwhile, without a wait for its lease.
+            shard.lost = !self.state.follows_service();
             if shard.replicas.is_empty() {
                 // No copy is left, and the data loss was accepted.
                 reinitialize(&mut shard, node);

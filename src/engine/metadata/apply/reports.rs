@@ -123,7 +123,11 @@ impl Tx<'_> {
         }
         let last = self.lose_copy(&mut shard, node, &format!("{node} lost its copy"));
         let about = About { node: Some(node), shard: Some(shard.id), migration: None };
-        let detail = if last { "the last in-sync copy is lost" } else { "a copy is lost" };
+        let detail = match last {
+            _ if self.state.follows_service() => "the server can't open the shard, and gives it up",
+            true => "the last in-sync copy is lost",
+            false => "a copy is lost",
+        };
         self.event("copy_lost", about, detail);
         self.note_set_back(node, report);
         self.put_shard(shard);

@@ -99,6 +99,14 @@ impl Tx<'_> {
             Some(migration) if self.awaits_primary_report(&migration) => {
                 self.continue_hand_over(shard, migration)
             }
+            // A standby has yet to open the shard, and the old primary is needed if that fails.
+            Some(migration)
+                if migration.phase == Phase::HandingOver
+                    && migration.has_arrived(shard)
+                    && self.state.follows_service() =>
+            {
+                self.continue_hand_over(shard, migration)
+            }
             // The promotion has done what the migration was for.
             Some(migration) if migration.to.as_ref() == Some(to) => self.finish(shard, migration),
             // It was planned around the old primary. The planner decides again.

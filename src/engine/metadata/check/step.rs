@@ -83,9 +83,12 @@ pub(super) fn check_shard_step(
     let versioned = now.in_sync_version >= was.in_sync_version
         && (now.in_sync == was.in_sync || now.in_sync_version > was.in_sync_version);
     findings.require(versioned, 12, || format!("shard {id}: {was:?} became {now:?}"));
+    let is_orphaned = was.lost || was.primary.iter().all(|old| !before.is_alive(old));
+    let has_no_heir =
+        was.in_sync.iter().all(|member| !before.is_alive(member) || now.primary.as_ref() == Some(member));
     let is_taken_over = matches!(operation, Op::TakeOver(_))
         && before.attached_storage() == Some(AttachedStorage::Shared)
-        && was.in_sync.iter().all(|member| !before.is_alive(member) || now.primary.as_ref() == Some(member));
+        && if before.follows_service() { is_orphaned } else { has_no_heir };
     let forced = now.founding
         || is_taken_over
         || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));

@@ -70,7 +70,7 @@ prop_compose! {
             ShardSpec { usage: ShardUse::Open, copies, has_primary: true, ..super::unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
-        Problem { nodes, zone_of_rack: (0..4).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], weights: vec![], failed_targets: [].into(), classes }
+        Problem { nodes, zone_of_rack: (0..4).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], urgent: [].into(), last_resort: vec![], weights: vec![], failed_targets: [].into(), duplicates: [].into(), classes }
     }
 }
 

@@ -218,6 +218,7 @@ fn missing_copy_does_not_wait_for_balancing() {
         last_resort: vec![],
         weights: vec![],
         failed_targets: [].into(),
+        duplicates: [].into(),
         classes: vec![Class::unrestricted(3)],
     };
     let steps = solve(&problem, Some(Balancing::FULL)).steps;
