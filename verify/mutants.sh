@@ -84,6 +84,7 @@ attach-outlasts-lease ruvector-sidecar --bins grant_ends_with_the_lease
 attach-accepts-second-run ruvector-sidecar --bins second_process_is_refused
 attach-run-keeps-tokens ruvector-sidecar --bins restarted_server_gets_nothing
 attach-hands-over-unflushed ruvector-sidecar --bins handover_waits_for_the_flush
+attach-renews-during-handover ruvector-sidecar --bins renewal_during_a_handover
 attach-lost-while-granted ruvector-sidecar --bins loss_is_reported_only_after
 attach-serves-after-lost ruvector-sidecar --bins lost_copy_that_returns
 attach-ignores-missing ruvector-sidecar --bins missing_or_outdated_copy

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import subprocess
 import threading
 import time
 import unittest
@@ -15,9 +16,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
+from data_node import Document, Node
 from ruvector_cluster import Client
 from sidecars import Api
-from support.cluster import Cluster, _Process, program
+from support.cluster import REPOSITORY, Cluster, _Process, program
 from support.ports import PortPair
 from support.waiting import DEADLINE_S, wait_for
 
@@ -153,6 +155,12 @@ class AttachedCluster(Cluster):
     def move(self, shard: int, target: Attached) -> int:
         return wait_for(f"{target.name} to accept shard {shard}", lambda: self.client.migrate(shard, target.name)).id
 
+    def command(self, *args: str) -> str:
+        """Returns what the command line prints, whether it succeeds or not."""
+        command = [str(program("ruvector-cluster")), *args, "--url", self.seeds[0]]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_S)
+        return done.stdout + done.stderr
+
     def health(self) -> str:
         return json.dumps(self.api.send("GET", "health").body)
 
@@ -178,7 +186,7 @@ class Attach(unittest.TestCase):
         cluster.move(0, second)
         tokens.append(wait_for("the target's grant", lambda: second.grant(0))["token"])
         self.assertIsNone(first.grant(0))
-        wait_for("the source to unload", lambda: first.ops(0) == ["open", "flush", "unload"])
+        wait_for("the source to unload", lambda: first.ops(0) == ["open", "flush", "flush", "unload"])
 
         second.stop_server()
         tokens.append(wait_for("a takeover", lambda: first.grant(0))["token"])
@@ -202,7 +210,7 @@ class Attach(unittest.TestCase):
         target.failing.add("load")
         failed = cluster.move(0, target)
         self.assertIn("load failed: scripted fault", wait_for("the abort", lambda: cluster.client.migration(failed).error) or "")
-        self.assertIn("shard 0 to d2 (load failed: scripted fault)", cluster.health())
+        self.assertIn("shard 0 to d2 (1 failure; load failed: scripted fault)", cluster.health())
         target.failing.clear()
 
         cluster.client.put_policy(dataclasses.replace(cluster.client.policy(), phase_timeout_ms=3_000))
@@ -243,6 +251,42 @@ class Attach(unittest.TestCase):
         other = cluster.add(storage="shared")
         other.start_server()
         self.assertEqual(other.exit_code(), 2)
+
+    def test_advice_fits_attached_servers(self) -> None:
+        cluster = self.cluster("local")
+        cluster.start()
+        server, other = cluster.join([0, 1]), cluster.join([0])
+        wait_for("the adoptions", lambda: server.grant(1) and (server.grant(0) or other.grant(0)))
+        self.assertIn("nodes drain --wait d1", cluster.command("nodes", "maintenance", "d1", "5m"))
+        # Nothing listens at these servers' addresses.
+        wait_for("a notice of the address", lambda: f"d1 at {server.addr}" in cluster.health())
+        self.assertIn("address_unreachable", cluster.health())
+        self.assertTrue(server.probes.is_ready())
+
+        owner, duplicate = (server, other) if server.grant(0) else (other, server)
+        owner.kill()
+        wait_for("the shard to be unavailable", lambda: cluster.api.call("GET", "shards/0")["status"] == "unavailable")
+        warning = cluster.command("shards", "force-primary", "0", "--node", duplicate.name, "--accept-data-loss")
+        self.assertIn("no reported row count", warning)
+
+    def test_polls_agree_with_the_openapi_document(self) -> None:
+        cluster = self.cluster("local")
+        cluster.start()
+        server = cluster.add()
+        served = wait_for("the sidecar", lambda: server.api.call("GET", "/openapi.json"))
+        self.assertEqual(served, json.loads((REPOSITORY / "crates/sidecar/attach-openapi.json").read_text()))
+        node = Node(server.args[server.args.index("--listen") + 1], Document(json.dumps(served)))
+        example = node.document.operations["POST", "/v1/sync"]["requestBody"]["content"]["application/json"]["example"]
+        requests = node.document.request_validator("POST", "/v1/sync")
+        requests.validate(example)
+        poll = {**example, "stored": [0]}
+        [task] = wait_for("a task", lambda: node.call("POST", "/v1/sync", poll, status=200)["tasks"])
+        poll["finished"] = {task["id"]: None}
+        wait_for("a grant", lambda: node.call("POST", "/v1/sync", poll, status=200)["grants"])
+        node.call("POST", "/v1/sync", {**poll, "run": "other"}, status=409)
+        for invalid in ({}, {**poll, "run": ""}, {**poll, "stored": [-1]}, {**poll, "usage": {"0": {"reads_per_s": 1e12}}}):
+            self.assertFalse(requests.is_valid(invalid))
+            node.call("POST", "/v1/sync", invalid, status=400)
 
     def test_sidecar_does_not_register_with_an_older_control_node(self) -> None:
         requests: list[str] = []

@@ -78,6 +78,11 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     call(CallKind::Change, from, |disk| disk.rename(from, to))
 }
 
+/// Exchanges the names of two files in one directory, atomically. Some file systems can't.
+pub fn exchange(one: &Path, other: &Path) -> io::Result<()> {
+    call(CallKind::Change, one, |disk| disk.exchange(one, other))
+}
+
 /// Gives a file a second name. A file system without hard links gets a synced copy instead.
 pub fn link(from: &Path, to: &Path) -> io::Result<()> {
     if call(CallKind::Change, to, |disk| disk.link(from, to)).is_ok() {

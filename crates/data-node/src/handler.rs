@@ -47,7 +47,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    AssignedMigration, Assignment, CopyInfo, FailingCopy, HeldShard, NodeAddr,
+    AssignedMigration, Assignment, CopyInfo, FailingCopy, HeldShard, NodeAddr, ServingReport,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -290,6 +290,13 @@ pub trait ShardHandler: Send + Sync + 'static {
     /// lack of disk space. Must be fast.
     fn failing(&self) -> Vec<FailingCopy> {
         Vec::new()
+    }
+
+    /// Returns the assigned copies that don't serve yet, if the handler opens them after [`assigned`](ShardHandler::assigned) has
+    /// returned. Health, maintenance and planned handovers then wait for them. With `None`, each assigned copy counts as serving.
+    /// Must be fast.
+    fn serving(&self) -> Option<ServingReport> {
+        None
     }
 
     /// Returns the free bytes on the disk that holds the copies.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
+use ruvector_cluster_protocol::wire::RepairSource;
 
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
@@ -60,6 +61,11 @@ pub fn renew_soon(lease: &crate::agent::LeaseWatch) {
     lease.renew_soon();
 }
 
+/// Returns, once, the servers from which the node's failing read-only copies may be fetched again.
+pub fn take_repair_sources(lease: &crate::agent::LeaseWatch) -> Vec<RepairSource> {
+    lease.take_repair_sources()
+}
+
 /// Ends the tasks of `shards`, and returns their stores, which may still have actions to execute. Does nothing, and returns `None`,
 /// while one of them is assigned or being split.
 pub async fn remove_copies<N: NodeStore>(
@@ -74,7 +80,7 @@ pub fn set_slow_search_ms<S: ShardStore>(node: &DataNode<S>, threshold_ms: u64) 
     node.inner.gateway.slow_search_ms.store(threshold_ms, Ordering::Relaxed);
 }
 
-/// Reads a file that [`write_json`] wrote. Blocks.
+/// Reads a file whose content is from [`encode_json`]. Blocks.
 ///
 /// # Errors
 /// If the file is missing, unreadable or damaged.
@@ -82,12 +88,12 @@ pub fn read_json<T: serde::de::DeserializeOwned>(file: &std::path::Path) -> std:
     crate::files::read_json(file)
 }
 
-/// Replaces `file` with an object and its checksum, atomically and durably. Calls for one file must not overlap. Blocks.
+/// Returns the JSON of an object, with a checksum. Spaces may follow it in a file.
 ///
 /// # Errors
-/// If the file can't be made durable.
-pub fn write_json(file: &std::path::Path, value: &impl serde::Serialize) -> std::io::Result<()> {
-    crate::files::write_json(file, value)
+/// If `value` is no object with fields.
+pub fn encode_json(value: &impl serde::Serialize) -> std::io::Result<String> {
+    crate::files::encode_json(value)
 }
 
 /// The file interface, for the databases of this workspace.
@@ -97,6 +103,7 @@ pub mod disk {
     pub use crate::disk::sim;
     pub use crate::disk::{CallKind, Entry, File, Metadata, Mode};
     pub use crate::disk::{
-        create_dir, exists, if_present, link, list, metadata, read, remove, rename, space, sync_parent,
+        create_dir, exchange, exists, if_present, link, list, metadata, read, remove, rename, space,
+        sync_parent,
     };
 }

@@ -192,6 +192,8 @@ mutants! {
     AttachRunKeepsTokens = "attach-run-keeps-tokens",
     /// A sidecar hands over before its server has confirmed the revocation.
     AttachHandsOverUnflushed = "attach-hands-over-unflushed",
+    /// A renewal of the lease extends the grant of a primary that hands over.
+    AttachRenewsDuringHandover = "attach-renews-during-handover",
     /// A sidecar reports a copy as lost while its server may hold a grant for it.
     AttachLostWhileGranted = "attach-lost-while-granted",
     /// A sidecar grants a copy again in the epoch in which it has reported it as lost.

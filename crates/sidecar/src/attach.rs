@@ -15,6 +15,7 @@
 //! Caveat: a server that is paused after checking its grant can still write. Only its storage can reject that, by the token.
 
 mod api;
+pub(crate) mod known_file;
 mod machine;
 mod node;
 mod rules;
@@ -39,6 +40,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::command_line::AttachFlags;
 use crate::now_ms;
+use known_file::KnownFile;
 use machine::Machine;
 use shell::Shell;
 
@@ -49,9 +51,10 @@ pub(crate) async fn run(flags: AttachFlags, shutdown: CancellationToken) -> Resu
     let probe_listener = probe_listen.map(startup::listen).transpose()?;
     let layout = format!("an attached server with --storage {}", storage.as_str());
     let dir = Arc::new(DataDir::open(&config.data_dir, &config.node_id, &layout).map_err(NodeError::from)?);
-    let known_file = dir.path().join(node::KNOWN_FILE);
-    let known = node::read_known(&known_file)
-        .map_err(|error| NodeError::from(DataDirError::Io { path: known_file.clone(), error }))?;
+    let known_file = KnownFile::new(dir.path());
+    let known = known_file
+        .open()
+        .map_err(|error| NodeError::from(DataDirError::Io { path: known_file.path(), error }))?;
     // The port and the directory's lock show that the previous sidecar has ended.
     let machine = Machine::new(config.node_id.clone(), storage, &known, rand::random(), now_ms());
     let shell = Arc::new(Shell::new(machine));
@@ -71,7 +74,7 @@ pub(crate) async fn run(flags: AttachFlags, shutdown: CancellationToken) -> Resu
         else {
             return Ok(());
         };
-        let ended = node::run(&shell, &opened?, known_file, &shutdown).await;
+        let ended = node::run(&shell, &opened?, known_file, &config.addr, &shutdown).await;
         ended.map_err(|error| ServerError::from(startup::with_option_names(error.into())))
     };
     // The listeners stay open to the end, since the server flushes during the shutdown.

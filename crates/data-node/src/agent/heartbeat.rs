@@ -199,6 +199,7 @@ impl Session<'_> {
         self.agent.lease.granted(sent_ms, response.lease.lease_ms, response.lease.assigned_revision);
         self.agent.host.on_verify(&response.verify);
         self.agent.lease.set_urgent_moves(response.urgent_moves);
+        self.agent.lease.set_repair_sources(response.repair_sources);
         self.agent.lease.compare_disk(response.peer_disk_ms, response.stalled_disks);
         self.agent.lease.faults().on_response(&request.trouble.failing, &response.shared_faults);
         self.agent.lease.slow_peers().named = response.slow_nodes;
@@ -219,6 +220,8 @@ impl Session<'_> {
         let installed = self.installer.revision();
         let mut request = FullHeartbeat::new(self.incarnation, installed, self.agent.host.held());
         request.trouble = self.agent.host.trouble();
+        // Read after the copies, so that it covers each epoch that they show.
+        request.serving = self.agent.host.serving();
         request.disk_free_bytes = self.agent.host.disk_free_bytes();
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
         request.disk_ratios = self.agent.host.disk_ratios(request.copies());

@@ -1,6 +1,6 @@
 //! Defines [`ShardHost`], through which the agent delivers assignments to a node's copies, and collects their state.
 
-use ruvector_cluster_protocol::wire::{CollectionDisk, SearchTime};
+use ruvector_cluster_protocol::wire::{CollectionDisk, SearchTime, ServingReport};
 
 use super::*;
 
@@ -136,6 +136,11 @@ pub trait ShardHost: Send + Sync + 'static {
     /// Returns the current problems for heartbeats: failing copies and unreachable nodes.
     fn trouble(&self) -> Trouble {
         Trouble::default()
+    }
+
+    /// Returns the assigned copies that don't serve yet, if the host may need time after [`install`](ShardHost::install).
+    fn serving(&self) -> Option<ServingReport> {
+        None
     }
 
     /// Whether the host's primaries follow the [fencing rules](crate::replica::fencing), as those of

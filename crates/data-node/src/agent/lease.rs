@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::WithoutQuorum;
+use ruvector_cluster_protocol::wire::{RepairSource, WithoutQuorum};
 use tokio::sync::Notify;
 
 use super::disk_health::DiskHealth;
@@ -104,6 +104,7 @@ pub struct LeaseWatch {
     min_in_sync_by_shard: Arc<RwLock<BTreeMap<ShardId, u32>>>,
     /// The shards whose move to this node must not wait for its index, as of the last heartbeat.
     urgent_moves: Arc<RwLock<Vec<ShardId>>>,
+    repair_sources: Arc<RwLock<Vec<RepairSource>>>,
     disk: Arc<DiskHealth>,
     faults: Arc<FaultVerdicts>,
     slow_peers: Arc<Mutex<SlowPeers>>,
@@ -121,6 +122,7 @@ impl LeaseWatch {
             min_in_sync: Arc::new(AtomicU32::new(1)),
             min_in_sync_by_shard: Arc::default(),
             urgent_moves: Arc::default(),
+            repair_sources: Arc::default(),
             disk: Arc::default(),
             faults: Arc::default(),
             slow_peers: Arc::default(),
@@ -218,6 +220,15 @@ impl LeaseWatch {
 
     pub(crate) fn set_urgent_moves(&self, shards: Vec<ShardId>) {
         *self.urgent_moves.write().unwrap_or_else(PoisonError::into_inner) = shards;
+    }
+
+    /// Returns the sources of the last response to a heartbeat, once.
+    pub(crate) fn take_repair_sources(&self) -> Vec<RepairSource> {
+        std::mem::take(&mut self.repair_sources.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_repair_sources(&self, sources: Vec<RepairSource>) {
+        *self.repair_sources.write().unwrap_or_else(PoisonError::into_inner) = sources;
     }
 
     /// Returns the session's incarnation, or 0 if there is no session.

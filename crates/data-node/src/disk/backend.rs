@@ -62,6 +62,7 @@ pub(super) trait Backend: Send + Sync {
     fn space(&self, path: &Path) -> Option<DiskSpace>;
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    fn exchange(&self, one: &Path, other: &Path) -> io::Result<()>;
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
 }

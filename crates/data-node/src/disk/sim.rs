@@ -200,6 +200,12 @@ impl Backend for Arc<Shared> {
         self.on_path(CallKind::Change, from, |image, from| image.rename(from, to))
     }
 
+    fn exchange(&self, one: &Path, other: &Path) -> io::Result<()> {
+        assert_eq!(one.parent(), other.parent(), "an exchange across directories need not be atomic");
+        let other = other.file_name().ok_or(Errno::INVAL)?;
+        self.on_path(CallKind::Change, one, |image, one| image.exchange(one, other))
+    }
+
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         if self.lock().has_no_links {
             return Err(Errno::PERM.into());

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use ruvector_cluster_protocol::control::Backoff;
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
 use ruvector_cluster_protocol::wire::{
-    Assignment, CopyFault, FailingCopy, HeldShard, Report, ReportResult, Role, Trouble,
+    Assignment, CopyFault, FailingCopy, HeldShard, Report, ReportResult, Role, ServingReport, Trouble,
 };
 use tokio::time::{Duration, Instant};
 
@@ -207,6 +207,10 @@ impl ShardHost for HandlerHost {
             }
         }
         Trouble::from_failing(failing.into_values().collect())
+    }
+
+    fn serving(&self) -> Option<ServingReport> {
+        self.handler.serving()
     }
 
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {

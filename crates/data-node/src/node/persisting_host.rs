@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
-use ruvector_cluster_protocol::wire::{HeldShard, Report, ReportResult, Trouble};
+use ruvector_cluster_protocol::wire::{HeldShard, Report, ReportResult, ServingReport, Trouble};
 
 use super::{DataDir, keep_cluster_id, keep_generation};
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
@@ -83,6 +83,10 @@ impl ShardHost for PersistingHost {
 
     fn trouble(&self) -> Trouble {
         self.handled.trouble()
+    }
+
+    fn serving(&self) -> Option<ServingReport> {
+        self.handled.serving()
     }
 
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {

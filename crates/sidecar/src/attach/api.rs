@@ -26,6 +26,8 @@ use super::shell::Shell;
 use super::wire::{self, Poll};
 use crate::now_ms;
 
+const OPENAPI: &str = include_str!("../../attach-openapi.json");
+
 /// A shard with usage and a finished task takes about 130 bytes, so this suffices for 100,000 shards.
 pub(super) const MAX_BODY_BYTES: usize = 16 << 20;
 /// A slower poll could not renew any grant.
@@ -53,8 +55,11 @@ pub(super) fn routes(shell: Arc<Shell>, storage: AttachedStorage) -> Router {
         refusals: Recurring::default(),
         unknown_fields: Recurring::default(),
     });
+    let document = get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI));
     probes(shell)
         .route("/v1/sync", post(sync).with_state(polls))
+        .route("/openapi.json", document.clone())
+        .route("/v1/openapi.json", document)
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(from_fn(refuse_pages))
 }
@@ -67,7 +72,7 @@ pub(super) fn probes(shell: Arc<Shell>) -> Router {
         .route("/metrics", get(scrape))
         .fallback(async || {
             ApiError::not_found(
-                "such path: a server polls `POST /v1/sync` at the address of --listen; the probes are /livez and /readyz",
+                "such path: a server polls `POST /v1/sync` at the address of --listen, whose /openapi.json describes that; the probes are /livez and /readyz",
             )
         })
         .with_state(shell)

@@ -6,22 +6,29 @@
 //! - call [`Machine::end_session`] and wait until [`Machine::grants_end_ms`], before it registers or reports a stop. Both let
 //!   another node serve at once.
 
+mod reports;
+mod silences;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
-use ruvector_cluster_protocol::wire::{Assignment, CopyFault, FailingCopy, HeldShard, Role};
+use ruvector_cluster_protocol::wire::{Assignment, CopyFault, RepairSource};
 
 use super::rules::Facts;
-use super::shard::{Done, Job, Plan, Shard};
-use super::wire::{Op, Poll, Response, Usage};
+use super::shard::{FLUSH_WAIT_MS, Job, Plan, Shard};
+use super::wire::{Op, Poll, Response, Usage, one_line};
+pub(super) use reports::Status;
+use silences::Silences;
 
 /// The longest validity of a grant. A restarted sidecar waits this long, so no later version may raise it.
 pub(super) const MAX_VALID_MS: u64 = 2_000;
 /// A grant has expired this long after its poll arrived. The extra millisecond covers the rounding.
 pub(super) const EXPIRY_MS: u64 = MAX_VALID_MS + 1;
+/// All grants of a response end together. So the last one of a handover is left out if its lease has less than this left.
+const MIN_VALID_MS: u64 = 1_000;
 /// The longest time for which a poll is held.
 const MAX_HOLD_MS: u64 = 250;
 /// The shortest, which keeps a server from spinning.
@@ -59,21 +66,6 @@ pub(super) struct Effects {
     pub(super) fault: Option<(ShardId, String)>,
 }
 
-/// The numbers behind the probes and the metrics.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Status {
-    pub(super) is_polled: bool,
-    /// The node is registered for the server's current process, and has a lease.
-    pub(super) is_active: bool,
-    /// The shards for which the server holds a valid grant.
-    pub(super) serving: u64,
-    /// The shards that it should serve, but doesn't.
-    pub(super) unready: u64,
-    pub(super) failing: u64,
-    pub(super) tasks: u64,
-    pub(super) failed_tasks: u64,
-}
-
 pub(super) struct Machine {
     node: NodeId,
     storage: AttachedStorage,
@@ -87,15 +79,20 @@ pub(super) struct Machine {
     /// The `run` of the server's process, and the time of its last poll.
     server: Option<(String, u64)>,
     runs: u64,
+    silences: Silences,
     stored: BTreeSet<ShardId>,
     usage: BTreeMap<ShardId, Usage>,
     shards: BTreeMap<ShardId, Shard>,
     /// The registration's epochs must not be used any more, so nothing is planned until the next one.
     is_outdated: bool,
-    is_stopping: bool,
+    stopping_since_ms: Option<u64>,
     /// Whether the node had a lease at the last response.
     has_lease: bool,
     is_unsaved: bool,
+    /// Why the last attempt to persist has failed, if it has.
+    save_error: Option<(CopyFault, String)>,
+    /// Why the sidecar can't connect to the server's advertised address.
+    address_error: Option<String>,
     /// Rises with each change of the grants or the tasks.
     version: u64,
     sent_version: u64,
@@ -124,13 +121,16 @@ impl Machine {
             stall_ms: STALL_MS,
             server: None,
             runs: 0,
+            silences: Silences::default(),
             stored: BTreeSet::new(),
             usage: BTreeMap::new(),
             shards: known.iter().map(|(id, epoch)| (*id, shard(*epoch))).collect(),
             is_outdated: true,
-            is_stopping: false,
+            stopping_since_ms: None,
             has_lease: false,
             is_unsaved: false,
+            save_error: None,
+            address_error: None,
             version: 0,
             sent_version: 0,
             sent_until_ms: 0,
@@ -139,39 +139,26 @@ impl Machine {
     }
 
     /// Takes a poll. A refused one changes nothing.
-    pub(super) fn poll(&mut self, poll: Poll, now_ms: u64) -> Result<Waiting, OtherRun> {
+    pub(super) fn poll(&mut self, mut poll: Poll, now_ms: u64) -> Result<Waiting, OtherRun> {
         if self.server.as_ref().is_none_or(|(run, _)| *run != poll.run) {
             if now_ms < self.silent_at_ms(0) && !is_on(Mutant::AttachAcceptsSecondRun) {
                 return Err(OtherRun);
             }
             self.begin_run(now_ms);
         }
-        self.server = Some((poll.run, now_ms));
+        let polled_ms = self.server.replace((poll.run.clone(), now_ms)).map_or(now_ms, |(_, at_ms)| at_ms);
+        if self.is_opening() {
+            self.silences.observe(now_ms - polled_ms);
+        }
+        // The heartbeats since then have said that nothing serves.
+        self.effects.needs_heartbeat |= now_ms >= polled_ms + EXPIRY_MS;
+        let mut stored = match self.storage {
+            AttachedStorage::Shared => BTreeSet::new(),
+            AttachedStorage::Local | AttachedStorage::ReadOnly => poll.stored.take().unwrap_or_default(),
+        };
+        self.record_tasks(&poll, &mut stored, now_ms);
         if let Some(usage) = poll.usage {
             self.usage = usage;
-        }
-        let mut stored = poll.stored.filter(|_| self.storage != AttachedStorage::Shared).unwrap_or_default();
-        for (id, shard) in &mut self.shards {
-            let Some(running) = &mut shard.running else { continue };
-            if let Some(bytes) =
-                poll.progress.get(&running.task.id).filter(|bytes| **bytes != running.bytes_done)
-            {
-                (running.bytes_done, running.advanced_ms) = (*bytes, now_ms);
-            }
-            let Some(error) = poll.finished.get(&running.task.id) else { continue };
-            let (known, silent_ms) = (shard.known, now_ms.saturating_sub(running.advanced_ms));
-            // The server may have listed its shards just before the task ended.
-            match shard.finish(error.as_deref(), now_ms) {
-                Some(Job::Load(_)) if self.storage != AttachedStorage::Shared => _ = stored.insert(*id),
-                Some(Job::Release) => _ = stored.remove(id),
-                Some(Job::Open(_)) => self.stall_ms = self.stall_ms.max(2 * silent_ms),
-                Some(_) => {}
-                None => {
-                    self.failed_tasks += 1;
-                    self.effects.fault = shard.failure.as_ref().map(|failure| (*id, failure.error.clone()));
-                }
-            }
-            self.is_unsaved |= shard.known != known;
         }
         self.effects.needs_heartbeat |= stored != self.stored;
         self.stored = stored;
@@ -180,13 +167,52 @@ impl Machine {
         Ok(Waiting { run: self.runs, arrived_ms: now_ms, due_ms, sent_version: self.sent_version })
     }
 
+    /// Records the tasks' progress and results, and corrects `stored` by those.
+    fn record_tasks(&mut self, poll: &Poll, stored: &mut BTreeSet<ShardId>, now_ms: u64) {
+        let mut has_opened = false;
+        for (id, shard) in &mut self.shards {
+            if let Some(bytes) =
+                shard.running.as_ref().and_then(|running| poll.progress.get(&running.task.id))
+            {
+                shard.advance(*bytes, now_ms);
+            }
+            let Some(running) = &shard.running else { continue };
+            let Some(error) = poll.finished.get(&running.task.id) else { continue };
+            let known = shard.known;
+            let idle_ms = now_ms.saturating_sub(running.advanced_ms);
+            let is_cancelled = running.task.cancel;
+            // The server may have listed its shards just before the task ended.
+            match shard.finish(error.as_deref(), now_ms) {
+                Some(Job::Load(_)) if self.storage != AttachedStorage::Shared => _ = stored.insert(*id),
+                Some(Job::Release) => _ = stored.remove(id),
+                Some(Job::Open(_)) => {
+                    self.stall_ms = self.stall_ms.max(2 * idle_ms);
+                    has_opened = true;
+                }
+                Some(_) => {}
+                None if is_cancelled => {}
+                None => {
+                    self.failed_tasks += 1;
+                    self.effects.fault = shard.failure.as_ref().map(|failure| (*id, failure.error.clone()));
+                }
+            }
+            self.is_unsaved |= shard.known != known;
+        }
+        if has_opened && !self.is_opening() {
+            self.silences.end();
+        }
+    }
+
+    fn is_opening(&self) -> bool {
+        self.shards.values().any(|shard| shard.is_running(Op::Open))
+    }
+
     fn begin_run(&mut self, now_ms: u64) {
         self.runs += 1;
         self.usage.clear();
+        self.silences = Silences::default();
         for shard in self.shards.values_mut() {
-            // The task may be what has crashed the server.
-            shard.finish(Some("the server restarted"), now_ms);
-            shard.done = Done::default();
+            shard.restart(now_ms);
         }
         // The previous process may only be paused, so this one needs higher tokens.
         if !is_on(Mutant::AttachRunKeepsTokens) {
@@ -195,7 +221,7 @@ impl Machine {
     }
 
     fn outdate(&mut self) {
-        self.effects.needs_registration |= !self.is_outdated && !self.is_stopping;
+        self.effects.needs_registration |= !self.is_outdated && self.stopping_since_ms.is_none();
         self.is_outdated = true;
     }
 
@@ -234,12 +260,27 @@ impl Machine {
         // The server sent the poll before this time.
         let from_ms = waiting.arrived_ms + 1;
         let limit_ms = if is_on(Mutant::AttachOutlastsLease) { u64::MAX } else { lease_until_ms };
-        let until_ms = limit_ms.min(from_ms + MAX_VALID_MS);
+        let mut until_ms = limit_ms.min(from_ms + MAX_VALID_MS);
+        // The leader completes a handover once the leases from before it have expired.
+        let is_covered =
+            |shard: &Shard| !shard.plan.is_handing_over || shard.lease_until_ms >= from_ms + MIN_VALID_MS;
+        for shard in self.shards.values_mut() {
+            if !shard.plan.is_handing_over || is_on(Mutant::AttachRenewsDuringHandover) {
+                shard.lease_until_ms = limit_ms;
+            } else if shard.plan.grant.is_some() && is_covered(shard) {
+                until_ms = until_ms.min(shard.lease_until_ms);
+            }
+        }
         let mut response = Response::default();
         for shard in self.shards.values_mut() {
             response.tasks.extend(shard.running.as_ref().map(|running| running.task.clone()));
-            if let Some(grant) = shard.plan.grant.filter(|_| self.has_lease) {
+            if let Some(grant) = shard.plan.grant
+                && self.has_lease
+                && is_covered(shard)
+            {
                 response.grants.push(grant);
+                // The heartbeats since the last grant have listed the shard as opening.
+                self.effects.needs_heartbeat |= shard.granted_until_ms <= now_ms;
                 shard.granted_until_ms = shard.granted_until_ms.max(until_ms);
             }
         }
@@ -266,15 +307,16 @@ impl Machine {
         self.plan_all(now_ms);
     }
 
-    /// Revokes all grants, and flushes the primaries.
+    /// Flushes the primaries, and revokes all grants.
     pub(super) fn stop(&mut self, now_ms: u64) {
-        self.is_stopping = true;
+        self.stopping_since_ms.get_or_insert(now_ms);
+        self.effects.needs_heartbeat = true;
         self.plan_all(now_ms);
     }
 
     /// Undoes [`Machine::stop`], once its session has ended.
     pub(super) fn resume(&mut self) {
-        self.is_stopping = false;
+        self.stopping_since_ms = None;
     }
 
     fn plan_all(&mut self, now_ms: u64) {
@@ -287,16 +329,15 @@ impl Machine {
     }
 
     fn plan(&mut self, id: ShardId, shard: &mut Shard, now_ms: u64) {
-        let (storage, has_lease, is_stopping) = (self.storage, self.has_lease, self.is_stopping);
-        let has_copy = storage == AttachedStorage::Shared || self.stored.contains(&id);
+        let storage = self.storage;
         let facts = Facts {
             node: &self.node,
             storage,
             now_ms,
             stall_ms: self.stall_ms,
-            has_lease,
-            is_stopping,
-            has_copy,
+            has_lease: self.has_lease,
+            is_stopping: self.stopping_since_ms.is_some(),
+            has_copy: storage == AttachedStorage::Shared || self.stored.contains(&id),
         };
         let known = shard.known;
         let mut plan = if self.is_outdated { Plan::default() } else { shard.decide(facts) };
@@ -305,17 +346,24 @@ impl Machine {
             self.outdate();
         }
         let task_fault = shard.task_fault(plan.job, self.stall_ms, now_ms);
-        plan.fault = plan.fault.take().or(task_fault);
+        plan.fault = match &self.save_error {
+            Some((_, error)) if plan.awaits_disk => Some(error.clone()),
+            Some(_) | None => plan.fault.take().or(task_fault),
+        };
         if let Some(fault) = plan.fault.as_ref().filter(|_| plan.fault != shard.plan.fault) {
             self.effects.fault = Some((id, fault.clone()));
         }
         let last = &shard.plan;
         self.version += u64::from(plan.grant != last.grant);
-        self.effects.needs_heartbeat |= plan.has_begun != last.has_begun || plan.fault != last.fault;
+        self.effects.needs_heartbeat |= plan.has_begun != last.has_begun
+            || plan.fault != last.fault
+            || plan.is_unready != last.is_unready
+            || plan.is_warming != last.is_warming;
         if plan.is_lost != last.is_lost || plan.in_sync != last.in_sync {
             self.effects.to_report.insert(id);
         }
         shard.plan = plan;
+        self.version += u64::from(shard.cancel_load());
         if let Some(job) = shard.due_job(now_ms) {
             self.started_tasks += 1;
             self.version += 1;
@@ -334,7 +382,36 @@ impl Machine {
         for (id, shard) in &mut self.shards {
             shard.saved = known.get(id).copied();
         }
+        self.save_error = None;
         self.plan_all(now_ms);
+    }
+
+    /// Records that an attempt to persist has failed. The copies that wait for it are reported as failing.
+    pub(super) fn fail_to_save(&mut self, cause: CopyFault, error: &str, now_ms: u64) {
+        self.save_error =
+            Some((cause, one_line(&format!("the sidecar cannot write to its --data-dir: {error}"))));
+        self.plan_all(now_ms);
+    }
+
+    pub(super) fn set_address_error(&mut self, error: Option<String>) {
+        self.effects.needs_heartbeat |= error.is_some() != self.address_error.is_some();
+        self.address_error = error.as_deref().map(one_line);
+    }
+
+    /// Takes the servers from which failing read-only copies may be fetched again. One copy is fetched at a time, since the fault
+    /// may be the server's, and then concerns all.
+    pub(super) fn offer_sources(&mut self, sources: Vec<RepairSource>) {
+        self.shards.values_mut().for_each(|shard| shard.repair_source = None);
+        let is_reloading = |shard: &Shard| shard.running.as_ref().is_some_and(|it| it.job == Job::Reload);
+        if self.shards.values().any(is_reloading) {
+            return;
+        }
+        for RepairSource { shard, addr, .. } in sources {
+            if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.needs_reload()) {
+                shard.repair_source = Some(addr);
+                return;
+            }
+        }
     }
 
     pub(super) fn take_effects(&mut self) -> Option<Effects> {
@@ -344,6 +421,12 @@ impl Machine {
     /// Returns when the server counts as gone if it doesn't poll again: after a lease, but not before its grants have expired.
     pub(super) fn silent_at_ms(&self, lease_ms: u64) -> u64 {
         self.server.as_ref().map_or(0, |(_, polled_ms)| polled_ms + lease_ms.max(EXPIRY_MS))
+    }
+
+    /// Like [`Machine::silent_at_ms`], but waits longer for a server whose opens are known to keep it from polling.
+    pub(super) fn gone_at_ms(&self, lease_ms: u64) -> u64 {
+        let allowed_ms = self.silences.allowed_ms().min(self.stall_ms);
+        self.silent_at_ms(if allowed_ms > lease_ms && self.is_opening() { allowed_ms } else { lease_ms })
     }
 
     /// Returns when the last exclusive grant expires, including those of the previous sidecar.
@@ -358,7 +441,15 @@ impl Machine {
 
     /// Whether the flushes of [`Machine::stop`] have ended.
     pub(super) fn is_flushed(&self) -> bool {
-        !self.shards.values().any(|shard| matches!(shard.plan.job, Some(Job::Close(_))))
+        !self.shards.values().any(|shard| matches!(shard.plan.job, Some(Job::Freeze(_) | Job::Close(_))))
+    }
+
+    /// Returns until when [`Machine::stop`] waits for them: while the server polls, and they make progress.
+    pub(super) fn flushes_end_ms(&self) -> u64 {
+        let Some(since_ms) = self.stopping_since_ms else { return 0 };
+        let flushing = self.shards.values().map(|shard| shard.flushing_until_ms);
+        let deadline_ms = flushing.fold(since_ms + FLUSH_WAIT_MS, u64::max).min(self.silent_at_ms(0));
+        if self.is_flushed() { 0 } else { deadline_ms }
     }
 
     pub(super) fn plan_of(&self, id: ShardId) -> Option<&Plan> {
@@ -368,52 +459,5 @@ impl Machine {
     /// Returns the bytes that the shard's task has fetched.
     pub(super) fn bytes_done(&self, id: ShardId) -> u64 {
         self.shards.get(&id).and_then(|shard| shard.running.as_ref()).map_or(0, |running| running.bytes_done)
-    }
-
-    /// Returns the copies for a heartbeat. In shared storage, those are the shards that the server may have in memory.
-    pub(super) fn held(&self) -> Vec<HeldShard> {
-        let held = |id: &ShardId| {
-            let (shard, usage) = (self.shards.get(id), self.usage.get(id).copied().unwrap_or_default());
-            let leads = |shard: &Shard| shard.assignment.as_ref().is_some_and(|it| it.role == Role::Primary);
-            let is_deleting =
-                |shard: &Shard| shard.running.as_ref().is_some_and(|it| it.task.op == Op::Delete);
-            HeldShard {
-                id: *id,
-                epoch: shard.and_then(|shard| shard.known).unwrap_or_default(),
-                begins: shard.is_some_and(|shard| leads(shard) && !shard.plan.has_begun),
-                filling: shard.is_some_and(is_deleting),
-                size_bytes: usage.size_bytes,
-                reads_per_s: usage.reads_per_s,
-                writes_per_s: usage.writes_per_s,
-                ..HeldShard::default()
-            }
-        };
-        if self.storage == AttachedStorage::Shared {
-            self.shards.iter().filter(|(_, shard)| shard.known.is_some()).map(|(id, _)| held(id)).collect()
-        } else {
-            self.stored.iter().map(held).collect()
-        }
-    }
-
-    pub(super) fn failing(&self) -> Vec<FailingCopy> {
-        let failing = |(id, shard): (&ShardId, &Shard)| {
-            Some(FailingCopy { shard: *id, cause: CopyFault::Store, detail: shard.plan.fault.clone()? })
-        };
-        self.shards.iter().filter_map(failing).collect()
-    }
-
-    pub(super) fn status(&self, lease_until_ms: u64, now_ms: u64) -> Status {
-        let is_active = now_ms < lease_until_ms && !self.is_outdated && !self.is_stopping;
-        let is_polled = now_ms < self.silent_at_ms(0);
-        let mut status =
-            Status { is_polled, is_active, failed_tasks: self.failed_tasks, ..Status::default() };
-        for shard in self.shards.values() {
-            let serves = shard.plan.grant.is_some() && now_ms < shard.granted_until_ms;
-            status.serving += u64::from(serves);
-            status.unready += u64::from(shard.plan.is_unready || (shard.plan.grant.is_some() && !serves));
-            status.failing += u64::from(shard.plan.fault.is_some());
-            status.tasks += u64::from(shard.running.is_some());
-        }
-        status
     }
 }

@@ -2,38 +2,33 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_data_node::agent::AgentError;
-use ruvector_cluster_data_node::unstable::{HandlerNode, read_json, write_json};
+use ruvector_cluster_data_node::unstable::HandlerNode;
 use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
-use serde::{Deserialize, Serialize};
+use ruvector_cluster_protocol::wire::CopyFault;
+use serde::Deserialize;
+use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::machine::{Known, Machine};
+use super::known_file::KnownFile;
+use super::machine::Machine;
 use super::shell::{ON_CHANGE, Shell};
 use crate::now_ms;
 
-/// The file of the copies that the cluster has assigned to this node.
-pub(super) const KNOWN_FILE: &str = "assigned.json";
-
-/// How long a stopping sidecar waits for the server's flushes.
-const FLUSH_WAIT: Duration = Duration::from_secs(10);
 /// The pause after a failed request or write.
 const RETRY: Duration = Duration::from_millis(250);
 /// The interval at which the log repeats that no server polls.
 const REMIND_EVERY: Duration = Duration::from_secs(60);
-
-#[derive(Serialize, Deserialize)]
-struct KnownFile {
-    shards: Known,
-}
+/// How long connections to the advertised address must fail before health says so, and how often one that works is tried.
+const ADDRESS_CHECK: Duration = Duration::from_secs(10);
+/// The timeout of such a connection, and the pause after a failure.
+const ADDRESS_RETRY: Duration = Duration::from_secs(1);
 
 /// The field of `GET /v1/cluster` that matters here. Control nodes before 0.1.16 omit it.
 #[derive(Deserialize)]
@@ -42,25 +37,19 @@ struct Cluster {
     command_version: u32,
 }
 
-/// Reads [`KNOWN_FILE`]. Blocks.
-pub(super) fn read_known(file: &Path) -> io::Result<Known> {
-    match read_json::<KnownFile>(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Known::new()),
-        read => read.map(|file| file.shards),
-    }
-}
-
 /// Runs the node until `shutdown`, or until the control nodes refuse it.
 pub(super) async fn run(
     shell: &Shell,
     node: &HandlerNode,
-    known_file: PathBuf,
+    known_file: KnownFile,
+    advertised: &str,
     shutdown: &CancellationToken,
 ) -> Result<(), AgentError> {
     tokio::select! {
         ended = follow_server(shell, node, shutdown) => ended,
         never = carry_out_effects(shell, node) => match never {},
         never = persist(shell, known_file) => match never {},
+        never = check_address(shell, advertised) => match never {},
     }
 }
 
@@ -116,18 +105,18 @@ async fn until_polled(shell: &Shell) {
     }
 }
 
-/// Waits for `shutdown` or the server's silence. Then revokes the grants, and lets the server flush while the lease is still renewed.
+/// Waits for `shutdown` or the server's silence. Then lets the server flush while the lease is still renewed.
 async fn until_revoked(shell: &Shell, node: &HandlerNode, shutdown: &CancellationToken) {
-    let silence = shell.until_time(|machine| machine.silent_at_ms(node.lease_ms()));
+    let silence = shell.until_time(|machine| machine.gone_at_ms(node.lease_ms()));
     if shutdown.run_until_cancelled(silence).await.is_some() {
         tracing::warn!(
             "the server has stopped polling, so this node gives up its shards until the server polls again"
         );
     }
     shell.update(Machine::stop);
-    let flushed = shell.until_time(|machine| if machine.is_flushed() { 0 } else { machine.silent_at_ms(0) });
-    if timeout(FLUSH_WAIT, flushed).await.is_err() {
-        tracing::warn!("the server has not flushed its shards within {} s", FLUSH_WAIT.as_secs());
+    shell.until_time(Machine::flushes_end_ms).await;
+    if !shell.update(|machine, _| machine.is_flushed()) && shutdown.is_cancelled() {
+        tracing::warn!("stopping before the server has flushed its shards, since it reports no progress");
     }
 }
 
@@ -150,20 +139,48 @@ async fn carry_out_effects(shell: &Shell, node: &HandlerNode) -> Infallible {
     }
 }
 
-async fn persist(shell: &Shell, file: PathBuf) -> Infallible {
+async fn persist(shell: &Shell, file: KnownFile) -> Infallible {
     let failures = Recurring::default();
     loop {
-        let shards = shell.until(|machine, _| machine.take_unsaved().ok_or(ON_CHANGE)).await;
-        let content = Arc::new(KnownFile { shards });
+        let known = shell.until(|machine, _| machine.take_unsaved().ok_or(ON_CHANGE)).await;
         loop {
-            let (path, content) = (file.clone(), content.clone());
-            let written = spawn_blocking(move || write_json(&path, &*content)).await;
+            let (own_file, own_known) = (file.clone(), known.clone());
+            let written = spawn_blocking(move || own_file.write(&own_known)).await;
             let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) else { break };
             if let Some(times) = failures.came(now_ms()) {
-                tracing::error!(file = %file.display(), %error, times, "cannot write a file, retrying; moves and new grants may wait for it");
+                tracing::error!(file = %file.path().display(), %error, times, "cannot write a file, retrying; moves and new grants may wait for it");
             }
+            let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+            let cause = if is_full { CopyFault::DiskFull } else { CopyFault::Store };
+            shell.update(|machine, now_ms| machine.fail_to_save(cause, &error.to_string(), now_ms));
             sleep(RETRY).await;
         }
-        shell.update(|machine, now_ms| machine.saved(&content.shards, now_ms));
+        shell.update(|machine, now_ms| machine.saved(&known, now_ms));
+    }
+}
+
+/// Connects to the server as its clients would. Polls go the other way, so they say nothing about that address.
+async fn check_address(shell: &Shell, advertised: &str) -> Infallible {
+    let (mut worked_at, failures) = (Instant::now(), Recurring::default());
+    loop {
+        if !shell.status().is_polled {
+            worked_at = Instant::now();
+            sleep(ADDRESS_RETRY).await;
+            continue;
+        }
+        let connected = timeout(ADDRESS_RETRY, TcpStream::connect(advertised)).await;
+        let Err(error) = connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map(drop) else {
+            shell.update(|machine, _| machine.set_address_error(None));
+            sleep(ADDRESS_CHECK).await;
+            worked_at = Instant::now();
+            continue;
+        };
+        if worked_at.elapsed() >= ADDRESS_CHECK {
+            if let Some(times) = failures.came(now_ms()) {
+                tracing::warn!(advertised, %error, times, "cannot connect to the server's address; check --advertise");
+            }
+            shell.update(|machine, _| machine.set_address_error(Some(error.to_string())));
+        }
+        sleep(ADDRESS_RETRY).await;
     }
 }

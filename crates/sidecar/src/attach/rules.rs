@@ -4,18 +4,21 @@
 //! A plan is recomputed after each event, so no rule depends on having seen an earlier assignment.
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId};
 use ruvector_cluster_protocol::unstable::AttachedStorage::{self, Local, ReadOnly, Shared};
 use ruvector_cluster_protocol::wire::{AssignedMigration, Assignment, CopyInfo, MigrationKind, Phase, Role};
 
-use super::shard::{Failure, Job, Plan, Shard};
-use super::wire::Grant;
+use super::shard::{Failure, Job, Plan, Shard, Transfer};
+use super::wire::{Grant, Op};
 
 const UNKNOWN_COPY: &str =
     "the server has a copy that this cluster never assigned to it: remove it from the server";
 const NEWER_COPY: &str = "the server's copy is newer than the order to delete it, so the sidecar keeps it";
 const SECOND_COPY: &str = "a shard in local storage has only one copy";
 const NOT_LISTED: &str = "the server doesn't list the shard in `stored`: create or restore it there";
+
+/// A read-only copy is fetched again once its `open` has failed this often in a row.
+const OPENS_BEFORE_RELOAD: u32 = 3;
 
 /// What the rules know besides the shard.
 #[derive(Clone, Copy)]
@@ -40,6 +43,10 @@ impl Plan {
         Self { step: Some(Ok(())), ..Self::default() }
     }
 
+    fn awaiting_disk() -> Self {
+        Self { awaits_disk: true, ..Self::default() }
+    }
+
     fn blocked(fault: &str) -> Self {
         Self { fault: Some(fault.to_owned()), ..Self::default() }
     }
@@ -53,27 +60,44 @@ impl Shard {
             let is_unused = facts.storage == Shared && facts.has_lease && self.known.is_some();
             return Plan::doing(is_unused.then_some(Job::Release));
         };
-        let is_in_sync = assignment.in_sync.contains(facts.node);
-        if assignment.role == Role::Learner && !is_in_sync {
+        if assignment.role == Role::Learner && !assignment.in_sync.contains(facts.node) {
             self.lost_at = None;
         }
-        if facts.is_stopping {
-            let close = Job::Close(assignment.epoch);
-            let is_due =
-                assignment.role == Role::Primary && self.done.needs_flush && self.error_of(close).is_none();
-            return Plan::doing(is_due.then_some(close));
+        let plan =
+            if facts.is_stopping { self.stop(&assignment, facts) } else { self.follow(&assignment, facts) };
+        let is_handing_over = facts.storage != ReadOnly
+            && assignment.role == Role::Primary
+            && assignment.migration.as_ref().is_some_and(|migration| migration.phase == Phase::HandingOver);
+        Plan { is_handing_over, ..plan }
+    }
+
+    /// Plans for a sidecar that stops. It doesn't repeat a failed `flush`.
+    fn stop(&self, assignment: &Assignment, facts: Facts<'_>) -> Plan {
+        // No migration has this id.
+        let transfer = (MigrationId(0), assignment.epoch);
+        let close = Job::Close(assignment.epoch);
+        if assignment.role != Role::Primary || !self.done.needs_flush || self.error_of(close).is_some() {
+            Plan::default()
+        } else if self.error_of(Job::Freeze(transfer)).is_some() {
+            Plan::doing(Some(close))
+        } else {
+            self.close(transfer, facts)
         }
+    }
+
+    fn follow(&mut self, assignment: &Assignment, facts: Facts<'_>) -> Plan {
+        let is_in_sync = assignment.in_sync.contains(facts.node);
         let fills = |migration: &&AssignedMigration| {
             is_target(migration, facts.node) && matches!(migration.phase, Phase::Preparing | Phase::Copying)
         };
         match (assignment.role, assignment.migration.as_ref().filter(fills)) {
-            (Role::Retiring, _) => self.retire(&assignment, facts),
-            (_, Some(migration)) => self.receive(&assignment, migration, facts),
+            (Role::Retiring, _) => self.retire(assignment, facts),
+            (_, Some(migration)) => self.receive(assignment, migration, facts),
             (Role::Learner, None) if !is_in_sync => Plan::default(),
             (Role::Primary | Role::Replica | Role::Learner, None) if assignment.founding => {
-                initialize(&assignment, facts)
+                initialize(assignment, facts)
             }
-            (Role::Primary | Role::Replica | Role::Learner, None) => self.hold(&assignment, facts),
+            (Role::Primary | Role::Replica | Role::Learner, None) => self.hold(assignment, facts),
         }
     }
 
@@ -94,14 +118,15 @@ impl Shard {
             // A restore must not prefer a copy that is about to vanish.
             Some(_) => {
                 self.known = Some(Epoch(0));
-                Plan::doing((self.saved == self.known).then_some(Job::Release))
+                if self.saved == self.known { Plan::doing(Some(Job::Release)) } else { Plan::awaiting_disk() }
             }
             None if self.is_unknown(facts) && is_on(Mutant::AttachDeletesUnknown) => {
                 Plan::doing(Some(Job::Release))
             }
             None if self.is_unknown(facts) => Plan::blocked(UNKNOWN_COPY),
             // An entry that survived on disk would let the cluster delete a copy that the server gets elsewhere.
-            None if self.running.is_some() || self.saved.is_some() => Plan::default(),
+            None if self.saved.is_some() => Plan::awaiting_disk(),
+            None if self.running.is_some() => Plan::default(),
             None => Plan::done(),
         }
     }
@@ -126,7 +151,7 @@ impl Shard {
         // The copy must be known on disk before it exists.
         self.remember(Epoch(0));
         if facts.storage != Shared && (self.saved != self.known || migration.source.is_none()) {
-            return Plan::default();
+            return Plan { awaits_disk: self.saved != self.known, ..Plan::default() };
         }
         let transfer = (migration.id, assignment.epoch);
         let is_loaded =
@@ -143,6 +168,12 @@ impl Shard {
         let leads = assignment.role == Role::Primary;
         // A report in flight may promote a successor at any time, so the decision stands even if the copy comes back.
         if self.must_give_up(assignment, facts) {
+            if self.lost_at != Some(assignment.epoch)
+                && facts.storage == Shared
+                && !has_successor(assignment, facts)
+            {
+                self.backoff.start(facts.now_ms);
+            }
             self.lost_at = Some(assignment.epoch);
         } else if is_on(Mutant::AttachServesAfterLost) {
             self.lost_at = None;
@@ -155,41 +186,53 @@ impl Shard {
             self.remember(if leads && facts.storage != ReadOnly { assignment.epoch } else { Epoch(0) });
         }
         let migration = assignment.migration.as_ref().filter(|migration| migration.phase != Phase::Queued);
-        let hands_over =
-            migration.is_some_and(|it| it.phase == Phase::HandingOver && !is_target(it, facts.node));
-        match facts.storage {
-            ReadOnly if hands_over => Plan { has_begun: true, ..self.serve(assignment, migration, facts) },
-            ReadOnly => self.serve(assignment, migration, facts),
-            Shared | Local if leads && hands_over => {
-                Plan { has_begun: true, ..self.hand_over(assignment.epoch) }
+        let handover = migration.filter(|it| it.phase == Phase::HandingOver && !is_target(it, facts.node));
+        match (facts.storage, handover) {
+            (ReadOnly, Some(_)) => Plan { has_begun: true, ..self.serve(assignment, migration, facts) },
+            (ReadOnly, None) => self.serve(assignment, migration, facts),
+            (Shared | Local, Some(handover)) if leads => {
+                Plan { has_begun: true, ..self.hand_over((handover.id, assignment.epoch), facts) }
             }
-            Shared | Local if leads => self.serve(assignment, migration, facts),
-            Shared => Plan::doing((!self.done.is_warm).then_some(Job::Warm)),
-            Local => Plan::default(),
+            (Shared | Local, None) if leads => self.serve(assignment, migration, facts),
+            (Shared, _) if !self.done.is_warm => Plan { is_warming: true, ..Plan::doing(Some(Job::Warm)) },
+            (Shared | Local, _) => Plan::default(),
         }
     }
 
-    /// Whether the copy is missing or outdated, or fails to open while another one could serve.
+    /// Whether the copy is missing or outdated, or fails to open while another server could serve.
     fn must_give_up(&self, assignment: &Assignment, facts: Facts<'_>) -> bool {
         let is_missing = !facts.has_copy && !is_on(Mutant::AttachIgnoresMissing);
         let is_outdated = facts.storage != Shared && !assignment.in_sync.contains(facts.node);
-        let is_successor = |copy: &CopyInfo| {
-            copy.node != *facts.node && !copy.down && assignment.in_sync.contains(&copy.node)
-        };
         // The other read-only copies serve anyway.
         let is_awaited = facts.storage != ReadOnly && assignment.role == Role::Primary;
         let is_stuck = is_awaited && self.cannot_open(assignment.epoch, facts);
-        is_missing || is_outdated || (is_stuck && assignment.copies.iter().any(is_successor))
+        // A slow `open` would stall on each server in turn.
+        let is_slow = self.is_running(Op::Open) && self.failure.is_none();
+        let may_be_taken_over = facts.storage == Shared && !is_slow && self.backoff.is_over(facts.now_ms);
+        is_missing || is_outdated || (is_stuck && (may_be_taken_over || has_successor(assignment, facts)))
     }
 
-    /// Whether `open` has stalled, or has failed in this epoch. A restart of the server fails it in the previous epoch, and counts
-    /// from the second time.
+    /// Whether `open` has failed in this epoch, or it or the task that it waits for has stalled. A restart of the server fails it in
+    /// the previous epoch, and counts from the second time.
     fn cannot_open(&self, epoch: Epoch, facts: Facts<'_>) -> bool {
-        let has_failed =
-            |last: &Failure| matches!(last.job, Job::Open(token) if token == epoch.0 || last.repeats > 0);
-        let stalled = self.stalled(facts.stall_ms, facts.now_ms);
-        self.failure.as_ref().is_some_and(has_failed)
-            || stalled.is_some_and(|running| matches!(running.job, Job::Open(_)))
+        let has_failed = |last: &Failure| match last.job {
+            Job::Open(token) => token == epoch.0 || (last.is_crash && last.repeats > 0),
+            _ => false,
+        };
+        let is_stalled =
+            self.stalled(facts.stall_ms, facts.now_ms).is_some() && self.done.opened != Some(epoch.0);
+        self.failure.as_ref().is_some_and(has_failed) || (is_stalled && !self.is_closing(epoch))
+    }
+
+    fn is_closing(&self, epoch: Epoch) -> bool {
+        self.running.as_ref().is_some_and(|running| running.job == Job::Close(epoch))
+    }
+
+    /// Whether a read-only copy should be fetched again. That happens once, since another failure must have another cause.
+    pub(super) fn needs_reload(&self) -> bool {
+        let keeps_failing =
+            |last: &Failure| last.job == Job::Open(0) && last.repeats + 1 >= OPENS_BEFORE_RELOAD;
+        self.known.is_some() && !self.done.is_reloaded && self.failure.as_ref().is_some_and(keeps_failing)
     }
 
     /// Reports the copy as lost, once its grant has been revoked or has expired.
@@ -208,12 +251,26 @@ impl Shard {
         }
     }
 
-    /// The flush travels with the revocation, so its end proves that the server has stopped serving.
-    fn hand_over(&self, epoch: Epoch) -> Plan {
+    /// Ends a primary's service in two steps. First it loses `write` and flushes, so that running writes succeed. Then it loses its
+    /// grant. The second flush travels with that revocation, so its end proves that the server has stopped serving.
+    fn close(&self, transfer: Transfer, facts: Facts<'_>) -> Plan {
+        let (_, epoch) = transfer;
+        match self.plan.grant {
+            Some(grant) if grant.token == epoch.0 && facts.has_copy && self.done.frozen != Some(transfer) => {
+                Plan {
+                    grant: Some(Grant { write: false, ..grant }),
+                    ..self.working_on(Job::Freeze(transfer))
+                }
+            }
+            Some(_) | None => self.working_on(Job::Close(epoch)),
+        }
+    }
+
+    fn hand_over(&self, transfer: Transfer, facts: Facts<'_>) -> Plan {
         if is_on(Mutant::AttachHandsOverUnflushed) {
             Plan::done()
         } else if self.done.needs_flush {
-            self.working_on(Job::Close(epoch))
+            self.close(transfer, facts)
         } else if self.running.is_some() {
             Plan::default()
         } else {
@@ -239,11 +296,14 @@ impl Shard {
                 let is_frozen = self.done.frozen == Some(transfer) || is_on(Mutant::AttachCopiesUnflushed);
                 if is_frozen { Plan::done() } else { self.working_on(Job::Freeze(transfer)) }
             }
-            None => Plan { job: (!is_open).then_some(Job::Open(token)), ..Plan::done() },
+            None if is_open => Plan::done(),
+            None if self.repair_source.is_some() => Plan { job: Some(Job::Reload), ..Plan::done() },
+            None => Plan { job: Some(Job::Open(token)), ..Plan::done() },
         };
         if !is_open || !is_saved {
             // Any proposal would complete the move that brought this primary, and delete the source.
-            return Plan { is_unready: true, has_begun: is_on(Mutant::AttachBeginsUnopened), ..plan };
+            let has_begun = is_on(Mutant::AttachBeginsUnopened);
+            return Plan { is_unready: true, awaits_disk: !is_saved, has_begun, ..plan };
         }
         // Nothing forwards writes, so another copy stays equal only as long as there are none.
         let is_alone = assignment.in_sync.len() == 1 || is_on(Mutant::AttachWritesBesideCopy);
@@ -257,6 +317,12 @@ impl Shard {
 
 fn is_target(migration: &AssignedMigration, node: &NodeId) -> bool {
     migration.target.as_ref().is_some_and(|target| target.node == *node)
+}
+
+/// Whether another live node has an in-sync copy.
+fn has_successor(assignment: &Assignment, facts: Facts<'_>) -> bool {
+    let mut live = assignment.copies.iter().filter(|copy| copy.node != *facts.node && !copy.down);
+    live.any(|copy| assignment.in_sync.contains(&copy.node))
 }
 
 /// Plans for a shard's first assignment. The copy stays unknown until that has succeeded, since the shard may yet start elsewhere.

@@ -19,6 +19,13 @@ const RETRY_MS: u64 = 500;
 const MAX_DOUBLINGS: u32 = 4;
 /// How long a failure is reported although the shard has no work left. The planner avoids the copy meanwhile.
 const FAILURE_SHOWN_MS: u64 = 30_000;
+/// How long a server keeps a shard that it can't open and that has no standby, after it has given the shard up once. It doubles
+/// each time.
+const KEEP_MS: u64 = 1_000;
+/// So if no server can open a shard, each gives it up about once a minute.
+const MAX_KEEP_DOUBLINGS: u32 = 6;
+/// A stop and a handover wait for a `flush` for this long after its last progress.
+pub(super) const FLUSH_WAIT_MS: u64 = 10_000;
 
 /// One attempt of a migration. The source may have taken writes between any two.
 pub(super) type Transfer = (MigrationId, Epoch);
@@ -30,9 +37,11 @@ pub(super) enum Job {
     Load(Transfer),
     /// Warms a standby.
     Warm,
+    /// Replaces a read-only copy that fails to open.
+    Reload,
     /// Prepares to serve under a token.
     Open(u64),
-    /// Flushes the source of a transfer, which keeps serving reads.
+    /// Flushes a primary that has lost `write`, and keeps serving reads.
     Freeze(Transfer),
     /// Flushes a primary that stops serving.
     Close(Epoch),
@@ -47,6 +56,8 @@ pub(super) struct Done {
     pub(super) frozen: Option<Transfer>,
     pub(super) opened: Option<u64>,
     pub(super) is_warm: bool,
+    /// It was reloaded, and has not opened since.
+    pub(super) is_reloaded: bool,
     /// It was opened, and not closed since.
     pub(super) needs_flush: bool,
 }
@@ -68,7 +79,32 @@ pub(super) struct Failure {
     pub(super) error: String,
     /// The number of earlier failures of this kind of job in a row.
     pub(super) repeats: u32,
+    /// The server has restarted during the task.
+    pub(super) is_crash: bool,
     failed_ms: u64,
+}
+
+/// Spaces the times at which a server gives up a shard that has no standby.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Backoff {
+    times: u32,
+    until_ms: u64,
+}
+
+impl Backoff {
+    pub(super) fn is_over(self, now_ms: u64) -> bool {
+        now_ms >= self.until_ms
+    }
+
+    /// Whether the shard has not come back for long. Another server has then opened it.
+    fn is_forgotten(self, now_ms: u64) -> bool {
+        self.times == 0 || now_ms >= self.until_ms + (KEEP_MS << MAX_KEEP_DOUBLINGS)
+    }
+
+    pub(super) fn start(&mut self, now_ms: u64) {
+        let times = if self.is_forgotten(now_ms) { 0 } else { self.times.min(MAX_KEEP_DOUBLINGS) };
+        *self = Self { times: times + 1, until_ms: now_ms + (KEEP_MS << times) };
+    }
 }
 
 /// What the rules want for a shard now.
@@ -88,6 +124,12 @@ pub(super) struct Plan {
     pub(super) has_begun: bool,
     /// The shard map sends clients here, but the server can't serve them.
     pub(super) is_unready: bool,
+    /// The standby could not take over without waiting for its `load`.
+    pub(super) is_warming: bool,
+    /// The primary hands over, so no renewal of the lease extends its grant.
+    pub(super) is_handing_over: bool,
+    /// Nothing happens until [`Shard::known`] is on disk.
+    pub(super) awaits_disk: bool,
     /// A problem for health.
     pub(super) fault: Option<String>,
 }
@@ -106,6 +148,13 @@ pub(super) struct Shard {
     pub(super) lost_at: Option<Epoch>,
     /// The server holds no grant from this time on.
     pub(super) granted_until_ms: u64,
+    /// The end of the last lease that covers the shard.
+    pub(super) lease_until_ms: u64,
+    /// Until when a stop or a handover waits for the flush that has last reported progress.
+    pub(super) flushing_until_ms: u64,
+    pub(super) backoff: Backoff,
+    /// The address of a server whose read-only copy serves, while this one should be replaced.
+    pub(super) repair_source: Option<String>,
     pub(super) plan: Plan,
 }
 
@@ -134,10 +183,12 @@ impl Shard {
         now_ms: u64,
     ) {
         let is_shared = storage == AttachedStorage::Shared;
+        let repair_source = self.repair_source.take();
         let source = || Some(self.assignment.as_ref()?.migration.as_ref()?.source.as_ref()?.addr.clone());
         let (op, token, from) = match job {
             Job::Load(_) if !is_shared => (Op::Load, None, source()),
             Job::Load(_) | Job::Warm => (Op::Load, None, None),
+            Job::Reload => (Op::Load, None, repair_source),
             Job::Open(token) => (Op::Open, Some(token), None),
             Job::Freeze(_) | Job::Close(_) => (Op::Flush, None, None),
             Job::Release if is_shared => (Op::Unload, None, None),
@@ -146,7 +197,7 @@ impl Shard {
         if !matches!(job, Job::Freeze(_)) {
             self.done.opened = None;
         }
-        let task = Task { id, shard, op, token, from };
+        let task = Task { id, shard, op, token, from, cancel: false };
         self.running = Some(Running { job, task, started_ms: now_ms, bytes_done: 0, advanced_ms: now_ms });
     }
 
@@ -156,12 +207,16 @@ impl Shard {
         if !matches!(job, Job::Freeze(_)) {
             self.granted_until_ms = 0;
         }
+        // The server may have skipped any part of it.
+        if task.cancel {
+            return None;
+        }
         let last = self.failure.take().filter(|last| discriminant(&last.job) == discriminant(&job));
         if let Some(error) = error {
             let repeats = last.map_or(0, |last| last.repeats.saturating_add(1));
             // The prefix also keeps the text from being a code such as `gap`, which would restart a migration.
             let error = one_line(&format!("{} failed: {}", <&str>::from(task.op), one_line(error)));
-            self.failure = Some(Failure { job, error, repeats, failed_ms: now_ms });
+            self.failure = Some(Failure { job, error, repeats, is_crash: false, failed_ms: now_ms });
             return None;
         }
         match job {
@@ -169,14 +224,53 @@ impl Shard {
                 self.done = Done { loaded: Some(transfer), is_warm: true, ..Done::default() };
             }
             Job::Warm => self.done.is_warm = true,
+            Job::Reload => self.done.is_reloaded = true,
             Job::Open(token) => {
                 self.done = Done { opened: Some(token), is_warm: true, needs_flush: token > 0, ..self.done };
+                self.done.is_reloaded = false;
+                self.backoff = Backoff::default();
             }
             Job::Freeze(transfer) => self.done.frozen = Some(transfer),
             Job::Close(_) => self.done.needs_flush = false,
             Job::Release => (self.done, self.known) = (Done::default(), None),
         }
         Some(job)
+    }
+
+    /// Fails the running task, which may be what has crashed the server, and forgets what the process has done.
+    pub(super) fn restart(&mut self, now_ms: u64) {
+        let was_running = self.running.as_ref().is_some_and(|running| !running.task.cancel);
+        self.finish(Some("the server restarted"), now_ms);
+        if let Some(failure) = &mut self.failure {
+            failure.is_crash |= was_running;
+        }
+        self.done = Done::default();
+    }
+
+    /// Records the progress that a poll reports for the running task.
+    pub(super) fn advance(&mut self, bytes_done: u64, now_ms: u64) {
+        let Some(running) = self.running.as_mut().filter(|running| running.bytes_done != bytes_done) else {
+            return;
+        };
+        running.bytes_done = bytes_done;
+        running.advanced_ms = now_ms;
+        if running.task.op == Op::Flush {
+            self.flushing_until_ms = now_ms + FLUSH_WAIT_MS;
+        }
+    }
+
+    /// Cancels a `load` that only delays the planned job. Returns whether it has done so now.
+    pub(super) fn cancel_load(&mut self) -> bool {
+        let (Some(running), Some(planned)) = (&mut self.running, self.plan.job) else { return false };
+        let is_obsolete = matches!(running.job, Job::Load(_) | Job::Warm) && running.job != planned;
+        // A read-only copy is planned to open as soon as it is listed, which may be just before its `load` ends.
+        let is_due = is_obsolete && planned != Job::Open(0) && !running.task.cancel;
+        running.task.cancel |= is_due;
+        is_due
+    }
+
+    pub(super) fn is_running(&self, op: Op) -> bool {
+        self.running.as_ref().is_some_and(|running| running.task.op == op)
     }
 
     /// Returns the running task if it has made no progress for `limit_ms`.
@@ -208,5 +302,6 @@ impl Shard {
             && self.known.or(self.saved).is_none()
             && self.running.is_none()
             && self.granted_until_ms <= now_ms
+            && self.backoff.is_forgotten(now_ms)
     }
 }

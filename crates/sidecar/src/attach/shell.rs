@@ -10,8 +10,9 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::agent::{HostError, LeaseWatch};
 use ruvector_cluster_data_node::handler::{Duty, DutyError, Progress, ShardHandler, Standing};
+use ruvector_cluster_data_node::unstable::take_repair_sources;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Assignment, FailingCopy, HeldShard};
+use ruvector_cluster_protocol::wire::{Assignment, FailingCopy, HeldShard, ServingReport};
 use tokio::sync::watch;
 
 use super::machine::{Machine, OtherRun, Status, Waiting};
@@ -174,5 +175,14 @@ impl ShardHandler for Shell {
 
     fn failing(&self) -> Vec<FailingCopy> {
         self.machine.lock().failing()
+    }
+
+    /// This is called for each heartbeat, so it also passes on what the response to the last one has said.
+    fn serving(&self) -> Option<ServingReport> {
+        let sources = self.lease.get().map(take_repair_sources).unwrap_or_default();
+        self.with(|machine, now_ms| {
+            machine.offer_sources(sources);
+            Some(machine.serving(now_ms))
+        })
     }
 }

@@ -1,9 +1,11 @@
 //! Tests the state machine and the routes in one process. tests/sidecar/test_attach.py has the tests of whole clusters.
 
+mod bench;
 mod control;
 mod routes;
 mod schedules;
 mod server;
+mod serving;
 mod sidecar;
 mod simulation;
 

@@ -106,6 +106,9 @@ pub(super) struct Task {
     /// The address of the server to fetch the shard from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) from: Option<String>,
+    /// Its result is no longer needed, and the shard's next task waits for it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) cancel: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -110,8 +110,9 @@ mod tests {
     }
 
     #[test]
-    fn index_is_whole_or_empty_after_a_power_failure_and_each_sync_is_needed() {
-        assert_syncs_are_needed("crates/sidecar/src", &[power_failures_during_a_change_of_version]);
+    fn files_are_whole_after_a_power_failure_and_each_sync_is_needed() {
+        let assigned = crate::attach::known_file::tests::power_failures_during_a_write_and_after_a_killed_one;
+        assert_syncs_are_needed("crates/sidecar/src", &[power_failures_during_a_change_of_version, assigned]);
     }
 
     #[test]

@@ -236,6 +236,16 @@ impl Image {
         Ok(())
     }
 
+    pub(super) fn exchange(&mut self, one: &Path, other: &OsStr) -> io::Result<()> {
+        let (parent, name) = one.parent().zip(one.file_name()).ok_or(Errno::INVAL)?;
+        let (dir, first, second) = (self.find(parent)?, self.find(one)?, self.find(&parent.join(other))?);
+        self.change(
+            dir,
+            Change::Names(vec![(name.to_owned(), Some(second)), (other.to_owned(), Some(first))]),
+        );
+        Ok(())
+    }
+
     pub(super) fn link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         if self.find(to).is_ok() {
             return Err(Errno::EXIST.into());

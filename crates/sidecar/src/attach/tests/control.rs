@@ -261,6 +261,10 @@ impl Control {
             Some(it) if it.kind == MigrationKind::Move && it.phase == Phase::HandingOver => {
                 self.hand_over(it)
             }
+            Some(it)
+                if it.to == to
+                    && it.phase == Phase::HandingOver
+                    && self.storage == AttachedStorage::Shared => {}
             Some(it) if it.to == to => self.finish(),
             Some(_) | None => self.abort(),
         }
@@ -356,11 +360,12 @@ impl Control {
         };
         let is_heard = self.nodes[primary].begun_epoch == self.epoch;
         if !self.nodes[primary].is_alive || self.lost {
-            let may_take_over = |node: usize, row: &Node| {
-                let is_replaceable = !self.nodes[primary].is_alive || node == primary;
-                is_shared && is_replaceable && row.is_alive && row.role != Some(Role::Retiring)
+            // The servers take turns.
+            let may_take_over = |node: &usize| {
+                is_shared && self.nodes[*node].is_alive && self.nodes[*node].role != Some(Role::Retiring)
             };
-            match (self.find(|node, _| self.may_promote(node)), self.find(may_take_over)) {
+            let next = (1..=NODES).map(|step| (primary + step) % NODES).find(may_take_over);
+            match (self.find(|node, _| self.may_promote(node)), next) {
                 (Some(successor), _) => self.promote(successor),
                 (None, Some(node)) => self.make_only_primary(node),
                 (None, None) => {}
@@ -371,6 +376,7 @@ impl Control {
             Some(it) if it.phase != Phase::HandingOver && !self.nodes[it.to].is_alive => self.abort(),
             Some(it) if it.phase != Phase::HandingOver => {}
             Some(it) if it.to == primary && is_heard => self.finish(),
+            Some(it) if it.to == primary => {}
             Some(it) if self.may_promote(it.to) && now_ms >= it.frozen_until_ms => self.promote(it.to),
             Some(it) if !self.may_promote(it.to) && (is_heard || it.kind == MigrationKind::Promote) => {
                 self.roll_back()
@@ -383,7 +389,7 @@ impl Control {
     fn make_only_primary(&mut self, node: usize) {
         self.abort();
         if let Some(old) = self.primary() {
-            self.nodes[old].role = Some(Role::Replica);
+            self.nodes[old].role = Some(if self.lost { Role::Learner } else { Role::Replica });
         }
         self.nodes[node].role = Some(Role::Primary);
         (self.in_sync, self.version, self.epoch, self.lost) =

@@ -1,130 +1,15 @@
 //! Tests each dangerous schedule on its own, with one state machine.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, ShardId, Thousandths};
+use ruvector_cluster_protocol::ids::{Epoch, Thousandths};
 use ruvector_cluster_protocol::unstable::AttachedStorage::{self, Local, ReadOnly, Shared};
-use ruvector_cluster_protocol::wire::{
-    AssignedMigration, Assignment, CopyInfo, MigrationKind, NodeAddr, Phase, Role,
-};
+use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};
 
+use super::bench::{Bench, START_MS, assignment, moving, receiving};
 use super::{SHARD, name};
 use crate::attach::machine::{Known, Machine, OtherRun};
-use crate::attach::shard::Plan;
 use crate::attach::wire::{Op, Poll, Response, Usage};
-
-const START_MS: u64 = 10_000;
-
-/// Returns an assignment of node 0, in which the nodes `0..copies` are in sync.
-fn assignment(role: Role, epoch: u64, copies: usize) -> Assignment {
-    let copy = |node: usize| CopyInfo {
-        node: name(node),
-        addr: format!("host{node}:1"),
-        incarnation: Incarnation(1),
-        role: if node == 0 { role } else { Role::Replica },
-        down: false,
-    };
-    Assignment {
-        shard: SHARD,
-        epoch: Epoch(epoch),
-        founding: false,
-        role,
-        in_sync_version: 1,
-        in_sync: (0..copies).map(name).collect(),
-        copies: (0..copies.max(1)).map(copy).collect(),
-        migration: None,
-    }
-}
-
-fn moving(assignment: Assignment, id: u64, phase: Phase, to: usize) -> Assignment {
-    let at = |node: usize| Some(NodeAddr { node: name(node), addr: format!("host{node}:1") });
-    let (id, kind) = (MigrationId(id), MigrationKind::Move);
-    Assignment {
-        migration: Some(AssignedMigration { id, phase, kind, source: at(1 - to), target: at(to) }),
-        ..assignment
-    }
-}
-
-fn receiving(id: u64, epoch: u64) -> Assignment {
-    moving(assignment(Role::Learner, epoch, 0), id, Phase::Copying, 0)
-}
-
-/// A registered sidecar and its server.
-struct Bench {
-    machine: Machine,
-    now_ms: u64,
-    lease_ms: u64,
-    poll: Poll,
-    last: Response,
-}
-
-impl Bench {
-    fn new(storage: AttachedStorage) -> Self {
-        let machine = Machine::new(name(0), storage, &Known::new(), 1, 0);
-        let poll = Poll { run: "first".to_owned(), stored: Some([SHARD].into()), ..Poll::default() };
-        let mut bench = Self { machine, now_ms: START_MS, lease_ms: 4_000, poll, last: Response::default() };
-        bench.sync();
-        bench.machine.end_session(START_MS);
-        bench
-    }
-
-    /// Returns one whose server is the primary at epoch 5, and has a grant.
-    fn serving(storage: AttachedStorage, copies: usize) -> Self {
-        let mut bench = Self::new(storage);
-        bench.assign(assignment(Role::Primary, 5, copies));
-        bench.finish(Op::Open, None);
-        assert_eq!(bench.last.grants.len(), 1);
-        bench
-    }
-
-    fn sync(&mut self) {
-        let waiting = self.machine.poll(self.poll.clone(), self.now_ms).unwrap();
-        self.last = self.machine.respond(waiting, self.now_ms + self.lease_ms, self.now_ms).unwrap();
-    }
-
-    fn install(&mut self, assignment: Assignment) {
-        self.machine.assign(SHARD, Some(Arc::new(assignment)), self.now_ms);
-    }
-
-    fn save(&mut self) -> Option<Known> {
-        self.machine.take_unsaved().inspect(|known| self.machine.saved(known, self.now_ms))
-    }
-
-    fn assign(&mut self, assignment: Assignment) {
-        self.install(assignment);
-        self.save();
-        self.sync();
-    }
-
-    fn set_stored(&mut self, shards: &[ShardId]) {
-        self.poll.stored = Some(shards.iter().copied().collect());
-        self.sync();
-    }
-
-    #[track_caller]
-    fn finish(&mut self, op: Op, error: Option<&str>) {
-        assert_eq!(self.op(), Some(op));
-        self.poll.finished = BTreeMap::from([(self.last.tasks[0].id.clone(), error.map(str::to_owned))]);
-        self.sync();
-    }
-
-    fn op(&self) -> Option<Op> {
-        self.last.tasks.first().map(|task| task.op)
-    }
-
-    fn grant(&self) -> Option<(u64, bool)> {
-        self.last.grants.first().map(|grant| (grant.token, grant.write))
-    }
-
-    fn plan(&self) -> &Plan {
-        self.machine.plan_of(SHARD).unwrap()
-    }
-
-    fn is_done(&self) -> bool {
-        self.plan().step == Some(Ok(()))
-    }
-}
 
 #[test]
 fn registration_waits_for_the_grants_of_the_previous_sidecar() {
@@ -158,13 +43,21 @@ fn renewal_during_a_handover_extends_no_grant() {
     assert!(!bench.machine.is_due(waiting, u64::MAX, START_MS));
     bench.install(moving(assignment(Role::Primary, 5, 2), 1, Phase::HandingOver, 1));
     assert!(bench.machine.is_due(waiting, u64::MAX, START_MS));
-    assert_eq!(bench.machine.respond(waiting, u64::MAX, START_MS).unwrap().grants, []);
+    assert!(!bench.machine.respond(waiting, u64::MAX, START_MS).unwrap().grants[0].write);
+    // The last lease before the handover ends 4 s after the start.
+    for (after_ms, valid_ms) in [(1_000, 2_000), (2_500, 1_499), (3_000, 0)] {
+        bench.now_ms = START_MS + after_ms;
+        bench.sync();
+        assert_eq!((bench.last.valid_ms, bench.grant().is_some()), (valid_ms, valid_ms > 0));
+    }
 }
 
 #[test]
 fn handover_waits_for_the_flush_although_a_response_is_missed() {
     let mut bench = Bench::serving(Shared, 2);
     bench.assign(moving(assignment(Role::Primary, 5, 2), 1, Phase::HandingOver, 1));
+    assert_eq!(bench.grant(), Some((5, false)), "running writes may still succeed");
+    bench.finish(Op::Flush, None);
     let missed = bench.last.clone();
     bench.sync();
     assert_eq!((&bench.last, bench.grant(), bench.is_done()), (&missed, None, false));
@@ -216,6 +109,8 @@ fn stop_revokes_and_flushes() {
     let mut bench = Bench::serving(Local, 1);
     bench.machine.stop(START_MS);
     bench.sync();
+    assert!(bench.grant() == Some((5, false)) && !bench.machine.is_flushed());
+    bench.finish(Op::Flush, None);
     assert!(
         bench.grant().is_none() && !bench.machine.is_flushed() && bench.machine.grants_end_ms() > START_MS
     );
@@ -338,7 +233,7 @@ fn read_only_duplicate_is_opened_and_neither_replaced_nor_deleted() {
 #[test]
 fn stalled_open_is_reported_and_gives_way_unless_it_makes_progress() {
     let [mut sole, mut target, mut advancing] = [1, 2, 2].map(|copies| {
-        let mut bench = Bench::new(Shared);
+        let mut bench = Bench::new(Local);
         bench.assign(assignment(Role::Primary, 5, copies));
         bench
     });

@@ -41,6 +41,8 @@ pub(super) struct Process {
     until_ms: u64,
     /// The last task, and its error once it has ended.
     task: Option<(Task, Option<Option<String>>)>,
+    /// When that task arrived.
+    task_ms: u64,
     /// The rows that it serves.
     pub(super) cache: Rows,
     /// The token under which a write is running.
@@ -64,14 +66,21 @@ impl Process {
         (self.exchange, self.sent_ms, self.has_listed) = (Exchange::Sent(poll), now_ms, is_stored);
     }
 
-    pub(super) fn receive(&mut self, Response { valid_ms, grants, mut tasks }: Response) {
+    pub(super) fn receive(&mut self, Response { valid_ms, grants, mut tasks }: Response, now_ms: u64) {
         assert!(valid_ms <= 2_000 && grants.len() <= 1 && tasks.len() <= 1);
         (self.grant, self.until_ms) = (grants.first().copied(), self.sent_ms + valid_ms);
         let is_next =
             |task: &Task| self.task.as_ref().is_none_or(|(last, end)| last.id != task.id && end.is_some());
         if let Some(task) = tasks.pop().filter(is_next) {
             self.task = Some((task, None));
+            self.task_ms = now_ms;
         }
+    }
+
+    /// Whether an `open` that takes `open_ms` is still running.
+    pub(super) fn is_opening(&self, open_ms: u64, now_ms: u64) -> bool {
+        let is_running = self.task.as_ref().is_some_and(|(task, end)| task.op == Op::Open && end.is_none());
+        is_running && now_ms < self.task_ms + open_ms
     }
 
     /// Returns the task that can end now. Each one waits for the running write.

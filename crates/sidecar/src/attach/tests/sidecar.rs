@@ -62,11 +62,10 @@ impl Sidecar {
 
     /// Starts and ends sessions. `control` is `None` while the control nodes can't be reached.
     pub(super) fn advance(&mut self, control: Option<&mut Control>, now_ms: u64) {
-        let is_silent = |machine: &Machine, lease_ms: u64| now_ms >= machine.silent_at_ms(lease_ms);
         let have_grants_ended = now_ms >= self.machine.grants_end_ms();
         match (self.stage, control) {
             (Stage::WaitingForServer, _) if self.has_sigterm => self.stage = Stage::Exited,
-            (Stage::WaitingForServer, _) if !is_silent(&self.machine, 0) => {
+            (Stage::WaitingForServer, _) if now_ms < self.machine.silent_at_ms(0) => {
                 self.is_stopping = false;
                 self.machine.resume();
                 self.end_session(Stage::Registering, now_ms);
@@ -85,9 +84,9 @@ impl Sidecar {
                 if is_unknown || self.machine.take_effects().is_some_and(|effects| effects.needs_registration)
                 {
                     self.end_session(Stage::Registering, now_ms);
-                } else if self.is_stopping && (self.machine.is_flushed() || is_silent(&self.machine, 0)) {
+                } else if self.is_stopping && now_ms >= self.machine.flushes_end_ms() {
                     self.end_session(Stage::Leaving, now_ms);
-                } else if self.has_sigterm || is_silent(&self.machine, LEASE_MS) {
+                } else if self.has_sigterm || now_ms >= self.machine.gone_at_ms(LEASE_MS) {
                     self.is_stopping = true;
                     self.machine.stop(now_ms);
                 }
@@ -123,6 +122,14 @@ impl Sidecar {
             }
             (self.installed, self.lease_until_ms) = (latest, self.lease_until_ms.max(self.pending_until_ms));
         }
+    }
+
+    /// Whether a heartbeat would now say that the node serves the shard as its primary, and is in no handover.
+    pub(super) fn claims_to_serve(&self, now_ms: u64) -> bool {
+        let report = self.machine.serving(now_ms);
+        let leads =
+            self.installed.as_ref().is_some_and(|it| it.role == Role::Primary && it.migration.is_none());
+        leads && report.opening.is_empty() && report.paused.is_none()
     }
 
     /// Returns what the driver would report now.

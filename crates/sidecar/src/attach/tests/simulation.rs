@@ -2,7 +2,8 @@
 //! `ATTACH_SEEDS=N` sets the number of seeds for each kind of storage.
 //!
 //! After each step, at most one process holds a grant, a new holder has a higher token, and each holder has every acknowledged
-//! write. The server's model asserts that no unknown copy is changed. Once the faults end, the shard must serve again.
+//! write. The server's model asserts that no unknown copy is changed. A sidecar never says that its server serves without having
+//! sent it a grant. Once the faults end, the shard must serve again, although the servers' [`Habits`] remain.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -10,7 +11,7 @@ use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::unstable::AttachedStorage::{self, Local, ReadOnly, Shared};
 use ruvector_cluster_protocol::wire::Role;
 
-use super::control::{Control, NODES, Report};
+use super::control::{Control, LEASE_MS, NODES, Report};
 use super::name;
 use super::server::{Exchange, Process, Rows, Stored};
 use super::sidecar::{Sidecar, Stage};
@@ -57,6 +58,27 @@ const FAULTS: [Fault; 13] = [
     Fault::ReportsDelayed,
 ];
 
+/// How the servers open the shard, for the whole run.
+#[derive(Clone, Copy, Debug, Default)]
+struct Habits {
+    open_ms: u64,
+    /// They don't poll meanwhile.
+    blocks_polls: bool,
+    /// The server that can open nothing.
+    broken: Option<usize>,
+}
+
+impl Habits {
+    fn of(storage: AttachedStorage, seed: u64) -> Self {
+        match seed % 5 {
+            1 => Self { open_ms: 700, ..Self::default() },
+            2 => Self { open_ms: LEASE_MS + 500, blocks_polls: true, broken: None },
+            3 if storage == Shared => Self { broken: Some(seed as usize / 5 % NODES), ..Self::default() },
+            _ => Self::default(),
+        }
+    }
+}
+
 #[derive(Default)]
 struct Host {
     sidecar: Option<Sidecar>,
@@ -67,6 +89,8 @@ struct Host {
     /// Whether the server has opened its copy since it last loaded one.
     has_opened: bool,
     report: Option<Report>,
+    /// When the grant in the sidecar's last response ends.
+    granted_until_ms: u64,
     faults_until_ms: [u64; FAULTS.len()],
 }
 
@@ -74,6 +98,7 @@ struct World {
     rng: StdRng,
     now_ms: u64,
     storage: AttachedStorage,
+    habits: Habits,
     control: Control,
     hosts: [Host; NODES],
     /// In shared storage, all use the first.
@@ -97,6 +122,7 @@ impl World {
             rng,
             now_ms: 1,
             storage,
+            habits: Habits::of(storage, seed),
             control: Control::new(storage, factor),
             hosts: std::array::from_fn(|node| Host {
                 process: Process::new(node as u64 + 1),
@@ -224,14 +250,16 @@ impl World {
 
     /// Advances the server's poll by one stage.
     fn exchange(&mut self, node: usize) {
-        let listens = self.server_runs(node) && !self.has(node, Fault::ServerDeaf);
+        let is_blocked =
+            self.habits.blocks_polls && self.hosts[node].process.is_opening(self.habits.open_ms, self.now_ms);
+        let listens = self.server_runs(node) && !self.has(node, Fault::ServerDeaf) && !is_blocked;
         let is_stored = self.disks[node].is_some() && !self.has(node, Fault::CopyHidden);
         let is_missed = self.now_ms < FAULTS_END_MS && self.rng.random_bool(0.05);
         let (is_paused, now_ms) = (self.has(node, Fault::SidecarPaused), self.now_ms);
-        let Host { process, sidecar, .. } = &mut self.hosts[node];
+        let Host { process, sidecar, granted_until_ms, .. } = &mut self.hosts[node];
         process.exchange = match (std::mem::take(&mut process.exchange), sidecar) {
             (Exchange::Answered(response), _) if listens && !is_missed => {
-                process.receive(response);
+                process.receive(response, now_ms);
                 Exchange::Idle
             }
             (Exchange::Idle | Exchange::Answered(_), _) if listens => return process.send(is_stored, now_ms),
@@ -243,20 +271,27 @@ impl World {
             (Exchange::Held(waiting), Some(Sidecar { machine, lease_until_ms, .. }))
                 if !is_paused && machine.is_due(waiting, *lease_until_ms, now_ms) =>
             {
-                machine.respond(waiting, *lease_until_ms, now_ms).map_or(Exchange::Idle, Exchange::Answered)
+                let response = machine.respond(waiting, *lease_until_ms, now_ms);
+                let valid_ms = response.as_ref().map_or(0, |response| response.valid_ms);
+                *granted_until_ms =
+                    (*granted_until_ms).max(if valid_ms > 0 { now_ms + valid_ms + 1 } else { 0 });
+                response.map_or(Exchange::Idle, Exchange::Answered)
             }
             (unchanged, _) => unchanged,
         };
     }
 
     fn run_task(&mut self, node: usize) {
-        let can_run = self.server_runs(node) && !self.has(node, Fault::TasksHang);
+        let is_slow = self.hosts[node].process.is_opening(self.habits.open_ms, self.now_ms);
+        let can_run = self.server_runs(node) && !self.has(node, Fault::TasksHang) && !is_slow;
         let Some(task) = self.hosts[node].process.due_task().filter(|_| can_run) else { return };
         let from = task.from.as_ref().map(|addr| addr.parse::<usize>().unwrap());
         let from = from.filter(|from| self.server_runs(*from) && !self.has(*from, Fault::CopyHidden));
         let source = from.and_then(|from| self.disks[from].clone());
         let is_hidden = task.op == Op::Open && self.storage != Shared && self.has(node, Fault::CopyHidden);
-        let (fails, disk) = (self.has(node, Fault::TasksFail), self.disk_of(node));
+        let fails =
+            self.has(node, Fault::TasksFail) || (task.op == Op::Open && self.habits.broken == Some(node));
+        let disk = self.disk_of(node);
         let host = &mut self.hosts[node];
         let error = if fails || (is_hidden && (host.process.has_listed || self.storage == ReadOnly)) {
             Some("injected")
@@ -315,6 +350,14 @@ impl World {
                 assert!(process.cache.is_superset(&self.acknowledged), "an acknowledged write is lost");
                 self.holder = (process.run, grant.token);
             }
+        }
+        for host in &self.hosts {
+            let is_claimed =
+                host.sidecar.as_ref().is_some_and(|sidecar| sidecar.claims_to_serve(self.now_ms));
+            assert!(
+                !is_claimed || self.now_ms < host.granted_until_ms,
+                "a copy without a grant counts as serving"
+            );
         }
         // A read-only duplicate becomes an ordinary copy once it is admitted.
         if let Some(disk) = self.disks[NODES - 1].as_mut().filter(|_| self.storage == ReadOnly) {
