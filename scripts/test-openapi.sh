@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks /openapi.json against a running cluster: the document is valid, a client generated from it reads the map, and schemathesis
+# Checks /openapi.json against a running cluster: the document is valid, a client generated from it works, and schemathesis
 # finds no failure. Also checks vector-node's /v1/openapi.json against its routes and its responses.
 # Usage: scripts/test-openapi.sh BIN_DIR [SCHEMATHESIS_OPTION]...
 set -euo pipefail

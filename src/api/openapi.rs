@@ -49,6 +49,14 @@ fn for_generators(schema: &mut Schema) {
         schema.insert("format".into(), "int64".into());
         schema.insert("maximum".into(), maximum.into());
     }
+    // Generators drop the properties that stand beside a `$ref`, such as the tag of a variant.
+    if schema.get("properties").is_some()
+        && let Some(target) = schema.remove("$ref")
+    {
+        let own = ["type", "properties", "required"].map(|key| Some((key.to_owned(), schema.remove(key)?)));
+        schema
+            .insert("allOf".into(), json!([{ "$ref": target }, Value::from_iter(own.into_iter().flatten())]));
+    }
     let Some(variants) = schema.get("oneOf").and_then(Value::as_array) else { return };
     if let Some(names) = variants.iter().map(|one| one.get("const").cloned()).collect::<Option<Value>>() {
         let about = schema.get("description").and_then(Value::as_str).unwrap_or_default();
@@ -208,6 +216,10 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
             (json!({ "type": "string", "enum": ["safe_to_stop"] }), "What ends the wait")
         }
         "wait_for" => (one_of(["healthy", "degraded"]), "The status that ends the wait"),
+        "wait_ms" if route.path == "/v1/watch" => (
+            json!({ "type": "integer", "format": "int64", "minimum": 0 }),
+            "Selects a long poll instead of the stream, and needs `from`: how long to wait for a change, capped at 45 s",
+        ),
         "wait_ms" => (
             json!({ "type": "integer", "format": "int64", "minimum": 0 }),
             "How long to wait for a change, capped at 45 s",

@@ -143,8 +143,11 @@ async fn a_watch_without_streams_is_a_long_poll(served: &Served) {
     assert_eq!(poll(served, 0, 20_000, 410).await.body["code"], "compacted");
     call_with(&served.api, "GET", "/v1/watch?wait_ms=5", &[JSON], None, 400).await;
     call_with(&served.api, "GET", "/v1/watch?from=1&wait_ms=x", &[JSON], None, 400).await;
-    // A client whose header is lost on the way is told, rather than made to wait for a stream's end.
-    call(&served.api, "GET", "/v1/watch?from=1&wait_ms=5", None, 400).await;
+    // A client that asks for both a stream and a long poll is told.
+    let stream = ("Accept", "text/event-stream");
+    call_with(&served.api, "GET", "/v1/watch?from=1&wait_ms=5", &[stream], None, 400).await;
+    let polled = call(&served.api, "GET", &format!("/v1/watch?from={revision}&wait_ms=5"), None, 200).await;
+    assert!(polled.body["events"].is_array(), "`wait_ms` selects the long poll");
 }
 
 async fn a_long_poll_tells_much_in_parts(served: &Served) {

@@ -37,7 +37,25 @@ def read_with_a_generated_client(url):
             assert time.monotonic() < deadline, "the split did not end"
             time.sleep(0.1)
         assert [(shard.id, shard.from_) for shard in map_get.sync(client=client).split_off] == [(6, 0)]
-    print("a generated client reads the map", flush=True)
+        route_drain_and_watch(client)
+    print("a generated client routes, reads the map, drains and watches", flush=True)
+
+
+def route_drain_and_watch(client):
+    from generated.api.default import map_get, nodes_drain, shards_route, watch_watch
+    from generated.models import DrainRequest
+
+    shard_map, route = map_get.sync(client=client), shards_route.sync(client=client, key="fox")
+    assert route.primary.addr == shard_map.nodes[route.primary.id].addr, route
+    assert nodes_drain.sync(route.primary.id, client=client, body=DrainRequest()).intent == "draining"
+    revision, changes, deadline = shard_map.revision, [], time.monotonic() + 60
+    while not any(change.type_ == "node" and change.intent == "drained" for change in changes):
+        assert time.monotonic() < deadline, "the watch did not show the end of the drain"
+        polled = watch_watch.sync(client=client, from_=revision, wait_ms=1_000)
+        revision = polled.revision
+        changes += [change for event in polled.events for change in event.changes]
+    primaries = [change.primary for change in changes if change.type_ == "shard" and change.id == route.shard]
+    assert primaries[-1] != route.primary.id, primaries
 
 
 def fuzz(cluster, scheme, *options):

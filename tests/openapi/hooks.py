@@ -20,6 +20,9 @@ def before_call(context, case, kwargs):
     # OpenAPI can't say that one of two query parameters is required.
     if (case.method.upper(), case.path) == ("GET", "/v1/route") and not {"key", "partition"} & set(case.query or {}):
         case.query = {**(case.query or {}), "key": "k"}
+    # Nor that `wait_ms` needs `from`.
+    if case.path == "/v1/watch" and "wait_ms" in (case.query or {}) and case.meta.generation.mode.is_positive:
+        case.query = {**case.query, "from": case.query.get("from") or 1}
     # The test needs this token.
     if case.path == "/v1/tokens/{id}" and case.path_parameters.get("id") == "admin":
         case.path_parameters["id"] = "other"

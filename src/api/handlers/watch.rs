@@ -68,7 +68,7 @@ pub(crate) async fn watch(
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, HttpError> {
-    if wants_json(&headers) {
+    if is_long_poll(&headers, &params) {
         return poll(app, params).await;
     }
     // The route table also allows the long poll's parameters, which a stream doesn't accept.
@@ -104,14 +104,14 @@ fn snapshot_event(revision: Revision, map: Bytes) -> [Bytes; 3] {
     [Bytes::from(format!("event: snapshot\nid: {revision}\ndata: ")), map, Bytes::from_static(b"\n\n")]
 }
 
-/// Returns whether the client accepts JSON but not a stream. The default is a stream.
-fn wants_json(headers: &HeaderMap) -> bool {
+/// Returns whether the client asks for JSON or sends `wait_ms`, and doesn't ask for a stream. Generated clients can't set `Accept`.
+fn is_long_poll(headers: &HeaderMap, params: &Params) -> bool {
     let (mut json, mut stream) = (false, false);
     for accept in headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()) {
         json |= accept.contains("application/json");
         stream |= accept.contains("text/event-stream");
     }
-    json && !stream
+    (json || params.given("wait_ms").is_some()) && !stream
 }
 
 /// Returns the changes after `from`. If there are none, waits for one until `wait_ms` elapses.
@@ -366,7 +366,10 @@ mod tests {
             if let Some(accept) = accept {
                 headers.insert(header::ACCEPT, accept.parse().unwrap());
             }
-            assert_eq!(wants_json(&headers), json, "{accept:?}");
+            let is_poll = |uri: &str| is_long_poll(&headers, &Params::of(&uri.parse().unwrap()).unwrap());
+            assert_eq!(is_poll("/"), json, "{accept:?}");
+            let wants_stream = accept.is_some_and(|accept| accept.contains("stream"));
+            assert_eq!(is_poll("/?wait_ms=1"), !wants_stream, "{accept:?}");
         }
     }
 }

@@ -49,7 +49,7 @@ impl WatchEvent {
     }
 }
 
-/// The response of `GET /v1/watch` to a long poll (`Accept: application/json`).
+/// The response of `GET /v1/watch` to a long poll (`wait_ms`, or `Accept: application/json`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WatchResponse {
