@@ -31,6 +31,10 @@ def stored() -> list[int]:
     return [int(name.removesuffix(".faiss")) for name in os.listdir(directory) if re.fullmatch(r"[0-9]+\.faiss", name)]
 
 
+def usage() -> dict[int, dict[str, float]]:
+    return {shard: {"size_bytes": (directory / f"{shard}.faiss").stat().st_size} for shard in stored()}
+
+
 def run_task(task: Task) -> None:
     path = directory / f"{task.shard}.faiss"
     if task.op == "load":
@@ -98,6 +102,7 @@ class Handler(BaseHTTPRequestHandler):
                 index = indexes.get(shard)
                 hits = [] if index is None else search(index, query)
         except (NotGranted, GrantLost) as error:
+            # A search changes nothing. A server that writes must respond to a write's `GrantLost` with 504 instead.
             return self.respond(421, {"error": str(error)})
         except (KeyError, TypeError, ValueError) as error:
             return self.respond(400, {"error": repr(error)})
@@ -121,10 +126,12 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(length))
+        if status == 421:
+            self.send_header("X-Not-Granted", "1")
         self.end_headers()
 
 
 host, port = listen.rsplit(":", 1)
 server = ThreadingHTTPServer((host, int(port)), Handler)
-attachment = Attachment(sidecar, run_task, stored=stored)
+attachment = Attachment(sidecar, run_task, stored=stored, usage=usage)
 server.serve_forever()

@@ -7,6 +7,8 @@ import os
 import signal
 import socket
 import subprocess
+import tempfile
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -51,6 +53,23 @@ class Loop(unittest.TestCase):
             finally:
                 node.kill()
         self.assertEqual(json.loads(sidecar.asked[4].body)["finished"], {"a": "Error: \ufffd in run 1"})
+
+    def test_progress_usage_and_cancellation(self) -> None:
+        def respond(asked):
+            has_progress = json.loads(asked.body)["progress"] == {"a": 7}
+            return Reply(body={"valid_ms": 0, "grants": [], "tasks": [{"id": "a", "shard": 0, "op": "load", "cancel": has_progress}]})
+
+        sidecar = ScriptedNode(respond)
+        self.addCleanup(sidecar.close)
+        run_task = "(task) => { task.progress(7.5); return new Promise((end) => { task.signal.onabort = end; }); }"
+        usage = "() => ({ 0: { size_bytes: sizes.shift() ?? 0 } })"
+        code = f"const sizes = [9, NaN]; require(process.argv[1]).poll(process.argv[2], {run_task}, () => [], {usage})"
+        with subprocess.Popen(["node", "-e", code, str(EXAMPLES / "postgres/attach.js"), sidecar.addr]) as node:
+            try:
+                wait_for("the end of the task", lambda: json.loads(sidecar.asked[-1].body)["finished"] == {"a": None})
+            finally:
+                node.kill()
+        self.assertEqual([json.loads(asked.body).get("usage") for asked in sidecar.asked[:2]], [{"0": {"size_bytes": 9}}, None])
 
 
 class TwoServers(unittest.TestCase):
@@ -148,6 +167,24 @@ class TwoServers(unittest.TestCase):
         self.sql(f"ALTER ROLE {former.name} NOLOGIN")
         self.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{former.name}'")
         wait_for("the takeover", lambda: self.other_than(former).put("key", "value") == 204)
+
+    def test_probe_does_not_wait_behind_opens(self) -> None:
+        opens = [{"id": str(shard), "shard": shard, "op": "open", "token": 1} for shard in range(1, 65)]
+        sidecar = ScriptedNode(lambda _: time.sleep(0.1) or Reply(body={"valid_ms": 0, "grants": [], "tasks": opens}))
+        self.addCleanup(sidecar.close)
+        self.sql("CREATE ROLE c LOGIN SUPERUSER")
+        sessions = "FROM pg_stat_activity WHERE usename = 'c' AND"
+        blocked = f"{sessions} wait_event_type = 'Lock'"
+        with tempfile.TemporaryDirectory() as folder, subprocess.Popen(["psql", "--no-psqlrc"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as psql:
+            psql.stdin.write(b"BEGIN;\nLOCK owners;\n")
+            psql.stdin.flush()
+            self.assertEqual([psql.stdout.readline() for _ in range(2)], [b"BEGIN\n", b"LOCK TABLE\n"])
+            server = Server("c", reserve_port(self).addr, sidecar.addr, Path(folder))
+            self.addCleanup(server.kill)
+            server.start()
+            wait_for("opens on all connections of the pool", lambda: self.sql(f"SELECT count(*) {blocked}") == "10")
+            later_probes = f"SELECT count(*) {sessions} query = 'SELECT 1' AND query_start > (SELECT max(query_start) {blocked})"
+            wait_for("a probe", lambda: self.sql(later_probes) == "1")
 
     def test_moves_keep_acknowledged_writes(self) -> None:
         for value in ("there", "back"):

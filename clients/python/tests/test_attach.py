@@ -186,6 +186,15 @@ class Tasks(Attached):
         gate.set()
         self.repeat_until("progress", {}, [task("a", 1, "load")])
 
+    def test_only_the_named_task_is_cancelled(self) -> None:
+        self.attach(lambda task: self.ran.append(task) or task.cancelled.wait(DEADLINE_S))
+        self.respond(tasks=[task("a", 1, "load"), task("b", 2, "load")])
+        self.repeat_until("finished", {"a": None}, [task("a", 1, "load", cancel=True), task("c", 2, "load", cancel=True)])
+        wait_for("both tasks", lambda: len(self.ran) == 2)
+        self.assertEqual({task.shard: task.cancelled.is_set() for task in self.ran}, {1: True, 2: False})
+        for running in self.ran:
+            running.cancelled.set()
+
     def test_a_load_is_never_reported_before_its_shard_is_stored(self) -> None:
         gate, shards = self.gate(), []
 
@@ -235,6 +244,19 @@ class Polling(Attached):
         for request_id in "abc":
             self.reply(problem(409, "conflict", request_id=request_id))
         self.assertEqual([call.args[2] for call in self.warning.call_args_list], ["HTTPException: status 409: for a test: conflict"])
+
+    def test_usage_is_sent_once_a_second_and_a_bad_figure_stops_no_poll(self) -> None:
+        usage = {"size_bytes": 4096.0, "reads_per_s": 2}
+        self.attach(usage=lambda: {7: usage})
+        self.assertEqual(json.dumps(self.poll["usage"]), '{"7": {"size_bytes": 4096, "reads_per_s": 2.0}}')
+        self.respond()
+        self.assertNotIn("usage", self.poll)
+        usage["reads_per_s"] = float("nan")
+        for _ in range(2):
+            self.now_s += 1
+            self.respond()
+            self.assertNotIn("usage", self.poll)
+        self.warning.assert_called_once()
 
     def test_nothing_is_sent_while_stored_fails(self) -> None:
         self.attach(stored=mock.Mock(side_effect=[OSError("no disk"), SystemExit(), ["7"], {7}]))

@@ -22,13 +22,17 @@ const WRITE = `
 INSERT INTO items SELECT shard, $3, $4 FROM owners WHERE shard = $1 AND token = $2 FOR SHARE
 ON CONFLICT (shard, key) DO UPDATE SET value = $4`;
 
-const database = new Pool({ connectionTimeoutMillis: 10_000, statement_timeout: 10_000, query_timeout: 15_000 });
-database.on('error', (error) => console.error(`lost an idle connection: ${error}`));
+function pool(options) {
+  const timeouts = { connectionTimeoutMillis: 10_000, statement_timeout: 10_000, query_timeout: 15_000 };
+  return new Pool({ ...timeouts, ...options }).on('error', (error) => console.error(`lost an idle connection: ${error}`));
+}
+// Opens wait for a free connection for as long as it takes. The probe has its own, or it would wait behind them.
+const database = pool({ connectionTimeoutMillis: 0 }), probe = pool({ max: 1 });
 const caches = new Map(), queues = new Map();
 
 let reachedDatabaseMs = -Infinity;
 function probeDatabase() {
-  database.query('SELECT 1')
+  probe.query('SELECT 1')
     .then(() => { reachedDatabaseMs = performance.now(); }, (error) => console.error(`cannot reach the database: ${error}`))
     .then(() => setTimeout(probeDatabase, 1000));
 }
@@ -91,7 +95,8 @@ const [listen, sidecar] = process.argv.slice(2);
 const [, host, port] = /^(.*):(\d+)$/.exec(listen);
 const server = createServer(async (request, response) => {
   const [status, body] = await handle(request).catch((error) => [500, `${error}\n`]);
-  response.writeHead(status).end(body);
+  // Each 421 has changed nothing, so the proxy may repeat even a write.
+  response.writeHead(status, status === 421 ? { 'X-Not-Granted': '1' } : {}).end(body);
 });
 server.maxConnections = 1000;
 probeDatabase();

@@ -19,7 +19,7 @@ import operator
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from http.client import HTTPConnection, HTTPException
 from typing import Any
 
@@ -34,12 +34,16 @@ _log = logging.getLogger("ruvector_cluster")
 _TIMEOUT_S = 2.0
 # The protocol's pause after an error.
 _RETRY_S = 0.2
+# Heartbeats report the usage no more often.
+_USAGE_EVERY_S = 1.0
+# The sidecar refuses a poll with a higher rate.
+_MAX_RATE = 1e11
 # Enough for a grant and a task for each of 100,000 shards.
 _MAX_RESPONSE_BYTES = 64 << 20
 
 
 class NotGranted(ClusterError):
-    """The server may not start this request. The client should try another server."""
+    """The server may not start this request. Respond with 421 and the header `X-Not-Granted`, so that the proxy repeats it."""
 
 
 class GrantLost(ClusterError):
@@ -57,6 +61,8 @@ class Task:
         self.token: int | None = fields.get("token")
         #: For `load`: the address of the server to fetch the shard from. It is None in shared storage.
         self.source: str | None = fields.get("from")
+        #: Set once the result of a `load` is no longer needed. The shard's next task waits, so return early if you can.
+        self.cancelled = threading.Event()
         self._id: str = fields["id"]
         self._bytes_done: int | None = None
         self._error: str | None = None
@@ -76,15 +82,28 @@ class Attachment:
     `stored` returns the ids of the complete shards on disk. Shared storage may omit it, or return none. It is called before each poll, so it
     must be fast. While it raises exceptions, polling stops and the shards fail over. So raise one if the server can't serve.
 
+    `usage` returns each shard's `size_bytes`, `reads_per_s` and `writes_per_s`, or some of them, for balancing. It is called once
+    a second, between polls, so it must be fast too. Its errors are only logged.
+
     Errors go to the logger `ruvector_cluster`. Raises `TypeError` if a callback is async.
     """
 
-    def __init__(self, sidecar: str, run_task: Callable[[Task], object], *, stored: Callable[[], Iterable[int]] | None = None) -> None:
-        if inspect.iscoroutinefunction(run_task) or inspect.iscoroutinefunction(stored):
-            raise TypeError("run_task and stored must not be async, since they run on threads")
+    def __init__(
+        self,
+        sidecar: str,
+        run_task: Callable[[Task], object],
+        *,
+        stored: Callable[[], Iterable[int]] | None = None,
+        usage: Callable[[], Mapping[int, Mapping[str, float]]] | None = None,
+    ) -> None:
+        if any(inspect.iscoroutinefunction(callback) for callback in (run_task, stored, usage)):
+            raise TypeError("run_task, stored and usage must not be async, since they run on threads")
         self._sidecar = sidecar
         self._run_task = run_task
         self._stored = stored
+        self._usage = usage
+        self._usage_due_s = _now_s()
+        self._usage_error: str | None = None
         self._run_id = uuid.uuid4().hex
         # Unlike urllib, http.client ignores proxy variables.
         self._connection = HTTPConnection(sidecar, timeout=_TIMEOUT_S)
@@ -167,6 +186,10 @@ class Attachment:
             self._valid_until_s, self._grants = valid_until_s, grants
         if not self._closed.is_set():
             self._start_tasks([Task(task) for task in fields["tasks"]])
+        for listed in fields["tasks"]:
+            running = self._tasks.get(listed["shard"])
+            if listed.get("cancel") and running is not None and running._id == listed["id"]:
+                running.cancelled.set()
 
     def _report(self) -> dict[str, Any]:
         tasks = self._tasks.values()
@@ -178,6 +201,16 @@ class Attachment:
         # This comes after `finished`. Otherwise a shard could be reported as loaded but not stored, which means lost.
         if self._stored is not None:
             report["stored"] = [operator.index(shard) for shard in self._stored()]
+        if self._usage is not None and _now_s() >= self._usage_due_s:
+            self._usage_due_s = _now_s() + _USAGE_EVERY_S
+            # A bad figure must not stop the polls.
+            try:
+                report["usage"] = {operator.index(shard): _checked_usage(one) for shard, one in self._usage().items()}
+                self._usage_error = None
+            except Exception as error:
+                if _describe(error) != self._usage_error:
+                    self._usage_error = _describe(error)
+                    _log.warning("cannot report the shards' usage: %s", self._usage_error)
         return report
 
     def _start_tasks(self, tasks: list[Task]) -> None:
@@ -201,6 +234,14 @@ class Attachment:
             _log.warning("%s of shard %s failed", task.op, task.shard, exc_info=True)
         finally:
             task._has_ended = True
+
+
+def _checked_usage(usage: Mapping[str, float]) -> dict[str, float]:
+    limits = {"size_bytes": 2**63, "reads_per_s": _MAX_RATE, "writes_per_s": _MAX_RATE}
+    for name, value in usage.items():
+        if name not in limits or not 0 <= value <= limits[name]:
+            raise ValueError(f"{name!r} is {value!r}, but a usage has only {', '.join(limits)}, as non-negative numbers")
+    return {name: int(value) if name == "size_bytes" else float(value) for name, value in usage.items()}
 
 
 def _now_s() -> float:
