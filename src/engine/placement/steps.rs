@@ -124,11 +124,10 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
         |node: Option<NodeIndex>| node.is_some_and(|node| problem.nodes[node].usage == NodeUse::Maintenance);
     if is_away(primary) {
         // Promote an existing copy immediately, without waiting for a transfer that only balances.
-        steps.extend(hand_over(
-            &mut primary,
-            successor.or_else(|| successor_of_removed(layout, shard)),
-            Why::Maintenance,
-        ));
+        let is_moved = |copy: &&Copy| change.target_of(copy.node).is_some() && layout.may_lead(shard, copy);
+        let moved = || spec.copies.iter().find(is_moved).map(|copy| copy.node);
+        let to = successor.or_else(|| successor_of_removed(layout, shard)).or_else(moved);
+        steps.extend(hand_over(&mut primary, to, Why::Maintenance));
     }
     let (at_once, later) = added(layout, shard, &change);
     let add = |to: NodeIndex| {

@@ -6,13 +6,14 @@ use proptest::prelude::*;
 use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::StopSafety;
-use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, MigrationKind, Trouble};
+use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, MigrationKind, Move, Trouble};
 
 use super::settled;
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::maintenance::stop_safety;
 use crate::engine::metadata::{Change, Command, NewMigration, Op, Wish};
+use crate::engine::placement::{Extent, PlanOptions, plan};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -383,4 +384,19 @@ proptest! {
     ) {
         patch_fleet(factor, &racks, &order, outage_ticks, election_tick);
     }
+}
+
+#[test]
+fn handover_for_maintenance_does_not_wait_for_the_move_of_its_only_replica() {
+    let mut world = World::founded(8, 2);
+    ["a", "b"].iter().for_each(|name| world.join(name, ""));
+    world.settle();
+    ["c", "d"].iter().for_each(|name| world.join(name, ""));
+    world.wish("a", Wish::Maintain { duration_ms: 600_000 });
+    let policy = world.metadata.policy();
+    let options =
+        PlanOptions { extent: Extent::FirstOfEachShard, ..PlanOptions::for_operator(world.now_ms, policy) };
+    let moves = plan(&world.metadata, &world.leader_view, policy, &options).moves;
+    let is_handover = |one: &&Move| one.kind == MigrationKind::Promote && one.from == Some(id("a"));
+    assert_eq!(moves.iter().filter(is_handover).count(), 4, "{moves:#?}");
 }
