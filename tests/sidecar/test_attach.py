@@ -269,6 +269,15 @@ class Attach(unittest.TestCase):
         warning = cluster.command("shards", "force-primary", "0", "--node", duplicate.name, "--accept-data-loss")
         self.assertIn("no reported row count", warning)
 
+    def test_sidecar_refuses_to_advertise_its_own_address(self) -> None:
+        cluster = self.cluster("shared")
+        server = cluster.add()
+        server.kill()
+        server.args[-1] = server.args[server.args.index("--listen") + 1]
+        server.start()
+        self.assertEqual(server.exit_code(), 2)
+        self.assertIn("must be your server's", server.log())
+
     def test_polls_agree_with_the_openapi_document(self) -> None:
         cluster = self.cluster("local")
         cluster.start()

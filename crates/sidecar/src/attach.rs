@@ -47,6 +47,11 @@ use shell::Shell;
 pub(crate) async fn run(flags: AttachFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
     let (storage, listen, probe_listen) = (flags.storage, flags.listen, flags.probe_listen);
     let Settings { config, security, .. } = settings(flags).map_err(ServerError::Options)?;
+    if config.addr.parse().is_ok_and(|addr| addr == listen || Some(addr) == probe_listen) {
+        let why =
+            format!("--advertise {} is the sidecar's own address, but must be your server's", config.addr);
+        return Err(ServerError::Options(why));
+    }
     let listener = startup::listen(listen)?;
     let probe_listener = probe_listen.map(startup::listen).transpose()?;
     let layout = format!("an attached server with --storage {}", storage.as_str());

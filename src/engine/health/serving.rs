@@ -115,6 +115,7 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
     }
     let advice = "Stop no other server. If this lasts, see the logs of these servers. To wait";
     let mut findings = Vec::from_iter(wrong_addresses(state, view));
+    findings.extend(failed_opens(state, view));
     if !waiting.is_empty() {
         let detail =
             format!("shards that no server serves yet ({} in total): {}", waiting.len(), some(&waiting));
@@ -134,16 +135,32 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
     findings
 }
 
+/// This is only a notice, since other servers may serve those shards by now.
+fn failed_opens(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+    let failed = view.conditions(state).nodes(Cause::FailedOpen).filter(|(node, _)| state.is_alive(node));
+    let (nodes, texts): (Vec<&NodeId>, Vec<String>) =
+        failed.map(|(node, condition)| (node, format!("{node} {}", condition.sentence()))).unzip();
+    let command = format!("nodes show {}", nodes.first()?);
+    let detail = format!("servers that get shards only if no other can take them: {}", some(texts));
+    let advice = "Repair the server, and restart it. This also ends once it opens a shard, or after a while. To see the first";
+    Some(Finding::new(Healthy, "opens_failed", detail).about(nodes).remedy(advice, &command))
+}
+
 /// This is only a notice, since some networks don't let a machine connect to itself.
 fn wrong_addresses(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let live = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
-    let refusing = live.filter_map(|row| {
-        let error = view.report(&row.id).serving.as_ref()?.report.address_error.as_ref()?;
-        Some((&row.id, format!("{} at {} ({error})", row.id, row.addr)))
+    let mut advertisers = BTreeMap::new();
+    let wrong = live.filter_map(|row| {
+        let serving = view.report(&row.id).serving.as_ref()?;
+        let why = match advertisers.insert(&row.addr, &row.id) {
+            Some(other) => format!("{other} has the same address"),
+            None => serving.report.address_error.clone()?,
+        };
+        Some((&row.id, format!("{} at {} ({why})", row.id, row.addr)))
     });
-    let (nodes, texts): (Vec<&NodeId>, Vec<String>) = refusing.unzip();
+    let (nodes, texts): (Vec<&NodeId>, Vec<String>) = wrong.unzip();
     nodes.first()?;
-    let detail = format!("servers whose own sidecar can't connect to their address: {}", some(texts));
+    let detail = format!("servers that their own sidecar doesn't reach at their address: {}", some(texts));
     let advice = "Clients may not reach them either. Check --advertise, and the address that the server listens on. To see \
                   the addresses";
     Some(

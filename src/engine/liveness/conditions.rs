@@ -256,6 +256,9 @@ impl<'a> Conditions<'a> {
                 troubles.copy(node, shard?).filter(is_wanted).map(of_failing)
             }
             Cause::Paused => Some(with(Evidence::Error(report()?.serving.as_ref()?.report.paused.as_ref()?))),
+            Cause::FailedOpen => {
+                Some(with(Evidence::Error(report()?.serving.as_ref()?.report.open_error.as_ref()?)))
+            }
             Cause::Opening => self.opening(node, shard?, report()?),
             Cause::BrokenLink => {
                 let others = troubles.reach.disputed_ends().get(node)?;

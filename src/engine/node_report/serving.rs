@@ -22,8 +22,9 @@ impl Serving {
             shards.sort_unstable();
             shards.dedup();
         }
-        report.paused = report.paused.as_deref().map(one_line);
-        report.address_error = report.address_error.as_deref().map(one_line);
+        for text in [&mut report.paused, &mut report.open_error, &mut report.address_error] {
+            *text = text.as_deref().map(one_line);
+        }
         Self { installed, report }
     }
 

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::lenient;
 use crate::ids::ShardId;
 
-/// What keeps a data node's assigned copies from serving, as of the heartbeat's `installed_revision`. None of it is a failure,
-/// and none of it takes a shard from the node.
+/// What keeps a data node's assigned copies from serving, as of the heartbeat's `installed_revision`. None of it takes a
+/// shard from the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -20,6 +20,10 @@ pub struct ServingReport {
     /// The primaries that make progress with the last work before their handover. The handover waits for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub flushing: Vec<ShardId>,
+    /// Present for a while after the node has failed to open a copy, unless it has opened one since: the error, in at most 256
+    /// bytes. Plans then avoid the node.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub open_error: Option<String>,
     /// Present while the node can't connect to its own address: the error, in at most 256 bytes. Health shows a notice.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub address_error: Option<String>,

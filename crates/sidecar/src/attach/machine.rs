@@ -6,6 +6,7 @@
 //! - call [`Machine::end_session`] and wait until [`Machine::grants_end_ms`], before it registers or reports a stop. Both let
 //!   another node serve at once.
 
+mod failed_opens;
 mod reports;
 mod silences;
 
@@ -20,6 +21,7 @@ use ruvector_cluster_protocol::wire::{Assignment, CopyFault, RepairSource};
 use super::rules::Facts;
 use super::shard::{FLUSH_WAIT_MS, Job, Plan, Shard};
 use super::wire::{Op, Poll, Response, Usage, one_line};
+use failed_opens::FailedOpens;
 pub(super) use reports::Status;
 use silences::Silences;
 
@@ -64,6 +66,8 @@ pub(super) struct Effects {
     pub(super) needs_registration: bool,
     /// The latest problem, for the log.
     pub(super) fault: Option<(ShardId, String)>,
+    /// The first failure of an `open` in a while. No other problem may hide it in the log.
+    pub(super) failed_open: Option<String>,
 }
 
 pub(super) struct Machine {
@@ -80,6 +84,7 @@ pub(super) struct Machine {
     server: Option<(String, u64)>,
     runs: u64,
     silences: Silences,
+    failed_opens: FailedOpens,
     stored: BTreeSet<ShardId>,
     usage: BTreeMap<ShardId, Usage>,
     shards: BTreeMap<ShardId, Shard>,
@@ -122,6 +127,7 @@ impl Machine {
             server: None,
             runs: 0,
             silences: Silences::default(),
+            failed_opens: FailedOpens::default(),
             stored: BTreeSet::new(),
             usage: BTreeMap::new(),
             shards: known.iter().map(|(id, epoch)| (*id, shard(*epoch))).collect(),
@@ -180,20 +186,26 @@ impl Machine {
             let Some(error) = poll.finished.get(&running.task.id) else { continue };
             let known = shard.known;
             let idle_ms = now_ms.saturating_sub(running.advanced_ms);
-            let is_cancelled = running.task.cancel;
+            let (is_cancelled, op) = (running.task.cancel, running.task.op);
             // The server may have listed its shards just before the task ended.
             match shard.finish(error.as_deref(), now_ms) {
                 Some(Job::Load(_)) if self.storage != AttachedStorage::Shared => _ = stored.insert(*id),
                 Some(Job::Release) => _ = stored.remove(id),
                 Some(Job::Open(_)) => {
                     self.stall_ms = self.stall_ms.max(2 * idle_ms);
-                    has_opened = true;
+                    (has_opened, self.failed_opens) = (true, FailedOpens::default());
                 }
                 Some(_) => {}
                 None if is_cancelled => {}
                 None => {
                     self.failed_tasks += 1;
                     self.effects.fault = shard.failure.as_ref().map(|failure| (*id, failure.error.clone()));
+                    if let Some(error) = error.as_ref().filter(|_| op == Op::Open) {
+                        let error = one_line(&format!("shard {id}: {}", one_line(error)));
+                        if self.failed_opens.record(error.clone(), now_ms) {
+                            self.effects.failed_open = Some(error);
+                        }
+                    }
                 }
             }
             self.is_unsaved |= shard.known != known;
@@ -210,7 +222,7 @@ impl Machine {
     fn begin_run(&mut self, now_ms: u64) {
         self.runs += 1;
         self.usage.clear();
-        self.silences = Silences::default();
+        (self.silences, self.failed_opens) = Default::default();
         for shard in self.shards.values_mut() {
             shard.restart(now_ms);
         }

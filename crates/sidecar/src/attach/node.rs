@@ -131,6 +131,9 @@ async fn carry_out_effects(shell: &Shell, node: &HandlerNode) -> Infallible {
         if effects.needs_registration {
             node.register_again();
         }
+        if let Some(error) = effects.failed_open {
+            tracing::warn!(error, "the server has failed to open a shard, so plans avoid it");
+        }
         if let Some((shard, error)) = effects.fault
             && let Some(times) = faults.came(now_ms())
         {

@@ -21,8 +21,14 @@ use crate::engine::metadata::{
 
 impl World {
     pub(crate) fn attach(&mut self, name: &str, storage: AttachedStorage) {
-        let profile = NodeProfile::new(&[], Some(storage.kind()), false);
-        self.register(name, "", |register| Op::RegisterNode(RegisterNode { register, profile }));
+        self.attach_at(name, &format!("{name}:1"), storage);
+    }
+
+    pub(crate) fn attach_at(&mut self, name: &str, addr: &str, storage: AttachedStorage) {
+        let (profile, addr) = (NodeProfile::new(&[], Some(storage.kind()), false), addr.to_owned());
+        self.register(name, "", |register| {
+            Op::RegisterNode(RegisterNode { register: Register { addr, ..register }, profile })
+        });
         self.nodes.get_mut(&id(name)).unwrap().can_split = false;
     }
 

@@ -133,6 +133,7 @@ impl Scene {
                 own.collections = Some(serde_json::from_value(json!({"errors": errors})).unwrap());
             }
             Cause::Paused => own.serving.get_or_insert_default().paused = Some("silent".to_owned()),
+            Cause::FailedOpen => own.serving.get_or_insert_default().open_error = Some("denied".to_owned()),
             // A new primary has to begin, or its move would never end.
             Cause::Opening => own.serving.get_or_insert_default().opening = at_rest(world, &held),
             Cause::Damaged => {

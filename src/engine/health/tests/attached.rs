@@ -102,6 +102,29 @@ fn unreachable_address_is_a_notice() {
 }
 
 #[test]
+fn address_of_another_server_is_a_notice() {
+    let mut world = World::of_servers(Shared, 1, 1, &["a"]);
+    world.attach_at("b", "a:1", Shared);
+    world.serving(&id("b"));
+    world.tick();
+    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    assert!(findings[0].detail.ends_with("b at a:1 (a has the same address)"), "{findings:?}");
+}
+
+#[test]
+fn server_whose_open_has_failed_is_a_notice_and_gets_no_shard_from_balancing() {
+    let mut world = World::of_servers(Shared, 8, 1, &["a"]);
+    world.start_server("b", Shared);
+    world.serving(&id("b")).open_error = Some("denied".to_owned());
+    world.run_ms(300_000);
+    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    assert!(findings[0].detail.ends_with("b has failed to open a copy (denied)"), "{findings:?}");
+    assert_eq!((status(&world), world.metadata.copies_of(&id("b"))), (Healthy, 0));
+    world.serving(&id("b")).open_error = None;
+    world.tick_until(|world| world.metadata.copies_of(&id("b")) == 4);
+}
+
+#[test]
 fn failed_migrations_show_whatever_their_cause_but_a_cancellation_is_none() {
     for is_attached in [true, false] {
         let mut world = World::founded(1, 1);

@@ -34,12 +34,16 @@ impl<'a> Conditions<'a> {
             Cause::Shortage | Cause::FailingCopies => whole(troubles.nodes()),
             Cause::SetAside => whole(metadata.set_aside().into_iter().map(|(node, _)| node)),
             Cause::Slow => whole(liveness.slowness.nodes()),
-            Cause::Paused => {
-                let is_paused = |report: &NodeReport| {
-                    report.serving.as_ref().is_some_and(|serving| serving.report.paused.is_some())
+            Cause::Paused | Cause::FailedOpen => {
+                let has_either = |report: &NodeReport| {
+                    let mut serving = report.serving.iter().map(|serving| &serving.report);
+                    serving.any(|report| report.paused.is_some() || report.open_error.is_some())
                 };
                 whole(
-                    liveness.reports().filter(move |(_, _, report)| is_paused(report)).map(|(node, ..)| node),
+                    liveness
+                        .reports()
+                        .filter(move |(_, _, report)| has_either(report))
+                        .map(|(node, ..)| node),
                 )
             }
             Cause::Storage | Cause::Index => copies(

@@ -15,9 +15,12 @@ impl Condition<'_> {
         match self.cause {
             Cause::Down => "down",
             Cause::Suspected | Cause::CutOff | Cause::Unreachable | Cause::BrokenLink => "unreachable",
-            Cause::Stalled | Cause::Unusable | Cause::FailingCopies | Cause::Storage | Cause::Index => {
-                "failing"
-            }
+            Cause::Stalled
+            | Cause::Unusable
+            | Cause::FailingCopies
+            | Cause::FailedOpen
+            | Cause::Storage
+            | Cause::Index => "failing",
             Cause::Shortage => "shortage",
             Cause::Cooldown => "recently_failed",
             Cause::SetAside | Cause::Slow | Cause::SlowDisk => "slow",
@@ -42,6 +45,7 @@ impl Condition<'_> {
             Cause::Shortage => "lack disk space or file descriptors",
             Cause::SetAside | Cause::Slow | Cause::SlowDisk => "are slow",
             Cause::FailedTransfer => "have repeatedly failed to receive the copy",
+            Cause::FailedOpen => "have failed to open a copy",
             Cause::Paused => "serve nothing for now",
             Cause::Down | Cause::Opening | Cause::Cooldown | Cause::Cold | Cause::Leaving => {
                 "accept no new copies"
@@ -54,6 +58,9 @@ impl Condition<'_> {
         match self.evidence {
             Evidence::Phrase(phrase) => phrase.to_owned(),
             Evidence::Error(why) if self.cause == Cause::Paused => format!("serves nothing for now ({why})"),
+            Evidence::Error(why) if self.cause == Cause::FailedOpen => {
+                format!("has failed to open a copy ({why})")
+            }
             Evidence::Error(error) => format!("has an error ({error})"),
             Evidence::Failing(failing) => of_failing(failing),
             Evidence::Unreached(unreached) => {

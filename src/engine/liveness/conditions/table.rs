@@ -31,6 +31,8 @@ pub(crate) enum Cause {
     Damaged,
     /// Copies fail on the node, and bad rows don't explain that.
     FailingCopies,
+    /// The node's latest attempt to open a copy has failed. It may have given that copy up since.
+    FailedOpen,
     /// Transfers of the shard to the node have failed repeatedly, for whatever reason.
     FailedTransfer,
     /// The link between the node and the shard's primary is broken, and either end may be at fault.
@@ -100,6 +102,7 @@ pub(super) const TABLE: &[(Cause, [Effect; 7])] = &[
     (Cause::Opening,         [Allow,      Avoid,  Refuse, Allow,   Allow,  Allow,  Allow]),
     (Cause::Damaged,         [Allow,      Avoid,  Wait,   Wait,    Allow,  Allow,  Wait]),
     (Cause::FailingCopies,   [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
+    (Cause::FailedOpen,      [Allow,      Avoid,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::FailedTransfer,  [Allow,      Allow,  Allow,  Allow,   Allow,  Avoid,  Allow]),
     (Cause::BrokenLink,      [Allow,      Allow,  Allow,  Allow,   Allow,  Wait,   Allow]),
     (Cause::SetAside,        [Refuse,     Avoid,  Wait,   Allow,   Allow,  Avoid,  Allow]),

@@ -121,7 +121,8 @@ impl Tx<'_> {
         if shard.founding || (shard.lost && shard.primary.as_ref() == Some(node)) {
             return Ok(());
         }
-        let last = self.lose_copy(&mut shard, node, &format!("{node} lost its copy"));
+        let why = if self.state.follows_service() { "can't open the shard" } else { "lost its copy" };
+        let last = self.lose_copy(&mut shard, node, &format!("{node} {why}"));
         let about = About { node: Some(node), shard: Some(shard.id), migration: None };
         let detail = match last {
             _ if self.state.follows_service() => "the server can't open the shard, and gives it up",

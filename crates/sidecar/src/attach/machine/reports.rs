@@ -88,6 +88,7 @@ impl Machine {
             self.is_outdated.then_some("the node is about to register again")
         };
         report.paused = paused.map(str::to_owned);
+        report.open_error = self.failed_opens.shown(now_ms).map(str::to_owned);
         report.address_error.clone_from(&self.address_error);
         report
     }

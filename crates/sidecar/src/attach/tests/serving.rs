@@ -102,6 +102,24 @@ fn shard_is_given_up_if_its_open_waits_for_a_load_that_hangs() {
 }
 
 #[test]
+fn failed_open_is_reported_for_longer_each_time_until_one_succeeds() {
+    let mut bench = Bench::new(Shared);
+    for (epoch, shown_ms) in [(1, 60_000), (2, 120_000), (3, 240_000)] {
+        bench.assign(assignment(Role::Primary, epoch, 2));
+        bench.finish(Op::Open, Some("denied"));
+        bench.after(shown_ms - 1);
+        assert_eq!(bench.report().open_error, Some(format!("shard {SHARD}: denied")));
+        bench.after(1);
+        assert_eq!(bench.report().open_error, None);
+    }
+    for (epoch, error) in [(4, Some("denied")), (5, None)] {
+        bench.assign(assignment(Role::Primary, epoch, 2));
+        bench.finish(Op::Open, error);
+        assert_eq!(bench.report().open_error.is_some(), error.is_some());
+    }
+}
+
+#[test]
 fn slow_open_is_given_up_only_for_a_standby() {
     for copies in [1, 2] {
         let mut bench = Bench::new(Shared);
