@@ -222,9 +222,13 @@ async fn configuration_page_is_current() {
         &json!(RebalancePolicy::default()),
     );
     page.text += DATA_NODES;
-    for command in
-        ["vector-node", "ruvector-sidecar store", "ruvector-sidecar attach", "ruvector-sidecar check"]
-    {
+    for command in [
+        "vector-node",
+        "ruvector-sidecar store",
+        "ruvector-sidecar attach",
+        "ruvector-sidecar proxy",
+        "ruvector-sidecar check",
+    ] {
         page.add_section(command);
     }
     page.text += TOOLS;

@@ -34,6 +34,8 @@ def structure(value: Any) -> Any:
 
 
 def comparable(value: Any, varying: list[str]) -> Any:
+    if isinstance(value, list):
+        return value
     return {name: structure(field) if name in varying else field for name, field in value.items()}
 
 
@@ -45,7 +47,7 @@ class Guide(unittest.TestCase):
         for shown, actual in ports.items():
             output = output.replace(f"127.0.0.1:{actual}", f"127.0.0.1:{shown}")
 
-        printed = (json.loads(line) for line in output.splitlines() if line.startswith("{"))
+        printed = (json.loads(line) for line in output.splitlines() if line.startswith(("{", "[{")))
         expected = re.findall(r"(?:<!-- varying:([^>]*)-->\n)?```json\n(.*?)```", PAGE, re.S)
         self.assertTrue(expected)
         for varying, shown in expected:

@@ -7,15 +7,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use ruvector_cluster_process::arguments::{duration_ms, listen_address};
+use ruvector_cluster_process::arguments::{duration_ms, listen_address, size_bytes};
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_server::flags::{
     MEMORY_LIMIT_VARIABLE, advertised_address, coordinator, label, memory_limit,
 };
 
+use crate::proxy::source::Source;
+
 const MAX_LAYOUT_BYTES: usize = 128;
 const MAX_TIMEOUT_MS: u64 = 24 * 3_600_000;
+/// The proxy buffers four such bodies at a time.
+const MAX_BODY_BYTES: u64 = 1 << 30;
 
 const STORE_HELP: &str = "\
 Example:
@@ -36,6 +40,16 @@ variable sets the filter for the log on stderr.
 Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
 running, 2 a bad flag or environment value, or the cluster can't have a server with this --storage.";
 
+const PROXY_HELP: &str = "\
+Example:
+  ruvector-sidecar proxy --coordinators 127.0.0.1:7000 --key header:x-tenant
+
+A SOURCE is header:NAME, query:NAME, or path:N for the path's Nth segment, counted from 1. The RUST_LOG environment variable
+sets the filter for the log on stderr.
+
+Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
+running, 2 a bad flag, file or environment value.";
+
 const CHECK_HELP: &str = r#"Example:
   echo '{"values": [{"text": "red fox"}, {"text": "red hen"}], "queries": [{"match": "red"}]}' >samples.json
   ruvector-sidecar check --samples samples.json -- python3 index.py
@@ -52,6 +66,9 @@ pub(crate) enum Command {
     /// Run a data node for a server that keeps its own storage and clients
     #[command(after_help = ATTACH_HELP)]
     Attach(Box<AttachFlags>),
+    /// Forward each HTTP request to the attached server that has its shard
+    #[command(after_help = PROXY_HELP)]
+    Proxy(Box<ProxyFlags>),
     /// Test a program against the protocol's rules, without a cluster
     #[command(after_help = CHECK_HELP)]
     Check(CheckFlags),
@@ -133,6 +150,40 @@ pub(crate) struct AttachFlags {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct ProxyFlags {
+    /// Where a request has its key. The cluster's hash maps that to a shard.
+    #[arg(long, value_name = "SOURCE", value_parser = Source::parse, required_unless_present = "shard")]
+    pub(crate) key: Option<Source>,
+    /// Where a request has its shard's number.
+    #[arg(long, value_name = "SOURCE", value_parser = Source::parse, conflicts_with = "key")]
+    pub(crate) shard: Option<Source>,
+    /// The address for clients. It has no TLS and no authentication.
+    #[arg(long, default_value = "127.0.0.1:7400", value_parser = listen_address)]
+    pub(crate) listen: SocketAddr,
+    /// Allows a --listen address other than loopback. All who reach it can send requests to your servers.
+    #[arg(long)]
+    pub(crate) insecure_listen: bool,
+    /// A second address, which serves only /livez, /readyz and /metrics, without authentication.
+    #[arg(long, value_parser = listen_address)]
+    pub(crate) probe_listen: Option<SocketAddr>,
+    /// Comma-separated host:port addresses of control nodes.
+    #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
+    pub(crate) coordinators: Vec<String>,
+    /// An access file with a reader's token, for a secure cluster. It also lists the control nodes. No server gets the token.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) access: Option<PathBuf>,
+    /// The proxy's zone. Read-only copies in it are tried first.
+    #[arg(long)]
+    pub(crate) zone: Option<String>,
+    /// How long a request waits for a server that serves its shard, and then for that server's response to begin.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = timeout)]
+    pub(crate) timeout: Duration,
+    /// The largest body of a request.
+    #[arg(long, value_name = "SIZE", default_value = "16MiB", value_parser = max_body)]
+    pub(crate) max_body: usize,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct CheckFlags {
     /// A JSON file with example "values" and "queries", and optionally a collection's "config".
     #[arg(long, value_name = "FILE")]
@@ -193,6 +244,11 @@ fn timeout(text: &str) -> Result<Duration, String> {
         ms @ 1..=MAX_TIMEOUT_MS => Ok(Duration::from_millis(ms)),
         _ => Err("expected a duration from 1ms to 24h".to_owned()),
     }
+}
+
+fn max_body(text: &str) -> Result<usize, String> {
+    let bytes = Some(size_bytes(text)?).filter(|bytes| *bytes <= MAX_BODY_BYTES);
+    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| "expected a size of at most 1GiB".to_owned())
 }
 
 fn share(text: &str) -> Result<f64, String> {

@@ -7,7 +7,8 @@
 //! Invariant: replication, reads, deletes and repairs never wait for the program. A client's write does: the receiving node's program
 //! validates it, and a primary whose index lags delays it.
 //!
-//! `attach` shares none of that. It coordinates a server that keeps its own storage and clients.
+//! `attach` shares none of that. It coordinates a server that keeps its own storage and clients. `proxy` forwards those
+//! clients' requests.
 
 mod api;
 mod attach;
@@ -21,6 +22,7 @@ mod node;
 mod proc_stat;
 mod program;
 mod protocol;
+mod proxy;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -45,6 +47,9 @@ fn main() -> ExitCode {
         }
         Command::Attach(flags) => {
             process::run(|shutdown| attach::run(*flags, shutdown), ServerError::is_misconfiguration)
+        }
+        Command::Proxy(flags) => {
+            process::run(|shutdown| proxy::run(*flags, shutdown), ServerError::is_misconfiguration)
         }
         Command::Check(flags) => check::run(&flags),
         Command::Backup(command) => command.run(&backup::JsonRows),

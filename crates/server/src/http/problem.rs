@@ -13,6 +13,9 @@ use serde::Serialize;
 use super::SHARD_EPOCH;
 use super::batch::Progress;
 
+/// The proxy can't know whether such a request is safe to repeat.
+const NO_RESPONSE: &str = "no_response";
+
 /// An error response.
 #[derive(Debug)]
 pub struct ApiError {
@@ -138,6 +141,11 @@ impl ApiError {
         Self::new(StatusCode::BAD_GATEWAY, "program_failed", detail)
     }
 
+    /// A proxy has sent the request and got no response, so it may have taken effect. `status` is 502 or 504.
+    pub fn no_response(status: StatusCode, detail: String) -> Self {
+        Self::new(status, NO_RESPONSE, detail)
+    }
+
     /// Adds the progress of a request that works in pages. Once it has changed points, it can't fail with 429, which promises
     /// no effect. `verb` is "deleted" or "updated".
     pub fn after_changing(self, points: usize, verb: &str) -> Self {
@@ -160,7 +168,7 @@ impl ApiError {
     }
 
     fn is_retryable(&self) -> bool {
-        matches!(self.status.as_u16(), 408 | 429 | 503 | 504)
+        matches!(self.status.as_u16(), 408 | 429 | 503 | 504) && self.code != NO_RESPONSE
     }
 
     /// Rewrites the error's text with `reword`.

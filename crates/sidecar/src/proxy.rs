@@ -1,0 +1,128 @@
+//! Runs `ruvector-sidecar proxy`: forwards each HTTP request to the attached server of its shard (docs/reference/proxy.md).
+//!
+//! `source` finds a request's shard, `message` buffers the request, and `forward` sends it until a server takes it. `budget`
+//! bounds what waits meanwhile. The proxy follows the map like any client. It is no data node, and stores nothing.
+//!
+//! Invariants:
+//! - A request that may have changed something is never repeated.
+//! - Requests go only to addresses in the map, and never with the proxy's token.
+
+mod budget;
+mod connection;
+mod forward;
+mod message;
+mod probes;
+pub(crate) mod source;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use ruvector_cluster_data_node::node::{NodeError, raise_open_files};
+use ruvector_cluster_process::data_node::serve;
+use ruvector_cluster_process::supervisor;
+use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
+use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_protocol::router::Router;
+use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_security::{Access, Credentials};
+use ruvector_cluster_server::startup::{self, ServerError};
+use serde::Deserialize;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::command_line::ProxyFlags;
+use crate::now_ms;
+use forward::{Options, Proxy};
+use source::Selector;
+
+/// How often the kind of storage is read until it is known, and from then on. It changes only if all servers are replaced.
+const LEARN_EVERY: Duration = Duration::from_millis(250);
+const CONFIRM_EVERY: Duration = Duration::from_secs(5);
+
+/// The fields of `GET /v1/nodes` that matter here.
+#[derive(Deserialize)]
+struct Nodes {
+    nodes: Vec<Node>,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    attached: Option<String>,
+}
+
+pub(crate) async fn run(flags: ProxyFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
+    if !flags.listen.ip().to_canonical().is_loopback() && !flags.insecure_listen {
+        return Err(ServerError::Options(format!(
+            "--listen {} is not a loopback address, and the proxy has no authentication: pass --insecure-listen if the \
+             network is trusted",
+            flags.listen
+        )));
+    }
+    let control = control_client(&flags).map_err(ServerError::Options)?;
+    let selector = flags.key.map(Selector::Key).or(flags.shard.map(Selector::Shard));
+    let selector = selector.ok_or_else(|| ServerError::Options("pass --key or --shard".to_owned()))?;
+    raise_open_files();
+    let listener = startup::listen(flags.listen)?;
+    let probe_listener = flags.probe_listen.map(startup::listen).transpose()?;
+    let options =
+        Options { selector, zone: flags.zone, timeout: flags.timeout, max_body_bytes: flags.max_body };
+    // The requests in progress need the map during the shutdown too.
+    let proxy = Arc::new(Proxy::new(Router::start(control.clone(), CancellationToken::new()), options));
+    tracing::info!(addr = listener.local_addr().ok().map(tracing::field::display), "listening");
+    supervisor::notify_ready();
+
+    let requests = serve(listener, forward::routes(proxy.clone()), shutdown.clone());
+    let probes = probes::routes(proxy.clone(), shutdown.clone());
+    let probes = probe_listener.map(|listener| serve(listener, probes, CancellationToken::new()));
+    // A write may take one timeout each for its body, its wait and its last attempt. So only a read or a long response is cut.
+    let deadline = async {
+        shutdown.cancelled().await;
+        sleep(3 * flags.timeout).await;
+    };
+    let served = tokio::select! {
+        served = requests => served,
+        Some(served) = OptionFuture::from(probes) => served,
+        () = deadline => Ok(()),
+        never = follow_storage(&control, &proxy) => match never {},
+    };
+    served.map_err(|error| NodeError::Serving(error).into())
+}
+
+fn control_client(flags: &ProxyFlags) -> Result<ControlClient, String> {
+    let Some(file) = &flags.access else {
+        return ControlClient::new(ControlOptions::new(flags.coordinators.clone()))
+            .map_err(|error| error.to_string());
+    };
+    let access = Access::read(file).map_err(|error| format!("--access: {error}"))?;
+    let credentials = Credentials::of_client(&access).map_err(|error| format!("--access: {error}"))?;
+    let coordinators = if flags.coordinators.is_empty() { access.urls } else { flags.coordinators.clone() };
+    ControlClient::secure(ControlOptions::new(coordinators), &credentials).map_err(|error| error.to_string())
+}
+
+/// Tells the proxy whether the storage is read-only, which the map doesn't say. Also logs when no control node responds.
+async fn follow_storage(control: &ControlClient, proxy: &Proxy) -> Infallible {
+    let call = Call::get("/v1/nodes").query("limit", 1).query("consistency", "stale").within(1_000, 2_000);
+    let failures = Recurring::default();
+    let mut pause = LEARN_EVERY;
+    loop {
+        match control.send::<Nodes>(&call).await {
+            Ok(answered) => {
+                let node = answered.body.nodes.first();
+                let storage = node.and_then(|node| node.attached.as_deref());
+                proxy.set_read_only(storage == Some(AttachedStorage::ReadOnly.as_str()));
+                pause = if node.is_some() { CONFIRM_EVERY } else { LEARN_EVERY };
+            }
+            Err(error) => {
+                if let Some(times) = failures.came(now_ms()) {
+                    tracing::warn!(%error, times, "cannot read from the control nodes; using the cached map, if there is one");
+                }
+                control.prefer(control.preferred() + 1);
+            }
+        }
+        sleep(pause).await;
+    }
+}
