@@ -27,7 +27,7 @@ group 2 \
     "chaos with data=$data/(agent|gateway|replica)|^src/(driver|engine/(coordinator|liveness|migration))" \
     "chaos with TLS=^crates/security/|^src/security" \
     "chaos with collections=^(src|crates)/.*collection" \
-    "chaos with attached servers=^(src|crates|verify)/.*(attach|takeover|brought)" \
+    "chaos with attached servers=^(src|crates|verify)/.*(attach|takeover|brought|serving|arrivals)" \
     "chaos with sidecars=^crates/(sidecar|row-file)/" \
     "chaos with tenants=^(src|crates)/.*partition" \
     "chaos with a broken link=$data/peers|^src/engine/liveness/reach" \

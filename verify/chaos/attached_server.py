@@ -10,9 +10,11 @@ Request                          | Response
 PUT /shards/SHARD/WRITER/NUMBER  | {token}; 421 without a grant
 GET /shards/SHARD                | {WRITER: NUMBER}, from memory; 421 without a grant
 GET /files/SHARD                 | the shard's file, for another server's `load`
+GET /grants                      | the shards that it may serve now
 
 With TRACE, the server records the sidecar's responses and its own tasks in TRACE.RUN.trace, and delays its writes. The files
-`fail-OP` and `slow-OP` beside the trace then disturb one such task, on the server that deletes the file first.
+`fail-OP` and `slow-OP` beside the trace then disturb one such task, on the server that deletes the file first. While a file
+TRACE.slow-opens, TRACE.failing-opens or TRACE.blocking-opens exists, it disturbs every `open` of this server.
 
 Caveat: a write is acknowledged without a sync, since no test cuts the power.
 """
@@ -42,6 +44,10 @@ RUN = uuid.uuid4().hex
 RECORD = struct.Struct("<QII")
 # Longer than a grant, and than the failure timeout of the chaos test.
 SLOW_TASK_S = 3
+# Long enough that a server is still opening one failure timeout after its restart.
+SLOW_OPEN_S = 6
+# Held by a blocking `open`, as Python's interpreter lock is by some libraries.
+may_poll = threading.Lock()
 
 
 def now_ns() -> int:
@@ -61,6 +67,20 @@ def take_fault(name: str) -> bool:
     except FileNotFoundError:
         return False
     return TRACE is not None
+
+
+def has_fault(name: str) -> bool:
+    return TRACE is not None and os.path.exists(f"{TRACE}.{name}")
+
+
+def disturb_open() -> str | None:
+    if has_fault("slow-opens"):
+        time.sleep(SLOW_OPEN_S)
+    # Opens that start together share one silence.
+    if has_fault("blocking-opens") and may_poll.acquire(blocking=False):
+        time.sleep(SLOW_TASK_S)
+        may_poll.release()
+    return "injected failure" if has_fault("failing-opens") else None
 
 
 class Log:
@@ -156,6 +176,8 @@ def run_task(task: Any) -> str | None:
     error = "injected failure" if take_fault(f"fail-{task['op']}") else None
     if take_fault(f"slow-{task['op']}"):
         time.sleep(SLOW_TASK_S)
+    if task["op"] == "open":
+        error = disturb_open() or error
     try:
         if not error or random.random() < 0.5:
             carry_out(task)
@@ -170,6 +192,8 @@ def poll() -> None:
     connection, pool = http.client.HTTPConnection(SIDECAR, timeout=2), ThreadPoolExecutor(16)
     jobs: dict[int, tuple[str, Future[str | None]]] = {}
     while True:
+        while may_poll.locked():
+            time.sleep(0.01)
         finished = {task_id: job.result() for task_id, job in jobs.values() if job.done()}
         stored = [int(name) for name in os.listdir(DIRECTORY) if name.isdigit()]
         body = json.dumps({"run": RUN, "stored": stored, "finished": finished}).encode()
@@ -214,16 +238,19 @@ class Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def do_GET(self) -> None:
-        _, route, shard, *row = self.path.split("/")
+        _, route, *numbers = self.path.split("/")
         try:
             if route == "files":
-                status, body = 200, Log(int(shard)).path.read_bytes()
+                status, body = 200, Log(int(numbers[0])).path.read_bytes()
+            elif route == "grants":
+                status, body = 200, json.dumps([shard for shard in lease[1] if granted_token(shard, write=False) is not None]).encode()
             else:
-                status, result = serve(int(shard), [int(part) for part in row])
+                status, result = serve(int(numbers[0]), [int(part) for part in numbers[1:]])
                 body = json.dumps(result).encode()
         except (OSError, KeyError) as error:
             status, body = 500, repr(error).encode()
-        self.wfile.write(b"HTTP/1.1 %d \r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body))
+        refusal = b"X-Not-Granted: 1\r\n" if status == 421 else b""
+        self.wfile.write(b"HTTP/1.1 %d \r\n%sContent-Length: %d\r\n\r\n%s" % (status, refusal, len(body), body))
 
     do_PUT = do_GET
 

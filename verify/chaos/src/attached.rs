@@ -10,6 +10,7 @@ mod audit;
 mod clients;
 mod faults;
 mod servers;
+mod service;
 
 use anyhow::{Context, Result};
 use ruvector_cluster_protocol::unstable::AttachedStorage;

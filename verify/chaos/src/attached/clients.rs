@@ -1,6 +1,6 @@
 //! The clients of the attached servers. They ignore the map, so they also send requests to former owners.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -87,6 +87,15 @@ impl Clients {
         let is_writable = self.storage != AttachedStorage::ReadOnly;
         let written = if is_writable { self.write(node, shard, writer as u32).await } else { Ok(()) };
         written.and(self.read(node, shard).await)
+    }
+
+    /// Returns the shards for which each server has a grant.
+    pub(super) async fn grants(&self) -> Result<Vec<BTreeSet<u32>>> {
+        let mut all = Vec::new();
+        for node in 0..self.servers.len() {
+            all.push(serde_json::from_value(self.send("list of grants", node, "GET", "/grants").await?)?);
+        }
+        Ok(all)
     }
 
     async fn write(&self, node: usize, shard: u32, writer: u32) -> Result<()> {

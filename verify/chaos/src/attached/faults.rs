@@ -1,6 +1,8 @@
 //! The faults of a run with attached servers. Each is counted only once it has taken effect.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Error, Result, ensure};
 use reqwest::Method;
@@ -9,10 +11,11 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_witness::poll::until_ok;
 use ruvector_cluster_witness::{ApiRequest, SharedRng};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::clients::{Clients, Writer};
 use super::servers::{Part, Servers, name};
+use super::service;
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT, SHARDS};
 use crate::operator::{self, read};
 use crate::rounds::DATA_NODES;
@@ -22,6 +25,8 @@ use crate::summary::Steps;
 const NODES: usize = DATA_NODES as usize;
 /// About the time from the request of a move to its end.
 const MOVE_MS: u64 = 150;
+/// The cluster's failure timeout. Health may be wrong for that long after a fault.
+const FAILURE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -32,13 +37,15 @@ enum Fault {
     Drain,
     /// Makes one task `fail`, or makes it `slow`.
     Task(&'static str),
+    /// Restarts a server whose opens are all `slow`, `failing` or `blocking`.
+    Opens(&'static str),
     Restore,
     /// Adds or removes the standbys of shared storage, so that a run has both takeovers and promotions.
     Standbys,
 }
 
 /// The faults with their names. The first [`SIGNALS`] may also accompany another one of those.
-const FAULTS: [(&str, Fault); 14] = [
+const FAULTS: [(&str, Fault); 17] = [
     ("kill-server", Fault::Node(Signal::KILL, &[Part::Server])),
     ("pause-server", Fault::Node(Signal::STOP, &[Part::Server])),
     ("kill-sidecar", Fault::Node(Signal::KILL, &[Part::Sidecar])),
@@ -51,6 +58,9 @@ const FAULTS: [(&str, Fault); 14] = [
     ("drain", Fault::Drain),
     ("failing-task", Fault::Task("fail")),
     ("slow-task", Fault::Task("slow")),
+    ("slow-opens", Fault::Opens("slow")),
+    ("failing-opens", Fault::Opens("failing")),
+    ("blocking-opens", Fault::Opens("blocking")),
     ("restore", Fault::Restore),
     ("standbys", Fault::Standbys),
 ];
@@ -95,6 +105,7 @@ impl Injector {
             Fault::Move => self.complete_move().await,
             Fault::Drain => self.drain().await,
             Fault::Task(harm) => self.disturb_task(harm).await,
+            Fault::Opens(harm) => self.disturb_opens(harm).await,
             Fault::Restore => {
                 // The backup then names a wrong owner, and an old token.
                 self.complete_move().await?;
@@ -200,16 +211,60 @@ impl Injector {
     /// Drains the owner of a shard completely, and then ends the drain.
     async fn drain(&self) -> Result<()> {
         let (_, owner) = eventually(async || self.random_shard().await).await?;
-        let node = format!("/v1/nodes/{}", name(owner));
-        let drain = format!("{node}/drain");
-        eventually(async || self.send_once(Method::POST, &drain, json!({})).await).await?;
+        self.clear_to_stop(owner, "drain", json!({})).await
+    }
+
+    /// Begins a `drain` or `maintenance`, waits until the server is safe to stop, and ends it again.
+    async fn clear_to_stop(&self, node: usize, how: &str, body: Value) -> Result<()> {
+        let path = format!("/v1/nodes/{}/{how}", name(node));
+        eventually(async || self.send_once(Method::POST, &path, body.clone()).await).await?;
         eventually(async || {
-            let node = read(&self.cluster, &node).await?;
-            ensure!(node["intent"] == "drained", "the drain has not finished: {node}");
+            let is_safe = service::check_stop(&self.cluster, &self.clients, node).await?;
+            let node = read(&self.cluster, &format!("/v1/nodes/{}", name(node))).await?;
+            ensure!(is_safe && node["intent"] != "draining", "the {how} has not finished: {node}");
             Ok(())
         })
         .await?;
-        eventually(async || self.send_once(Method::DELETE, &drain, json!({})).await).await.map(drop)
+        eventually(async || self.send_once(Method::DELETE, &path, json!({})).await).await.map(drop)
+    }
+
+    /// Restarts a shard's owner with a fault in each of its opens. The fault lasts until the cluster has coped with it.
+    async fn disturb_opens(&mut self, harm: &str) -> Result<()> {
+        let (_, owner) = eventually(async || self.random_shard().await).await?;
+        let file = self.cluster.config.work.join(format!("{}.{harm}-opens", name(owner)));
+        self.cluster.log(&format!("create {}, and restart that server", file.display()));
+        std::fs::write(&file, "")?;
+        self.servers.process(owner, Part::Server).kill();
+        self.servers.heal()?;
+        sleep(FAILURE_TIMEOUT).await;
+        self.check_health().await?;
+        match harm {
+            "slow" => {
+                let other = (owner + 1 + self.random_below(NODES - 1)) % NODES;
+                if read(&self.cluster, "/v1/settings").await?["replication_factor"] == 1 {
+                    self.clear_to_stop(other, "drain", json!({})).await?;
+                } else {
+                    self.clear_to_stop(other, "maintenance", json!({"duration_ms": 600_000})).await?;
+                }
+            }
+            // No other server has these shards.
+            "failing" if self.storage == AttachedStorage::Local => {}
+            "failing" => {
+                eventually(async || {
+                    let served: BTreeSet<u32> = self.clients.grants().await?.into_iter().flatten().collect();
+                    ensure!(served.len() == SHARDS as usize, "the other servers serve only {served:?}");
+                    Ok(())
+                })
+                .await?;
+            }
+            _ => self.recover().await?,
+        }
+        self.check_health().await?;
+        Ok(std::fs::remove_file(file)?)
+    }
+
+    async fn check_health(&self) -> Result<()> {
+        eventually(async || service::check_health(&self.cluster, &self.clients).await).await
     }
 
     /// Moves shards until a server has deleted the file that disturbs its task.
@@ -235,7 +290,11 @@ impl Injector {
         self.cluster.heal()?;
         self.servers.heal()?;
         ensure!(self.cluster.wait_until_serving().await, "the control nodes don't serve");
+        let settled = Instant::now() + FAILURE_TIMEOUT;
         eventually(async || {
+            if Instant::now() >= settled {
+                service::check_health(&self.cluster, &self.clients).await?;
+            }
             self.visit_all().await?;
             let health = read(&self.cluster, "/v1/health").await?;
             ensure!(

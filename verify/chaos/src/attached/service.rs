@@ -1,0 +1,64 @@
+//! Compares what the control plane says about attached servers with the grants that they hold.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use ruvector_cluster_witness::HistoryRecorder;
+use tokio::time::sleep;
+
+use super::clients::Clients;
+use super::servers::name;
+use crate::cluster::{Cluster, SHARDS};
+use crate::operator::read;
+
+const SERVED_IF_HEALTHY: &str = "if health is healthy, each shard has a server with a grant, or is moving";
+const SPARE_IF_SAFE: &str = "a server that is safe to stop is no shard's only server";
+
+/// A grant follows its `open` with the next poll, so one sample may fall between the two.
+const SECOND_SAMPLE: Duration = Duration::from_millis(250);
+
+/// No fault may have happened within the last failure timeout.
+pub(super) async fn check_health(cluster: &Cluster, clients: &Clients) -> Result<()> {
+    let first = unserved_while_healthy(cluster, clients).await?;
+    if !first.is_empty() {
+        sleep(SECOND_SAMPLE).await;
+        let lasting = &first & &unserved_while_healthy(cluster, clients).await?;
+        if !lasting.is_empty() {
+            cluster.recorder.violation(SERVED_IF_HEALTHY, format!("no server has the shards {lasting:?}"));
+        }
+    }
+    Ok(())
+}
+
+async fn unserved_while_healthy(cluster: &Cluster, clients: &Clients) -> Result<BTreeSet<u32>> {
+    let mut covered = moving(cluster).await?;
+    if read(cluster, "/v1/health").await?["status"] != "healthy" {
+        return Ok(BTreeSet::new());
+    }
+    covered.extend(clients.grants().await?.into_iter().flatten());
+    covered.extend(moving(cluster).await?);
+    Ok((0..SHARDS).filter(|shard| !covered.contains(shard)).collect())
+}
+
+async fn moving(cluster: &Cluster) -> Result<BTreeSet<u32>> {
+    let page = read(cluster, "/v1/migrations?active=true").await?;
+    let rows = page["migrations"].as_array().into_iter().flatten();
+    Ok(rows.filter_map(|row| row["shard"].as_u64()?.try_into().ok()).collect())
+}
+
+/// Returns whether `stop.safe` of the server was true.
+pub(super) async fn check_stop(cluster: &Cluster, clients: &Clients, node: usize) -> Result<bool> {
+    if read(cluster, &format!("/v1/nodes/{}", name(node))).await?["stop"]["safe"] != true {
+        return Ok(false);
+    }
+    let mut grants = clients.grants().await?;
+    let mut only_here = grants.remove(node);
+    only_here.retain(|shard| grants.iter().all(|other| !other.contains(shard)));
+    if !only_here.is_empty() {
+        cluster
+            .recorder
+            .violation(SPARE_IF_SAFE, format!("only {} has the shards {only_here:?}", name(node)));
+    }
+    Ok(true)
+}
