@@ -19,7 +19,7 @@
 #   scripts/bench.sh operations   the cost of restarts, moves and splits under a searching client, at two sizes; exits with 1 on a miss
 #   scripts/bench.sh backups      the time, CPU time and memory of backups and restores, at 4 and 512 shards; exits with 1 on a miss
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
-#   scripts/bench.sh attach       attached servers: a shard's pause in a move and after a kill, and an idle sidecar; exits with 1 on a miss
+#   scripts/bench.sh attach       attached servers: a shard's pauses, an idle sidecar, and the proxy beside nginx; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, the strategies, and simulated skewed clusters; exits with 1 on a miss
 # Options:
@@ -158,7 +158,11 @@ if [[ $part = planner && ,$only, = *,plan-time,* && ${#compare[@]} -eq 0 ]]; the
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-if wants attach; then command -v python3 >/dev/null || apt_install python3; fi
+if wants attach || [ "$part" = report ]; then
+    PATH=$PATH:/usr/sbin
+    command -v python3 >/dev/null || apt_install python3
+    command -v nginx >/dev/null || apt_install nginx-light
+fi
 # The benchmarks in Python, each with a pattern for the requirements that it needs.
 case "$part" in
     search) module=search needs=. ;;

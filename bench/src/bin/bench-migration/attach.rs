@@ -1,6 +1,9 @@
 //! Measures how long a shard in shared storage takes no write when it changes servers, and what idle shards cost a sidecar.
+//! `proxy` measures the proxy.
 //!
 //! The servers are those of the chaos test. Their tasks take almost no time, so the figures are the cluster's share of a pause.
+
+mod proxy;
 
 use std::cell::Cell;
 use std::path::Path;
@@ -27,7 +30,7 @@ use crate::testbed::Tls;
 const SOURCE: &str = include_str!("../../../../verify/chaos/attached_server.py");
 const SERVERS: u16 = 3;
 /// Each server and each sidecar has a port.
-pub(crate) const PORTS: u16 = 2 * SERVERS;
+pub(crate) const PORTS: u16 = 2 * SERVERS + proxy::PORTS;
 /// The shard that moves.
 const SHARD: ShardId = ShardId(0);
 const MOVES: usize = 30;
@@ -51,7 +54,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the benchmark, and returns whether it meets all requirements.
 pub(crate) async fn run(bin_dir: &Path, processes: &mut Processes) -> Result<bool> {
     let (sidecar, log) = (binary(bin_dir, "ruvector-sidecar")?, ProgressLog::start());
-    let testbed = Testbed::start(processes, &sidecar, SERVERS, 2 * usize::from(SERVERS)).await?;
+    let testbed = Testbed::start(processes, &sidecar, SERVERS, 2 * usize::from(SERVERS), None).await?;
     log.print(format!("moving a shard {MOVES} times"));
     let mut findings = vec![finding("a planned move", &testbed.moves().await?, MAX_MOVE_PAUSE)];
 
@@ -66,10 +69,17 @@ pub(crate) async fn run(bin_dir: &Path, processes: &mut Processes) -> Result<boo
 
     log.print(format!("starting one server with {} shards", format_count(IDLE_SHARDS)));
     processes.reset()?;
-    let percent = Testbed::start(processes, &sidecar, 1, IDLE_SHARDS).await?.idle_percent(processes).await?;
+    let percent =
+        Testbed::start(processes, &sidecar, 1, IDLE_SHARDS, None).await?.idle_percent(processes).await?;
     let what = format!("CPU time of a sidecar with {} idle shards", format_count(IDLE_SHARDS));
     let idle = Finding::new(what, format!("{percent:.1}% of a core"));
     findings.push(idle.require(format!("under {MAX_IDLE_PERCENT}%"), percent < MAX_IDLE_PERCENT));
+
+    log.print("sending requests through the proxy and nginx");
+    processes.reset()?;
+    let backend = proxy::backend_addr(processes);
+    Testbed::start(processes, &sidecar, 1, 8, Some(&backend)).await?;
+    findings.extend(proxy::measure(processes, &sidecar).await?);
 
     let title = format!("Attached servers with shared storage, and a failure timeout of {timeout:?}");
     let rows: Vec<_> = findings.into_iter().map(|finding| (Tls::Off, finding)).collect();
@@ -92,8 +102,15 @@ struct Testbed {
 }
 
 impl Testbed {
-    /// Starts a cluster without standbys and without balancing, and waits until it is healthy.
-    async fn start(processes: &mut Processes, sidecar: &Path, count: u16, shards: usize) -> Result<Self> {
+    /// Starts a cluster without standbys and without balancing, and waits until it is healthy. If `advertised` is given, the map
+    /// has that address instead of the server's.
+    async fn start(
+        processes: &mut Processes,
+        sidecar: &Path,
+        count: u16,
+        shards: usize,
+        advertised: Option<&str>,
+    ) -> Result<Self> {
         processes
             .set_control_args(vec![format!("--num-shards={shards}"), "--replication-factor=1".to_owned()]);
         let cluster = Cluster::start_control_nodes(processes, None).await?;
@@ -106,8 +123,11 @@ impl Testbed {
                 (format!("d{n}"), processes.vector_addr(n), processes.vector_addr(SERVERS + n));
             let args = vec![script.clone(), "shared".to_owned(), rows.clone(), addr.clone(), listen.clone()];
             processes.start_program(&format!("{id}-server"), &addr, Path::new("python3"), args)?;
-            let mut args =
-                vec!["attach".to_owned(), "--storage=shared".to_owned(), format!("--advertise={addr}")];
+            let mut args = vec![
+                "attach".to_owned(),
+                "--storage=shared".to_owned(),
+                format!("--advertise={}", advertised.unwrap_or(&addr)),
+            ];
             args.extend(flags::vector_node(
                 &id,
                 &listen,
