@@ -79,8 +79,8 @@ Use this when a majority of the control nodes have lost their disks. Leave the d
   1. Stop all old control nodes permanently.
   2. Restore on one machine, with the options that you will pass to `server` there:
        ruvector-cluster snapshot restore backup.snapshot --node-id n1 --listen 10.0.0.1:7001 --data-dir DIR
-  3. Start that node, and then the other control nodes with empty directories.
-  4. Run `ruvector-cluster cluster resume`. No shard is served until then.
+  3. Run `ruvector-cluster cluster resume --wait`, and leave it running.
+  4. Start that node, and then the other control nodes with empty directories. No shard is served until step 3 has resumed.
 Each step prints the next one. Any backup can be restored any number of times.
 
 The data directory must be empty or missing. A backup that is corrupt or has a newer format is rejected.";

@@ -143,12 +143,14 @@ fn inspect(from: &Path) -> Result<(), Failure> {
 fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
+    let owner = unstable::Owner::of(&config.data_dir);
     let restored = runtime.block_on(restore::restore(from, config)).context("nothing was restored")?;
     if extras.security.is_some() {
         runtime
             .block_on(restore::require_security(config))
             .context("cannot mark the restored directory as secure (empty it, and restore again)")?;
     }
+    owner.iter().try_for_each(unstable::Owner::take_all).context("the restore is unfinished")?;
     let Restored { cluster_id, generation, revision, raft_id } = restored;
     let security_dir = extras.security.as_ref().map(|security| security.dir.as_path());
     let steps = restore::next_steps(args, from, &config.client_url(config.listen), security_dir);

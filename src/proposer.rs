@@ -6,6 +6,7 @@
 //! force. Only [`propose_upgrade`] and the bootstrap of a cluster raise the version in force.
 
 mod compat;
+pub(crate) mod upgrade;
 
 use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
@@ -44,16 +45,16 @@ pub(crate) async fn propose_log_entry(
 /// # Errors
 /// The reason why there is no outcome.
 pub async fn propose_upgrade(node: &Node, leadership: Leadership) -> Result<Outcome, ProposeError> {
-    propose_in_newest_version(node, leadership, Command::Coordinate { changes: Vec::new() }).await
+    propose_unchecked(node, leadership, &upgrade::entry("coordinator")).await
 }
 
-/// Like [`propose_upgrade`], with `command` in place of the no-op.
-pub(crate) async fn propose_in_newest_version(
+/// Proposes an entry whose version may be above the one in force.
+async fn propose_unchecked(
     node: &Node,
     leadership: Leadership,
-    command: Command,
+    entry: &LogEntry,
 ) -> Result<Outcome, ProposeError> {
-    outcome(node.propose_fenced(leadership, encoded(&LogEntry::upgrading("coordinator", command))?).await?)
+    outcome(node.propose_fenced(leadership, encoded(entry)?).await?)
 }
 
 /// Returns the command that records the control nodes and `requested`, with its fence. Returns `None` if there is nothing new to

@@ -1,5 +1,6 @@
 //! `ruvector-cluster snapshot restore`: turns a backup into the data directory of a new cluster's first control node.
 
+pub(crate) mod owner;
 mod steps;
 
 use std::path::Path;

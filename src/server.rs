@@ -24,7 +24,7 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::unstable::{announce_stop, loaded_state, replace_dead_voters};
+use ruvector_cluster_raft::unstable::{NodeOptions, SwapPolicy, announce_stop, loaded_state, start_node};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
@@ -121,12 +121,10 @@ pub(crate) async fn start_queued(
     let marker = open_marker(&storage, security.as_deref()).await?;
     let metrics = metrics_of(&storage);
     let forwarding = Arc::new(Forwarding::new(parts.clients.clone()));
-    let node =
-        Node::start(node_config, storage, Box::new(state_machine), parts.transport, forwarding.clone())
-            .await?;
+    let (settings, machine) = ((node_config, setup.options), Box::new(state_machine));
+    let node = start_node(settings, storage, machine, parts.transport, forwarding.clone()).await?;
     metrics.observe_start(loaded_state(&node));
     check_enforcement(&node, security.as_deref(), &state).await?;
-    replace_dead_voters(&node, extras.replace_voter_after_ms, REPLACES_VOTERS);
     let ending = CancellationToken::new();
     let requests = Requests::new(parts.clients.clone(), simulated.clone());
     let host =
@@ -180,6 +178,15 @@ pub(crate) async fn start_queued(
     Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
 }
 
+fn node_options(extras: &Extras) -> NodeOptions {
+    let policy = |after_ms| SwapPolicy { after_ms, since_version: REPLACES_VOTERS };
+    NodeOptions {
+        is_learner_only: extras.is_learner_only,
+        holds_version: extras.is_upgrade_manual,
+        swap_policy: extras.replace_voter_after_ms.map(policy),
+    }
+}
+
 /// Stops the node if its cluster enforces security, and it has none.
 async fn check_enforcement(
     node: &Node,
@@ -198,7 +205,11 @@ fn setup(config: &Config, extras: &Extras, security: Option<&Security>) -> Resul
     if security.is_none() {
         extras.check_dispensable().map_err(|error| ServerError::Setup(error.into()))?;
     }
-    Ok(Setup { data_dir: config.data_dir.clone(), settings: format!("{config:#?}\n{extras:#?}") })
+    Ok(Setup {
+        data_dir: config.data_dir.clone(),
+        settings: format!("{config:#?}\n{extras:#?}"),
+        options: node_options(extras),
+    })
 }
 
 fn metrics_of(storage: &Storage) -> Arc<Metrics> {

@@ -25,6 +25,7 @@ pub use crate::engine::metadata::for_tools::*;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::engine::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
 use crate::engine::text::quoted;
+pub use crate::restore::owner::Owner;
 use crate::security::Security;
 use crate::server::{self, Parts, Running, ServerError};
 

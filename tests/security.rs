@@ -12,4 +12,5 @@ mod roles;
 mod rotation;
 mod tokens;
 mod transition;
+mod unready;
 mod world;

@@ -91,7 +91,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("cluster", &["engine", "config", "security", "server"]),
     ("compat", &["engine", "driver", "state_machine"]),
-    ("unstable", &["engine", "config", "proposer", "security", "server"]),
+    ("unstable", &["engine", "config", "proposer", "restore", "security", "server"]),
 ];
 
 /// The modules of the engine that each part of the shell may name.

@@ -33,6 +33,7 @@ pub mod memory;
 mod model;
 mod network;
 pub mod node;
+mod options;
 mod outage;
 mod peer;
 mod pipeline;

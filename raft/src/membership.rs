@@ -8,6 +8,7 @@
 //! Caveat: leaders of two different terms may both attempt a change. That is safe, because openraft allows only one uncommitted
 //! change at a time, and each change is checked against the membership that it modifies.
 
+mod failures;
 pub(crate) mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -366,7 +367,7 @@ impl Core {
 
     async fn add_sender(
         &self,
-        JoinRequest { member, is_member, command_version }: JoinRequest,
+        JoinRequest { member, is_member, command_version, learner_only }: JoinRequest,
     ) -> Result<(), MembershipError> {
         // Update the address before locking: a change that holds the lock may be waiting for this member to form a quorum.
         if voters::entry_for(&self.members(), member.clone(), None).is_ok() {
@@ -381,7 +382,7 @@ impl Core {
         if !is_member {
             self.check_command_version(&member.name, command_version)?;
         }
-        self.add_locked(member, None).await
+        self.add_locked(member, learner_only.then_some(Seat::Learner)).await
     }
 }
 

@@ -1,13 +1,17 @@
 //! Internals for the project's other crates. They are outside the compatibility promise, and any version may change or remove them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::Node;
+use ruvector_cluster_storage::Storage;
+
 pub use crate::fitness::MemberFault;
+pub use crate::options::{NodeOptions, SwapPolicy};
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
 pub use crate::runtime::blocking;
-use crate::voters::SwapPolicy;
+use crate::transport::Transport;
+use crate::{AppHandler, MemberInfo, Node, NodeConfig, StartError, StateMachine};
 
 /// Returns where the node got its state when it started.
 #[must_use]
@@ -26,12 +30,26 @@ pub async fn is_reachable(node: &Node) -> bool {
     node.is_reachable().await
 }
 
-/// Lets spares replace dead voters after `after_ms` of silence, while this node leads and the command version `since_version` is
-/// in force. `None` means never. Only the first call with a time has an effect.
-pub fn replace_dead_voters(node: &Node, after_ms: Option<u64>, since_version: u32) {
-    if let Some(after_ms) = after_ms {
-        node.core.swap_policy.get_or_init(|| SwapPolicy { after_ms, since_version });
-    }
+/// Like [`Node::start`], with further options.
+///
+/// # Errors
+/// The same as for that function.
+pub async fn start_node(
+    (config, options): (NodeConfig, NodeOptions),
+    storage: Storage,
+    machine: Box<dyn StateMachine>,
+    transport: Arc<dyn Transport>,
+    app: Arc<dyn AppHandler>,
+) -> Result<Node, StartError> {
+    Node::start_with((config, options), storage, machine, transport, app).await
+}
+
+/// Queries all members. Returns the highest command version that all support, and the names of those that hold the version.
+///
+/// # Errors
+/// The first member that did not respond.
+pub async fn command_versions(node: &Node) -> Result<(u32, Vec<String>), MemberInfo> {
+    node.command_versions().await
 }
 
 /// Announces that the client port closes for a graceful stop, so that the node doesn't report it as blocked.

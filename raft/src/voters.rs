@@ -6,7 +6,7 @@
 //! and the cluster would then need the new voter for every quorum. Neither condition applies to a learner that is designated to
 //! replace a dead voter. That voter leaves in the same membership change, so the quorum size stays the same.
 //!
-//! A *spare* is a learner that could be promoted. It takes the slot of a voter that has been silent for long, and that voter
+//! A *spare* is a learner that could be promoted. It takes the slot of a voter that has failed for long, and that voter
 //! becomes a learner. The voters that respond are never fewer afterwards, even if the spare dies during the change.
 
 use std::collections::BTreeMap;
@@ -19,15 +19,6 @@ use crate::types::Peer;
 pub(crate) const CAUGHT_UP_ENTRIES: u64 = 500;
 /// A member that responded within this time counts as reachable. It spans many heartbeats, to tolerate a brief pause.
 pub(crate) const REACHABLE_MS: u64 = 1_000;
-
-/// When a spare takes the slot of a dead voter.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SwapPolicy {
-    /// How long the voter must have been silent.
-    pub(crate) after_ms: u64,
-    /// The command version that must be in force. An older leader that completes a swap removes the voter.
-    pub(crate) since_version: u32,
-}
 
 /// The voter slot that a learner should get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,16 +101,9 @@ pub(crate) fn has_quorum(members: &[Member], own: u64, within_ms: u64) -> bool {
     voters().filter(responds).count() > voters().count() / 2
 }
 
-/// Returns the voter that has been silent for longest, if that is at least `after_ms`.
-///
-/// Silence counts only during the last `with_quorum_ms`, in which `own` has led with a quorum. Before that, the fault may have
-/// been the leader's, and after an outage the voters return one by one.
-pub(crate) fn dead_voter(members: &[Member], own: u64, with_quorum_ms: u64, after_ms: u64) -> Option<u64> {
-    let voters =
-        members.iter().filter(|member| member.role == MemberRole::Voter && member.info.raft_id != own);
-    let (silent_ms, raft_id) =
-        voters.map(|voter| (voter.last_contact_ms.unwrap_or(u64::MAX), voter.info.raft_id)).max()?;
-    (silent_ms.min(with_quorum_ms) >= after_ms).then_some(raft_id)
+/// Returns whether a learner could take a voter's slot now.
+pub(crate) fn has_spare(members: &[Member]) -> bool {
+    spares(members).next().is_some()
 }
 
 /// Returns the step that gives the slot of the voter `dead` to the spare with the longest log, if there is a spare.
@@ -332,22 +316,6 @@ mod tests {
 
     fn silent(raft_id: u64, last_contact_ms: Option<u64>) -> Member {
         Member { last_contact_ms, ..voter(raft_id) }
-    }
-
-    #[test]
-    fn voter_is_dead_only_after_this_leader_has_missed_it_for_the_whole_time() {
-        for (last_contact_ms, with_quorum_ms, dead) in [
-            (Some(9_000), 9_000, Some(3)),
-            (None, 9_000, Some(3)),
-            (Some(8_999), 60_000, None),
-            (Some(60_000), 8_999, None),
-            (None, 8_999, None),
-        ] {
-            let members = [silent(1, None), voter(2), silent(3, last_contact_ms), learner(4)];
-            assert_eq!(dead_voter(&members, 1, with_quorum_ms, 9_000), dead);
-        }
-        let two_dead = [voter(1), silent(2, Some(20_000)), silent(3, Some(10_000))];
-        assert_eq!(dead_voter(&two_dead, 1, 60_000, 9_000), Some(2));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The admin commands that bring a cluster back into service after a restore from a backup.
+//! The admin commands that finish an upgrade, or bring a cluster back into service after a restore from a backup.
 //!
 //! `cluster resume` lets the restored cluster serve again. Each restore creates a cluster with a new id. So after a second
 //! restore, data nodes may still belong to the cluster that the first restore created. `cluster adopt` makes the newly restored
@@ -35,6 +35,8 @@ pub(super) enum Verb {
         #[command(flatten)]
         consent: Consent,
     },
+    /// Finish an upgrade that `server --upgrade manual` holds back; the control nodes can't be downgraded afterwards
+    Upgrade,
 }
 
 #[derive(clap::Args)]
@@ -42,6 +44,9 @@ pub(super) struct Resume {
     /// Only list the missing data nodes, the valid tokens, and the next step
     #[arg(long)]
     dry_run: bool,
+    /// Wait for a restored control node and its data nodes, and resume as soon as nothing blocks that; start it before the restore
+    #[arg(long, conflicts_with_all = ["dry_run", "accept_data_loss"])]
+    wait: bool,
     /// Resume without these data nodes; writes that only they have are lost
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<NodeId>,
@@ -92,10 +97,19 @@ impl Progress {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
         match self {
-            Self::Resume(resume) => resume.run(target, &cluster).await,
+            Self::Resume(resume) if resume.wait => {
+                resume.run(target, &resume.wait_until_possible(target).await?).await
+            }
+            Self::Resume(resume) => resume.run(target, &target.connect().await?).await,
+            Self::Upgrade => {
+                let json =
+                    target.connect().await?.write(Method::POST, "/v1/cluster/upgrade", &json!({})).await?;
+                let text = format!("The command version is {}.", json["command_version"]);
+                target.output.print(&json, &View::text(&text))
+            }
             Self::Adopt { cluster_id, consent } => {
+                let cluster = target.connect().await?;
                 let own = cluster.control.learn_cluster_id().await;
                 if own.is_none_or(|own| Lineage::of(&own).origin != Lineage::of(&cluster_id).origin) {
                     consent.confirm(&format!("If {cluster_id} is not a restore of this cluster, its shard copies will overwrite this cluster's or be deleted."))?;
@@ -123,9 +137,41 @@ impl Resume {
         request
     }
 
-    async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
-        let mut dry_run = self.request();
-        dry_run["dry_run"] = true.into();
+    fn dry_run(&self) -> Value {
+        let mut request = self.request();
+        request["dry_run"] = true.into();
+        request
+    }
+
+    /// Returns a connection to the restored cluster, once a resume would succeed and drop nothing.
+    async fn wait_until_possible(&self, target: &Target) -> Result<Connected, Failure> {
+        waiting::until(None, "the cluster was not resumed", async |progress| {
+            // A connection belongs to one cluster, and the restore creates another.
+            let cluster = target.connect().await?;
+            let (_, before) = cluster.ask::<Progress>(RESUME, &self.dry_run()).await?;
+            let ResumeResponse { suspended, missing, .. } = &before.resumed;
+            if !suspended {
+                progress.show("The cluster is not suspended; waiting for a restored one", "");
+            } else if !missing.is_empty() {
+                progress.show("Waiting for data nodes", &format!(": {}", some(missing)));
+            } else if let Some(obstacle) = self.obstacle(target, &before) {
+                progress.notice(&obstacle);
+            } else if let Some(count) = before.surplus_copies {
+                let set = target.aimed("ruvector-cluster settings set replication_factor=N");
+                progress.notice(&format!(
+                    "Resuming would drop the copies above the replication factor ({count} in total). To drop them, resume without \
+                     --wait. To keep them:\n  {set}"
+                ));
+            } else {
+                return Ok(Some(cluster));
+            }
+            Ok(None)
+        })
+        .await
+    }
+
+    async fn run(&self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
+        let dry_run = self.dry_run();
         let (json, before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
         let not_absent = some(self.without.iter().filter(|node| !before.must_stop.contains(node)));
         if before.resumed.suspended && !not_absent.is_empty() {

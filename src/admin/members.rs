@@ -19,6 +19,7 @@ use super::repeated::Removal;
 use super::target::{Target, address};
 use super::waiting;
 use crate::config::{PEER_PORT_OFFSET, parse_duration_ms};
+use crate::engine::health::control_nodes::GONE_MS;
 
 /// How long a newly started control node may take to join automatically.
 const JOINS_WITHIN_MS: u64 = 10_000;
@@ -106,8 +107,13 @@ impl NewMember {
         };
         let member = self.wait_for_role(cluster, &request.client_url).await?;
         let text = match (&self.replaces, member.role) {
-            (Some(old), _) => format!(
-                "{id} has replaced {old}. Stop the old process if it is still running, and update --seeds, --url, and `urls` in access files."
+            (Some(old), role) => format!(
+                "{id} has replaced {old}{}. Stop the old process if it is still running, and update --seeds, --url, and `urls` in access files.",
+                if role == MemberRole::Learner {
+                    ", and is a spare, since the cluster has all its voters"
+                } else {
+                    ""
+                }
             ),
             (None, MemberRole::Voter) => format!("{id} has joined as a voter."),
             (None, MemberRole::Learner) => format!("{id} has joined as a learner."),
@@ -139,6 +145,11 @@ impl NewMember {
                 behind_at = Instant::now();
             }
             if role == MemberRole::Voter && behind_at.elapsed() > PROMOTED_WITHIN {
+                // A spare had taken the vote of the replaced node, so no slot is free.
+                let is_gone = |it: &Member| it.role == MemberRole::Voter && it.last_contact_ms > Some(GONE_MS);
+                if self.replaces.is_some() && !all.iter().any(is_gone) {
+                    return Ok(Some((*member).clone()));
+                }
                 return Err(Failure::new(Exit::Unhealthy, format!(
                     "{id} has joined, but is still a learner. A learner is promoted only while all voters respond and there are fewer \
                      than --max-voters. Use --replaces ID to replace a voter, or --learner-only to keep it a learner"

@@ -177,8 +177,9 @@ async fn remove_dead(target: &Target, cluster: &Connected) -> Result<(), Failure
     let (_, mut nodes) = cluster.list::<NodeDetails>("nodes", &Call::get("/v1/nodes")).await?;
     nodes.retain(|details| details.node.status == NodeStatus::Down);
     let (kept, nodes): (Vec<_>, Vec<_>) =
-        nodes.into_iter().partition(|NodeDetails { node, starting, .. }| {
-            starting.is_some() || node.intent == Intent::Maintenance || !node.shards.is_empty()
+        nodes.into_iter().partition(|NodeDetails { node, starting, holds_data, .. }| {
+            let holds_data = holds_data.unwrap_or(!node.shards.is_empty());
+            starting.is_some() || node.intent == Intent::Maintenance || holds_data
         });
     let removals = stream::iter(nodes).map(|details| remove_if_unchanged(cluster, details));
     let removed: Vec<Option<NodeId>> = removals.buffered(REMOVALS_IN_FLIGHT).try_collect().await?;

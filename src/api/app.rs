@@ -56,6 +56,7 @@ pub(crate) struct Setup {
     pub(crate) data_dir: PathBuf,
     /// All options as text.
     pub(crate) settings: String,
+    pub(crate) options: ruvector_cluster_raft::unstable::NodeOptions,
 }
 
 /// Shared state of the HTTP handlers.

@@ -34,6 +34,7 @@ pub(crate) mod shards;
 pub(crate) mod splits;
 pub(crate) mod status;
 pub(crate) mod tokens;
+pub(crate) mod upgrade;
 pub(crate) mod vector_count;
 pub(crate) mod verifications;
 pub(crate) mod watch;

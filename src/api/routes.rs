@@ -37,8 +37,8 @@ use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, collections, dashboard, data_backups, events, explain,
     health, hotspots, map, members, migrations, nodes, probes, rebalance, reports, resources, resume,
-    row_views, scrape, security, settings, shards, splits, status, tokens, vector_count, verifications,
-    watch,
+    row_views, scrape, security, settings, shards, splits, status, tokens, upgrade, vector_count,
+    verifications, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -197,6 +197,8 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, ResumeOptions => resume::Resumed, resume::resume;
     /// Lets a restored cluster accept the data nodes of an earlier restore
     POST   "/v1/cluster/adopt",             Admin,    Leader(Write),        NOTHING, resume::recovery::AdoptRequest => CurrentGeneration, resume::recovery::adopt;
+    /// Raises the command version, after which the control nodes can't be downgraded
+    POST   "/v1/cluster/upgrade",           Admin,    Leader(Write),        NOTHING, () => upgrade::Upgraded, upgrade::upgrade;
     /// Lists events and their actors
     GET    "/v1/events",                    Reader,   Any,                  Only(&["since", "kind", "node", "shard", "after", "before", "order", "limit", "cursor", "consistency"]), () => Page<EventDetails>, events::list;
     /// Downloads a backup of the replicated state

@@ -16,8 +16,11 @@ pub struct Extras {
     pub allowed_origins: AllowedOrigins,
     /// `None` if security is disabled.
     pub security: Option<SecurityOptions>,
-    /// How long a voter may be silent before a spare replaces it. `None` means never.
+    /// How long a voter may fail before a spare replaces it. `None` means never.
     pub(crate) replace_voter_after_ms: Option<u64>,
+    pub(crate) is_learner_only: bool,
+    /// Whether the command version rises only when an operator asks for it.
+    pub(crate) is_upgrade_manual: bool,
 }
 
 impl Default for Extras {
@@ -26,6 +29,8 @@ impl Default for Extras {
             allowed_origins: AllowedOrigins::default(),
             security: None,
             replace_voter_after_ms: Some(600_000),
+            is_learner_only: false,
+            is_upgrade_manual: false,
         }
     }
 }
@@ -87,6 +92,13 @@ impl Extras {
             "off" => None,
             _ => Some(values.duration_ms("replace-voter-after", 1_000, 30 * 86_400_000)?),
         };
-        Ok(Self { allowed_origins, security: SecurityOptions::from_values(&values)?, replace_voter_after_ms })
+        let is_upgrade_manual = match values.required("upgrade")? {
+            "auto" => false,
+            "manual" => true,
+            _ => return Err(values.refuse("upgrade", "expected auto or manual")),
+        };
+        let (security, is_learner_only) =
+            (SecurityOptions::from_values(&values)?, values.switch("learner-only")?);
+        Ok(Self { allowed_origins, security, replace_voter_after_ms, is_learner_only, is_upgrade_manual })
     }
 }

@@ -84,13 +84,25 @@ pub const OPTIONS: &[OptionSpec] = &[
         "replace-voter-after",
         "DURATION|off",
         Some("10m"),
-        "A caught-up learner takes the place of a voter that is silent for this long; that voter becomes a learner",
+        "A caught-up learner takes the place of a voter that has failed for this long; that voter becomes a learner",
+    ),
+    OptionSpec {
+        key: "learner-only",
+        value: None,
+        default: None,
+        help: "Never vote, not even as a spare; for a distant control node",
+    },
+    option(
+        "upgrade",
+        "auto|manual",
+        Some("auto"),
+        "While any control node has manual, the command version rises only at `cluster upgrade`, so a downgrade stays possible",
     ),
     option(
         "election-timeout",
         "DURATION",
         Some("150ms"),
-        "Followers start an election after at most this long without a heartbeat; at least three times --raft-heartbeat. \
+        "Followers start an election after 1.7 to 2 times this long without a heartbeat; at least three times --raft-heartbeat. \
          Unless set, it grows with the round trip between control nodes",
     ),
     option("raft-heartbeat", "DURATION", Some("30ms"), "How often the Raft leader sends heartbeats"),

@@ -38,7 +38,9 @@ fn steps(server: &str, url: &str, security_dir: Option<&str>) -> String {
             .to_owned(),
     };
     format!(
-        "Start this control node:\n  ruvector-cluster server{server}\n\
+        "The shards pause from the start of this control node until the cluster is resumed. So first run, in another shell:\n  \
+         ruvector-cluster cluster resume --wait{secure} --url {address}\n\
+         Start this control node, as its service or with:\n  ruvector-cluster server{server}\n\
          Then start the others with empty directories, their own --node-id and --listen, and `--seeds {address}{secure}`.\n\
          Without --seeds, a node bootstraps a separate cluster.\n\
          {security}\n\

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::upgrade::{Blocker, upgrade};
 use crate::engine::metadata::{Command, FirstTokens, LogEntry, Metadata, Settings};
 use crate::proposer;
+use crate::proposer::upgrade::{Blocker, Holds, upgrade};
 
 /// The retry interval while neither the state nor the leadership changes.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
@@ -75,10 +75,11 @@ async fn attempt(
     command: Command,
     deadline: Instant,
 ) {
-    let proposed = match upgrade(node, leadership, state, command.clone()).await {
+    let first = LogEntry::upgrading("coordinator", command.clone());
+    let proposed = match upgrade((node, leadership), state, first, Holds::Ignored).await {
         Ok(proposed) => proposed,
         Err(Blocker::Unresponsive(_)) if Instant::now() < deadline => return,
-        Err(Blocker::Unresponsive(_) | Blocker::Older(_)) => {
+        Err(Blocker::Unresponsive(_) | Blocker::Older(_) | Blocker::Held(_)) => {
             proposer::propose_log_entry(node, Some(leadership), &LogEntry::new("coordinator", None, command))
                 .await
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::data::DIMENSIONS;
 use crate::support::http::Answer;
-use crate::support::process::program;
+use crate::support::process::{Process, program};
 use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 const SHARDS: u32 = 8;
@@ -207,4 +207,56 @@ async fn damaged_backup_is_rejected_with_the_offset_and_leaves_no_directory() {
         assert!(output_text(&output).contains("byte"), "{}", output_text(&output));
     }
     assert!(!dir.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resume_can_wait_from_before_the_restore_and_clients_learn_of_the_suspension() {
+    let options = Options { count: 1, ..Options::default() }.shards(2).flags(&["--replication-factor", "2"]);
+    let mut cluster = ControlCluster::start_with(options).await;
+    let mut nodes = ["d1", "d2"].map(|name| DataNode::start(&cluster, name, None));
+    cluster.wait_for_healthy(2).await;
+    write(&nodes[0], 0..10).await;
+    let backup = cluster.folder().join("backup.snapshot");
+    back_up(&cluster.any(), &backup).await;
+    let before: ClusterView = cluster.any().get_as("/v1/cluster").await.unwrap();
+
+    let args = ["cluster", "resume", "--wait", "--url", &cluster.addrs()].map(str::to_owned);
+    let refused = run(&["cluster", "resume", "--wait", "--accept-data-loss", "--url", &cluster.addrs()]);
+    assert_eq!(refused.status.code(), Some(2), "{}", output_text(&refused));
+    let mut waiting =
+        Process::spawn("resume", &program("ruvector-cluster"), &args, &backup.with_extension("log"));
+    waiting.wait_for_log("not suspended").await;
+    nodes[1].kill();
+    lose_and_restore(&mut cluster, &backup, &before);
+    cluster.spawn(0);
+    waiting.wait_for_log("Waiting for data nodes").await;
+    let url = format!("{}/v1/vectors/v0", nodes[0].api().base());
+    wait_for("an error that names the restore", DEADLINE * 2, async || {
+        let response = reqwest::Client::builder().no_proxy().build().unwrap().get(&url).send().await;
+        let text = response.unwrap().text().await.unwrap();
+        if text.contains("cluster resume") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    nodes[1].spawn();
+    assert!(waiting.exit_status(DEADLINE).await.success(), "{}", waiting.log());
+    assert_eq!(wait_for("the row", DEADLINE, async || nodes[0].read("v9").await).await, vector(9));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_restores_for_the_owner_of_the_directory() {
+    if !rustix::process::geteuid().is_root() {
+        return ruvector_cluster_local::skip::for_lack_of("root");
+    }
+    let cluster = ControlCluster::start(1).await;
+    let [backup, state] = ["backup.snapshot", "state"].map(|name| cluster.folder().join(name));
+    wait_for("the bootstrap", DEADLINE, async || cluster.any().get_as::<Value>("/readyz").await).await;
+    back_up(&cluster.any(), &backup).await;
+    std::fs::create_dir(&state).unwrap();
+    std::os::unix::fs::chown(&state, Some(4_321), Some(4_322)).unwrap();
+    let dir = format!("--data-dir={}/a/b", state.display());
+    let restored = run(&["snapshot", "restore", backup.to_str().unwrap(), "--node-id=n1", &dir]);
+    assert!(restored.status.success(), "{}", output_text(&restored));
+    let others =
+        Command::new("find").arg(&state).args("! -uid 4321 -o ! -gid 4322".split(' ')).output().unwrap();
+    assert_eq!((output_text(&others), state.join("a/b/rows").exists()), (String::new(), true));
 }

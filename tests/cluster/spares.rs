@@ -1,8 +1,11 @@
-//! A spare takes the place of a dead voter without an operator.
+//! The roles of control nodes. A spare takes the place of a dead voter without an operator.
 
+use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::wire::{ClusterView, MemberRole, Shard};
 use serde_json::{Value, json};
+use tokio::process::Command;
 
+use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, Options, ScriptedNode, wait_for};
 
 fn name(node: usize) -> String {
@@ -79,8 +82,54 @@ async fn health_names_the_command_that_replaces_a_dead_voter_at_once() {
     for node in cluster.running() {
         wait_for("the remedy", DEADLINE, async || {
             let health = cluster.api(node).get_as::<Value>("/v1/health").await?.to_string();
-            if health.contains(&command) { Ok(()) } else { Err(health) }
+            if health.contains(&command) && health.contains("No spare takes over by itself") {
+                Ok(())
+            } else {
+                Err(health)
+            }
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacement_of_a_voter_that_a_spare_has_relieved_is_the_next_spare() {
+    let (mut cluster, spare) = with_spare(3, "2s").await;
+    let lost = (cluster.wait_for_leader().await + 1) % 3;
+    cluster.kill(lost);
+    wait_for_role(&cluster, spare, MemberRole::Voter, 3).await;
+    let new = cluster.add();
+    cluster.spawn(new);
+    let mut add = Command::new(program("ruvector-cluster"));
+    add.args(["members", "add", &name(new), "--replaces", &name(lost), "--url", &cluster.addrs()]);
+    let output = add.output().await.unwrap();
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("is a spare"),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_learner_only_gets_no_free_slot_and_gives_up_the_one_it_has() {
+    let mut cluster = ControlCluster::start(3).await;
+    let [distant, other] = [cluster.add(), cluster.add()];
+    cluster.spawn_with(distant, &["--learner-only"]);
+    wait_for_role(&cluster, distant, MemberRole::Learner, 3).await;
+    // The leader would have promoted the node that came first.
+    cluster.spawn(other);
+    wait_for_role(&cluster, other, MemberRole::Voter, 4).await;
+    wait_for_role(&cluster, distant, MemberRole::Learner, 4).await;
+    cluster.kill(other);
+    cluster.spawn_with(other, &["--learner-only"]);
+    wait_for_role(&cluster, other, MemberRole::Learner, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_reaches_the_newest_version_although_upgrades_are_manual() {
+    let options = Options { count: 1, ..Options::default() }.flags(&["--upgrade", "manual"]);
+    let cluster = ControlCluster::start_with(options).await;
+    let version = async || cluster.any().get_as::<Value>("/v1/cluster").await;
+    assert_eq!(wait_for("the bootstrap", DEADLINE, version).await["command_version"], COMMAND_VERSION);
+    let again: Value = cluster.any().post_as("/v1/cluster/upgrade", &json!({})).await.unwrap();
+    assert_eq!(again["command_version"], COMMAND_VERSION);
 }

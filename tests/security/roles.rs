@@ -84,6 +84,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/aliases                    admin control
     POST   /v1/cluster/resume             admin control
     POST   /v1/cluster/adopt              admin control
+    POST   /v1/cluster/upgrade            admin control
     GET    /v1/snapshot                   admin control
     POST   /v1/members                    admin control
     DELETE /v1/members/{id}               admin control

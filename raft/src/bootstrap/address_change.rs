@@ -17,11 +17,12 @@ use crate::error::FatalError;
 use crate::member::MemberInfo;
 use crate::node::core::Core;
 
-/// Announces this member's addresses if they changed. Returns `Ok` once the membership has the current ones.
+/// Announces this member's addresses if they changed. Returns `Ok` once the membership has the current ones. A member that has just
+/// become learner-only announces that in the same way.
 pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError> {
     let Some(entry) = core.own_entry() else { return Ok(()) };
     let info = core.info();
-    if entry.info(core.raft_id) == info {
+    if entry.info(core.raft_id) == info && (entry.learner_only || !core.options.is_learner_only) {
         return Ok(());
     }
     if entry.name != info.name {

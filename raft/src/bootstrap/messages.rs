@@ -44,6 +44,9 @@ pub(crate) struct Hello {
     /// The highest command version that the node supports. Older builds omit this field, and support version 1.
     #[serde(default = "first_command_version")]
     pub(crate) command_version: u32,
+    /// Whether the node asks that no leader raises the command version by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) holds_version: bool,
     /// Whether the requester is a member of the responder's cluster. Absent if the responder is not sure.
     #[serde(default, rename = "knows_you", skip_serializing_if = "Option::is_none")]
     pub(crate) requester_is_member: Option<bool>,
@@ -105,6 +108,9 @@ pub(crate) struct JoinRequest {
     /// As in [`Hello`].
     #[serde(default = "first_command_version")]
     pub(crate) command_version: u32,
+    /// Whether the sender asks never to become a voter. Leaders up to 0.1.16 ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) learner_only: bool,
 }
 
 /// The response to a [`JoinRequest`].
@@ -141,6 +147,7 @@ mod tests {
             disk_full: false,
             report: None,
             command_version: 2,
+            holds_version: false,
             requester_is_member: Some(true),
         };
         let golden = r#"{"member":{"name":"n1","raft_id":7,"client_url":"http://c","peer_url":"http://p"},"cluster_id":null,"bootstrap_expect":3,"settings":"cw==","disk_full":false,"command_version":2,"knows_you":true}"#;

@@ -7,8 +7,9 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::time::Instant;
 
+use super::failures::Failures;
 use crate::error::MembershipError;
-use crate::member::{Leadership, Member};
+use crate::member::{Leadership, Member, MemberRole};
 use crate::node::Node;
 use crate::node::core::Core;
 use crate::voters::{self, REACHABLE_MS, Step};
@@ -16,28 +17,23 @@ use crate::voters::{self, REACHABLE_MS, Step};
 /// The interval between checks for a due change of the voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Measures how long a leader has had a quorum without interruption.
-#[derive(Default)]
-struct QuorumTimer(Option<(Leadership, Instant)>);
-
-impl QuorumTimer {
-    /// Returns that time in milliseconds. `with_quorum` is this node's leadership, if it has a quorum now.
-    fn observe(&mut self, with_quorum: Option<Leadership>) -> u64 {
-        let running = self.0.filter(|(leadership, _)| Some(*leadership) == with_quorum);
-        self.0 = running.or(with_quorum.map(|leadership| (leadership, Instant::now())));
-        self.0.map_or(0, |(_, since)| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX))
-    }
+/// The voters' failures since this leader last gained a quorum. Before that, the fault may have been the leader's, and after an
+/// outage the voters return one by one.
+struct Watch {
+    leadership: Leadership,
+    checked_at: Instant,
+    failures: Failures,
 }
 
 /// Promotes learners and removes or demotes voters while this node is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut leadership = core.leadership_watch();
-    let (node, mut timer) = (Node { core }, QuorumTimer::default());
+    let (node, mut watch) = (Node { core }, None);
     loop {
         if leadership.wait_for(|state| state.mine.is_some()).await.is_err() {
             return;
         }
-        if let Err(error) = run_next_step(&node, &mut timer).await {
+        if let Err(error) = run_next_step(&node, &mut watch).await {
             tracing::debug!(%error, "cannot change the voters yet");
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -45,28 +41,38 @@ pub(crate) async fn run(core: Arc<Core>) {
 }
 
 /// Returns the voter whose slot is due to go to a spare.
-fn dead_voter(core: &Core, members: &[Member], timer: &mut QuorumTimer) -> Option<u64> {
+fn dead_voter(core: &Core, members: &[Member], watch: &mut Option<Watch>) -> Option<u64> {
     // With slow heartbeats, a live voter is silent for longer than usual.
     let responds_ms = REACHABLE_MS.max(core.config.timing.election_max_ms);
-    let has_quorum = voters::has_quorum(members, core.raft_id, responds_ms);
-    let with_quorum_ms = timer.observe(core.leadership().mine.filter(|_| has_quorum));
-    let policy = core.swap_policy.get().filter(|it| (core.config.version_in_force)() >= it.since_version)?;
-    voters::dead_voter(members, core.raft_id, with_quorum_ms, policy.after_ms.max(responds_ms))
+    let previous = watch.take();
+    let leadership =
+        core.leadership().mine.filter(|_| voters::has_quorum(members, core.raft_id, responds_ms))?;
+    let new = || Watch { leadership, checked_at: Instant::now(), failures: Failures::default() };
+    let watch = watch.insert(previous.filter(|it| it.leadership == leadership).unwrap_or_else(new));
+    let elapsed = std::mem::replace(&mut watch.checked_at, Instant::now()).elapsed();
+
+    let others = members.iter().filter(|it| it.role == MemberRole::Voter && it.info.raft_id != core.raft_id);
+    let is_failing = others.map(|it| (it.info.raft_id, it.last_contact_ms.is_none_or(|ms| ms > responds_ms)));
+    let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(0);
+    watch.failures.observe(&is_failing.collect(), voters::has_spare(members), elapsed_ms);
+    let policy =
+        core.options.swap_policy.filter(|it| (core.config.version_in_force)() >= it.since_version)?;
+    watch.failures.due(policy.after_ms)
 }
 
 /// Decides and runs the next step under the lock, so that it can't promote a learner that an operator has just made learner-only.
-async fn run_next_step(node: &Node, timer: &mut QuorumTimer) -> Result<(), MembershipError> {
+async fn run_next_step(node: &Node, watch: &mut Option<Watch>) -> Result<(), MembershipError> {
     let core = &node.core;
     let _changing = core.changing.lock().await;
     core.finish_joint_change().await?;
     let (mut members, faults) = (core.members(), core.faults());
-    let dead = dead_voter(core, &members, timer);
     for member in &mut members {
         // A member that makes no progress counts as unresponsive.
         if faults.get(&member.info.raft_id).is_some_and(|fault| fault.affects_quorum()) {
             member.last_contact_ms = None;
         }
     }
+    let dead = dead_voter(core, &members, watch);
     let promote = |learner| ChangeMembers::AddVoterIds(BTreeSet::from([learner]));
     let exchange = |learner, voter| {
         ChangeMembers::Batch(vec![promote(learner), ChangeMembers::RemoveVoters(BTreeSet::from([voter]))])
@@ -81,8 +87,8 @@ async fn run_next_step(node: &Node, timer: &mut QuorumTimer) -> Result<(), Membe
             tracing::warn!(
                 voter = name(dead),
                 spare = name(spare),
-                after_ms = core.swap_policy.get().map(|policy| policy.after_ms),
-                "a spare has replaced a voter that stayed silent; that voter is now a learner, and can return"
+                after_ms = core.options.swap_policy.map(|policy| policy.after_ms),
+                "a spare has replaced a voter that kept failing; that voter is now a learner, and can return"
             );
             Ok(())
         }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -32,12 +32,12 @@ use crate::log_store::{SavedCommitted, SavedVote};
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
 use crate::network::Links;
+use crate::options::NodeOptions;
 use crate::recover::Loaded;
 use crate::rows_writer::RowsWriter;
 use crate::runtime::Scope;
 use crate::transport::{Listening, RpcKind, TransportError};
 use crate::types::{Peer, TypeConfig};
-use crate::voters::SwapPolicy;
 
 /// A running openraft instance. Clones are handles to the same instance.
 pub(crate) type Raft = openraft::Raft<TypeConfig, MachineStore>;
@@ -67,8 +67,7 @@ pub(crate) struct Core {
     pub(crate) phase: watch::Sender<Phase>,
     /// Serializes the membership changes that this node makes as leader.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Unset if no spare ever replaces a voter automatically. `NodeConfig` can't get a field for it.
-    pub(crate) swap_policy: OnceLock<SwapPolicy>,
+    pub(crate) options: NodeOptions,
     /// Whether the cluster has removed this node.
     pub(crate) removed: watch::Sender<bool>,
     /// The evidence of a running cluster that this node received before it belonged to one.
@@ -119,6 +118,7 @@ impl Core {
             settings: Opaque(self.config.bootstrap_settings.clone()),
             disk_full: *self.space.borrow() == Space::Full,
             command_version: self.config.command_version,
+            holds_version: self.options.holds_version,
             requester_is_member: None,
             report: None,
         }

@@ -66,16 +66,25 @@ impl Node {
     /// # Errors
     /// The first member that did not respond.
     pub async fn command_version(&self) -> Result<u32, MemberInfo> {
+        self.command_versions().await.map(|(version, _)| version)
+    }
+
+    /// Also returns the names of the members that hold the version.
+    pub(crate) async fn command_versions(&self) -> Result<(u32, Vec<String>), MemberInfo> {
         let core = &self.core;
         let others = core.members().into_iter().map(|member| member.info);
         let others = others.filter(|other| other.raft_id != core.raft_id);
-        let versions = join_all(others.map(async |other| {
+        let hellos = join_all(others.map(async |other| {
             let response = core.probe(&other).await.ok();
-            let hello = response.and_then(|response| codec::decode::<Hello>("hello", &response).ok());
-            hello.map(|hello| hello.command_version).ok_or(other)
+            response.and_then(|response| codec::decode::<Hello>("hello", &response).ok()).ok_or(other)
         }));
-        let own = core.config.command_version;
-        versions.await.into_iter().try_fold(own, |lowest, version| Ok(lowest.min(version?)))
+        let mut hellos = hellos.await.into_iter().collect::<Result<Vec<Hello>, MemberInfo>>()?;
+        hellos.push(core.hello());
+        let lowest = hellos.iter().map(|hello| hello.command_version).fold(u32::MAX, u32::min);
+        Ok((
+            lowest,
+            hellos.into_iter().filter(|hello| hello.holds_version).map(|hello| hello.member.name).collect(),
+        ))
     }
 
     /// Sends an application message to a member, and returns its response.

@@ -18,7 +18,7 @@
 //! - announce the cluster to any configured control node (*seed*) that is not a member.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use openraft::Raft;
@@ -43,6 +43,7 @@ use crate::machine::StateMachine;
 use crate::member::{LeadershipState, MemberInfo};
 use crate::membership;
 use crate::network::{Links, Network};
+use crate::options::NodeOptions;
 use crate::peer::PeerService;
 use crate::recover::recover;
 use crate::runtime::Scope;
@@ -66,6 +67,16 @@ impl Node {
         transport: Arc<dyn Transport>,
         app: Arc<dyn AppHandler>,
     ) -> Result<Self, StartError> {
+        Self::start_with((config, NodeOptions::default()), storage, machine, transport, app).await
+    }
+
+    pub(crate) async fn start_with(
+        config: (NodeConfig, NodeOptions),
+        storage: Storage,
+        machine: Box<dyn StateMachine>,
+        transport: Arc<dyn Transport>,
+        app: Arc<dyn AppHandler>,
+    ) -> Result<Self, StartError> {
         let wal = storage.wal.clone();
         let started = Self::start_boxed(config, storage, machine, transport, app).await;
         if started.is_err()
@@ -79,7 +90,7 @@ impl Node {
     /// An `async fn` is compiled in each crate that polls it, and this one instantiates all of openraft. Boxing compiles it here.
     #[inline(never)]
     fn start_boxed(
-        config: NodeConfig,
+        config: (NodeConfig, NodeOptions),
         storage: Storage,
         machine: Box<dyn StateMachine>,
         transport: Arc<dyn Transport>,
@@ -89,7 +100,7 @@ impl Node {
     }
 
     async fn start_on(
-        config: NodeConfig,
+        (config, options): (NodeConfig, NodeOptions),
         mut storage: Storage,
         machine: Box<dyn StateMachine>,
         transport: Arc<dyn Transport>,
@@ -132,7 +143,7 @@ impl Node {
             app,
             phase: watch::Sender::new(Phase::Waiting { why: "starting".to_owned() }),
             changing: tokio::sync::Mutex::new(()),
-            swap_policy: OnceLock::new(),
+            options,
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),

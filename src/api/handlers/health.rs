@@ -141,8 +141,10 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
     let mut findings = self_report::local(app).findings;
     findings.extend(responses().flat_map(|(_, report)| report.findings.clone()));
     findings.extend(leader.as_ref().ok().and_then(|leader| unheard::of_control_nodes(leader, &members)));
+    let of_leader = responses().find(|(id, _)| leader.as_ref().is_ok_and(|leader| leader == *id));
+    let replacement = of_leader.and_then(|(_, report)| report.replacement);
     let control = ControlCluster { leader, members: &members, links: &links, tls: &tls, findings: &findings };
-    let health = assess(app, &state, control, from_leader);
+    let health = assess(app, &state, control, from_leader, replacement);
     HealthCheck { state, health, members, reports, moving }
 }
 
@@ -156,11 +158,13 @@ pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, HealthReport) {
     let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &links));
     let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
     let tls = own.iter().map(|(id, report)| (id, report)).collect();
-    let (members, mut findings) = (members::members(app), self_report::local(app).findings);
+    let (members, SelfReport { mut findings, replacement, .. }) =
+        (members::members(app), self_report::local(app));
     let as_leader = leader.as_ref().ok().filter(|leader| leader.as_str() == app.node.name());
     findings.extend(as_leader.and_then(|leader| unheard::of_control_nodes(leader, &members)));
+    let replacement = as_leader.and(replacement);
     let control = ControlCluster { leader, members: &members, links: &links, tls: &tls, findings: &findings };
-    (state.revision(), assess(app, &state, control, from_leader))
+    (state.revision(), assess(app, &state, control, from_leader, replacement))
 }
 
 fn assess(
@@ -168,12 +172,13 @@ fn assess(
     state: &Metadata,
     control: ControlCluster<'_>,
     from_leader: LeaderReport,
+    replacement: Option<control_nodes::Replacement>,
 ) -> HealthReport {
     let (members, in_raft) = (control.members, app.node.members());
     let mut health =
         cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms());
     let is_spare = |one: &Member| in_raft.iter().any(|it| it.info.raft_id == one.raft_id && !it.learner_only);
-    control_nodes::offer_spare(&mut health, members, is_spare);
+    control_nodes::offer_spare(&mut health, members, is_spare, replacement);
     health
 }
 

@@ -167,7 +167,11 @@ async fn recorded_revision(app: &App, key: Option<&RequestKey>) -> Result<Option
 
 /// Records the idempotency key, so that a retry finds the request completed. Membership is not in the replicated state, so a
 /// no-op command carries the key.
-async fn record_key(app: &App, caller: &Caller, key: Option<RequestKey>) -> Result<Revision, HttpError> {
+pub(super) async fn record_key(
+    app: &App,
+    caller: &Caller,
+    key: Option<RequestKey>,
+) -> Result<Revision, HttpError> {
     let state = app.published();
     // A suspended cluster rejects this command, so its operator has to retry manually.
     if key.is_none() || state.is_suspended() {

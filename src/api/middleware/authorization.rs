@@ -45,6 +45,10 @@ pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpErr
     }
 }
 
+pub(super) fn enforces_security(app: &App) -> bool {
+    app.security.get().is_some_and(|security| security.credentials().roster().enforced)
+}
+
 /// Returns whether security is enforced and the caller has neither a valid token nor a certificate of the cluster's CA.
 pub(super) fn is_anonymous(app: &App, parts: &Parts) -> bool {
     app.security.get().is_some_and(|security| {
@@ -177,6 +181,12 @@ impl Authorization {
     }
 
     async fn catch_up(&self) -> Result<(), HttpError> {
+        // No token can be checked yet. The seeds are named only to a caller with a certificate, who needs no catching up.
+        if self.app.published().founded().is_none() && self.app.node.cluster_id().is_none() {
+            let detail = "the cluster awaits its bootstrap, and can't check tokens until then. Check that all control nodes in \
+                          --seeds run and reach each other. `status --security-dir DIR` names the missing ones";
+            return Err(HttpError::new(ErrorCode::Unready, detail));
+        }
         let _permit = self.app.limits.unknown_caller()?;
         self.app.read_secure().await.map(drop)
     }

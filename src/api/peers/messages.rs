@@ -25,6 +25,8 @@ pub(crate) struct SelfReport {
     pub(crate) findings: Vec<Finding>,
     pub(crate) tls: Option<TlsReport>,
     pub(crate) round_trips: RoundTrips,
+    /// What this node does about a failed voter while it leads.
+    pub(crate) replacement: Option<crate::engine::health::control_nodes::Replacement>,
 }
 
 /// The rows whose soft fields a follower requests.

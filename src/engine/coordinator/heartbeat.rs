@@ -194,6 +194,7 @@ impl<'a> Heartbeat<'a> {
         response.edited_labels = edited_labels;
         response.urgent_moves = view.urgent_moves(state, &request);
         response.shared_faults = super::shared_faults::of(state, view, node);
+        response.suspended = state.is_suspended();
         response.repair_sources = repair_sources(state, view, node);
         response
     }

@@ -7,8 +7,8 @@ use ruvector_cluster_protocol::wire::{Member, MemberRole, WithoutQuorum};
 
 use super::control_links::ControlLinks;
 use super::{Remedy, control_faults};
-use crate::engine::metadata::Metadata;
-use crate::engine::text::some;
+use crate::engine::metadata::{COMMAND_VERSION, Metadata};
+use crate::engine::text::{duration, some};
 
 const GONE: &str = "control_nodes_gone";
 const REMOVE: &str = "members remove";
@@ -107,9 +107,34 @@ fn unresponsive(gone: &[&Member]) -> Option<Finding> {
     Some(finding.remedy_for_nodes(&advice, REMOVE).about(gone[1..].iter().map(|member| &member.id)))
 }
 
+/// Whether a leader lets a spare replace a failed voter.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Replacement {
+    Off,
+    AwaitsUpgrade,
+    AfterMs(u64),
+}
+
+/// Returns the notice of a control node that runs with `--upgrade manual`, unless its version is in force.
+pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Finding> {
+    let in_force = Some(state.command_version()).filter(|version| *version < COMMAND_VERSION)?;
+    let detail = format!(
+        "the command version stays {in_force} instead of {COMMAND_VERSION} because of --upgrade manual, so you can still downgrade"
+    );
+    let advice = "Features that need the new version wait. Once all nodes run well, finish the upgrade, which is final";
+    let finding = Finding::new(Healthy, "upgrade_pending", detail).remedy(advice, "cluster upgrade");
+    Some(finding).filter(|_| !state.has_version_of_bootstrap())
+}
+
 /// Makes the replacement of an unresponsive voter the remedy, if a learner can take its place. `is_spare` says which learners
-/// the operator allows to vote.
-pub(crate) fn offer_spare(health: &mut HealthReport, members: &[Member], is_spare: impl Fn(&Member) -> bool) {
+/// the operator allows to vote. `replacement` is the leader's, if it is known.
+pub(crate) fn offer_spare(
+    health: &mut HealthReport,
+    members: &[Member],
+    is_spare: impl Fn(&Member) -> bool,
+    replacement: Option<Replacement>,
+) {
     let failed = control_faults::failed(members, &health.reasons);
     let is_ready = |member: &&Member| {
         member.role == MemberRole::Learner
@@ -123,9 +148,21 @@ pub(crate) fn offer_spare(health: &mut HealthReport, members: &[Member], is_spar
     let mut voters = members.iter().filter(|member| member.role == MemberRole::Voter);
     let Some(voter) = voters.find(|member| finding.nodes.contains(&member.id)) else { return };
     let (voter, spare) = (voter.id.as_str(), spare.id.as_str());
+    let outlook = match replacement {
+        Some(Replacement::Off) => {
+            "No spare takes over by itself, since the leader has --replace-voter-after off. ".to_owned()
+        }
+        Some(Replacement::AwaitsUpgrade) => {
+            "No spare takes over by itself until the upgrade is complete. ".to_owned()
+        }
+        Some(Replacement::AfterMs(ms)) => {
+            format!("A spare takes over the vote of a voter that has failed for {}. ", duration(ms))
+        }
+        None => String::new(),
+    };
     let advice = format!(
-        "Check their network, or start them again if they have stopped. A spare takes over a silent voter's vote after \
-         --replace-voter-after, unless that is off. If {voter} is permanently lost, replace it with {spare} at once"
+        "Check their network, or start them again if they have stopped. {outlook}If {voter} is permanently lost, replace it with \
+         {spare} at once"
     );
     // A node's name may look like an option.
     let arguments = match voter.starts_with('-') || spare.starts_with('-') {

@@ -116,11 +116,12 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
         _ => finding.remedy(advice, "nodes remove --dead"),
     };
     let is_expected_back = down.iter().any(|row| row.intent == Intent::Maintenance);
+    let has_only_brought = |row: &&NodeRow| state.copies_of(&row.id) == 0 && state.holds_data(&row.id);
     Some(if are_drained {
         remove(finding, "They are drained. Unless they will come back")
-    } else if !is_expected_back && down.iter().all(|row| state.copies_of(&row.id) == 0) {
+    } else if !is_expected_back && !down.iter().any(|row| state.holds_data(&row.id)) {
         remove(finding, &format!("{start}. They hold no copies; if they are permanently lost"))
-    } else if is_expected_back || state.shard_counts().unavailable > 0 {
+    } else if is_expected_back || state.shard_counts().unavailable > 0 || down.iter().any(has_only_brought) {
         finding.remedy(&format!("{start}. Then"), "health --wait healthy")
     } else {
         finding.drain(&start, blockers)

@@ -242,6 +242,16 @@ impl Metadata {
         !self.roles_of(&row.id).any(|(_, role)| role != Role::Retiring || !is_dead)
     }
 
+    /// Returns whether the node has an assigned copy, or one that it has brought along. Its removal could then lose rows.
+    pub(crate) fn holds_data(&self, node: &NodeId) -> bool {
+        self.copies_of(node) > 0 || self.all_brought().any(|(_, copy)| copy.node == *node)
+    }
+
+    /// Returns whether the command version is no higher than a bootstrap needs. A new cluster has it if a member was silent.
+    pub(crate) fn has_version_of_bootstrap(&self) -> bool {
+        self.command_version() <= super::security::KNOWS_SECURITY
+    }
+
     /// Returns the number of primary, replica and learner copies assigned to the node.
     pub fn copies_of(&self, node: &NodeId) -> u64 {
         self.holdings.get(node).map_or(0, |holdings| holdings.copies)

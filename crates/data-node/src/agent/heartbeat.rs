@@ -199,6 +199,7 @@ impl Session<'_> {
         self.agent.lease.granted(sent_ms, response.lease.lease_ms, response.lease.assigned_revision);
         self.agent.host.on_verify(&response.verify);
         self.agent.lease.set_urgent_moves(response.urgent_moves);
+        self.agent.lease.set_suspended(response.suspended);
         self.agent.lease.set_repair_sources(response.repair_sources);
         self.agent.lease.compare_disk(response.peer_disk_ms, response.stalled_disks);
         self.agent.lease.faults().on_response(&request.trouble.failing, &response.shared_faults);

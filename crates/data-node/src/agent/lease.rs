@@ -105,6 +105,8 @@ pub struct LeaseWatch {
     /// The shards whose move to this node must not wait for its index, as of the last heartbeat.
     urgent_moves: Arc<RwLock<Vec<ShardId>>>,
     repair_sources: Arc<RwLock<Vec<RepairSource>>>,
+    /// Whether the last response to a heartbeat came from a restored cluster that has not been resumed.
+    is_suspended: Arc<AtomicBool>,
     disk: Arc<DiskHealth>,
     faults: Arc<FaultVerdicts>,
     slow_peers: Arc<Mutex<SlowPeers>>,
@@ -123,6 +125,7 @@ impl LeaseWatch {
             min_in_sync_by_shard: Arc::default(),
             urgent_moves: Arc::default(),
             repair_sources: Arc::default(),
+            is_suspended: Arc::default(),
             disk: Arc::default(),
             faults: Arc::default(),
             slow_peers: Arc::default(),
@@ -220,6 +223,14 @@ impl LeaseWatch {
 
     pub(crate) fn set_urgent_moves(&self, shards: Vec<ShardId>) {
         *self.urgent_moves.write().unwrap_or_else(PoisonError::into_inner) = shards;
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.store(is_suspended, Ordering::Relaxed);
     }
 
     /// Returns the sources of the last response to a heartbeat, once.

@@ -50,6 +50,10 @@ impl<S: ShardStore> Gateway<S> {
         let copies = if count == 1 { "copy" } else { "copies" };
         // An empty set belongs to a shard that is not assigned yet.
         (1..minimum).contains(&count).then(|| {
+            // No copy catches up meanwhile.
+            if self.lease.is_suspended() {
+                return super::unavailable::SUSPENDED.to_owned();
+            }
             format!(
                 "shard {shard} has {count} in-sync {copies}, but min_in_sync is {minimum}: writes resume \
                  when enough copies have caught up (see `ruvector-cluster health`)"

@@ -13,6 +13,9 @@ use crate::storage::search_fault;
 use crate::store::ShardStore;
 use crate::store::content::Content;
 
+/// Why nothing is served after a restore of the control nodes.
+pub(super) const SUSPENDED: &str = "the control cluster was restored from a backup, and is suspended until an operator runs `ruvector-cluster cluster resume`";
+
 impl<S: ShardStore> Gateway<S> {
     /// Returns the error for a request that `shard` has not served in time.
     pub(super) fn unavailable(
@@ -26,6 +29,9 @@ impl<S: ShardStore> Gateway<S> {
             Consistency::Stale => "in-sync copy",
         };
         let mut text = format!("no {copy} of shard {shard} responded within {HOLD_MS} ms");
+        if self.lease.is_suspended() {
+            return GatewayError::Unavailable(format!("{text}; {SUSPENDED}"));
+        }
         if self
             .copies
             .store(shard)

@@ -231,6 +231,9 @@ pub struct NodeDetails {
     /// Present if the node is an attached server. It is its storage: `shared`, `local` or `read-only`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<String>,
+    /// Present if the node is down: whether it has an assigned copy, or one that it has brought along.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holds_data: Option<bool>,
 }
 
 impl From<Node> for NodeDetails {
@@ -244,6 +247,7 @@ impl From<Node> for NodeDetails {
             stop: None,
             slow: None,
             attached: None,
+            holds_data: None,
         }
     }
 }

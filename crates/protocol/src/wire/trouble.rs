@@ -188,6 +188,9 @@ pub struct FullHeartbeatResponse {
     /// Whether the next heartbeat may set `partial_index_sizes`. Absent unless the leader holds index sizes of this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_partial_index_sizes: bool,
+    /// Whether the response grants no lease because the cluster was restored, and has not been resumed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
     /// For an attached server with read-only storage: the failing copies that another server serves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repair_sources: Vec<super::RepairSource>,
@@ -210,6 +213,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             slow_nodes: Vec::new(),
             set_aside: None,
             takes_partial_index_sizes: false,
+            suspended: false,
             repair_sources: Vec::new(),
         }
     }

@@ -17,6 +17,7 @@ use crate::api::peers::Peers;
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::control_links::{ControlLinks, RoundTrips};
+use crate::engine::health::control_nodes::Replacement;
 use crate::engine::health::{control_faults, control_nodes};
 
 /// `POST /v1/self`, from another control node.
@@ -30,11 +31,19 @@ pub(crate) fn local(app: &App) -> SelfReport {
     let findings =
         full.iter().map(control_nodes::disk_full).chain(faults(app)).chain(recovery::refusals(app));
     let report = app.security.get().map(|security| security.report(&app.published()));
+    let (state, options) = (app.published(), app.setup.get().map(|setup| setup.options).unwrap_or_default());
+    let pending = control_nodes::upgrade_pending(&state).filter(|_| options.holds_version);
+    let replacement = match options.swap_policy {
+        None => Replacement::Off,
+        Some(policy) if state.command_version() < policy.since_version => Replacement::AwaitsUpgrade,
+        Some(policy) => Replacement::AfterMs(policy.after_ms),
+    };
     SelfReport {
+        replacement: Some(replacement),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         certificates: report.map(|report| report.certificates).unwrap_or_default(),
         last_backup_ms: app.metrics.last_backup_ms(),
-        findings: findings.chain(security::own_findings(app)).collect(),
+        findings: findings.chain(pending).chain(security::own_findings(app)).collect(),
         tls: security::tls_report(app),
         round_trips: round_trips(app),
     }

@@ -513,3 +513,13 @@ fn read_only_duplicates_need_no_choice_and_may_be_replaced() {
     world.assert_whole();
     assert_eq!(world.metadata.all_brought().count(), 0);
 }
+
+#[test]
+fn node_holds_data_although_its_copy_awaits_a_choice() {
+    let mut world = World::founded(1, 1);
+    ["a", "b"].iter().for_each(|name| world.bring(name, [0]));
+    world.bring("c", []);
+    world.run_ms(10_000);
+    assert_eq!(["a", "b", "c"].map(|name| world.metadata.holds_data(&id(name))), [true, true, false]);
+    assert_eq!(world.owners(), "-");
+}
