@@ -157,7 +157,10 @@ done
 if [[ $part = planner && ,$only, = *,plan-time,* && ${#compare[@]} -eq 0 ]]; then fail "plan-time needs --compare FILE"; fi
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
-if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
+if wants writes || wants reads || wants watch || wants failover; then
+    command -v "${ETCD:-etcd}" >/dev/null || [ -n "${ETCD-}" ] || apt_install etcd-server
+    "${ETCD:-etcd}" --version | sed -n 1p || fail "cannot run ${ETCD:-etcd}; ETCD must name etcd's binary"
+fi
 if wants attach || [ "$part" = report ]; then
     PATH=$PATH:/usr/sbin
     command -v python3 >/dev/null || apt_install python3

@@ -77,7 +77,7 @@ impl Timing {
 }
 
 impl Default for Timing {
-    /// Followers detect a dead leader after its lease (150 ms) plus a shorter random timeout, so failover takes well under 500
+    /// Followers replace a silent leader after its lease (150 ms) plus a shorter random timeout, so failover takes well under 500
     /// ms. Five heartbeats fit into the lease, so a busy machine doesn't depose a live leader.
     fn default() -> Self {
         Self {

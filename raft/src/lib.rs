@@ -12,6 +12,7 @@
 //! - A stopping node finishes the requests that other control nodes have forwarded to it.
 //! - A leader with a stalled disk or a blocked port gives up its role, if a majority without such a fault can take
 //!   over.
+//! - A majority that sees the leader's process die elects another leader at once.
 //! - Timeouts follow the network and the disks. Safety never depends on them: reads use a read index, and not the
 //!   leader lease.
 
@@ -19,6 +20,7 @@ pub mod bootstrap;
 mod calls;
 mod codec;
 pub mod config;
+mod ended_lease;
 pub mod error;
 mod fitness;
 pub mod http;

@@ -214,7 +214,15 @@ impl Transport for MemoryTransport {
     }
 
     async fn test_connection(&self, url: &str, _timeout: Duration) -> Result<(), TransportError> {
-        match self.network.blocked(url.trim_start_matches("http://")) {
+        let addr = url.trim_start_matches("http://");
+        // Client addresses have no listener here, and count as open.
+        let is_closed =
+            self.network.lock().listeners.get(addr).is_some_and(|listener| listener.closed.is_cancelled());
+        match self.network.blocked(addr) {
+            Blocked::Nothing if is_closed => Err(TransportError::Unreachable {
+                peer: addr.to_owned(),
+                why: "connection refused".to_owned(),
+            }),
             Blocked::Nothing => Ok(()),
             Blocked::NewConnections | Blocked::Everything => Err(no_response_from(url.to_owned(), "blocked")),
         }

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use crate::calls::Calls;
 use crate::codec;
 use crate::config::Timing;
+use crate::ended_lease::EndedLease;
 use crate::fitness::STALLED_DISK;
 use crate::outage::Outage;
 use crate::pipeline;
@@ -56,6 +57,7 @@ pub(crate) struct Links {
     calls: Calls,
     raft_id: u64,
     state: RwLock<LinksState>,
+    ended_lease: Mutex<EndedLease>,
 }
 
 #[derive(Default)]
@@ -75,7 +77,30 @@ impl Links {
         let state = LinksState { cluster_id, peers: BTreeMap::new() };
         let timeouts = Arc::new(Timeouts::new(timing, scope.clone()));
         let calls = Calls::new(transport.clone(), scope);
-        Arc::new(Self { timeouts, transport, calls, raft_id, state: RwLock::new(state) })
+        Arc::new(Self {
+            timeouts,
+            transport,
+            calls,
+            raft_id,
+            state: RwLock::new(state),
+            ended_lease: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn ended_lease(&self) -> MutexGuard<'_, EndedLease> {
+        self.ended_lease.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns false while openraft would hold the lease of `term`, had this node not ended it.
+    pub(crate) fn may_grant_pre_vote(&self, term: u64) -> bool {
+        let lease = self.timeouts.lease();
+        !self.ended_lease().is_renewed(term, lease, Instant::now())
+    }
+
+    /// Returns false while openraft would not campaign in `term`, had this node not ended its lease.
+    fn may_request_pre_vote(&self, term: u64) -> bool {
+        let silence = self.timeouts.silence_before_election();
+        !self.ended_lease().is_renewed(term, silence, Instant::now())
     }
 
     pub(crate) fn transport(&self) -> &Arc<dyn Transport> {
@@ -271,6 +296,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // The request names the next term.
+        if !self.links.may_request_pre_vote(request.vote.leader_id.term.saturating_sub(1)) {
+            return Err(NetworkError::from_string("the leader still sends heartbeats").into());
+        }
         self.rpc(RpcKind::PreVote, &RequestVote::from(request)).await
     }
 

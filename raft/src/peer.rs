@@ -97,6 +97,10 @@ impl PeerHandler for PeerService {
         messages: Messages,
     ) -> Result<Messages, Refusal> {
         let core = self.admit(kind, &envelope).await?.clone();
+        let messages = match kind {
+            RpcKind::AppendStream | RpcKind::UrgentStream => signalling_end(&core, envelope.from, messages),
+            _ => messages,
+        };
         match kind {
             RpcKind::AppendStream => Ok(append_stream(core, envelope.from, messages)),
             RpcKind::AppStream => Ok(serve_calls(core, Lane::App, envelope, messages)),
@@ -163,7 +167,10 @@ impl Core {
                 encode(kind, &raft.vote(self.vote_request(decode(kind, &body)?)).await.map_err(unable)?)
             }
             RpcKind::PreVote => {
-                encode(kind, &raft.pre_vote(self.vote_request(decode(kind, &body)?)).await.map_err(unable)?)
+                let request = self.vote_request(decode(kind, &body)?);
+                let mut response = raft.pre_vote(request).await.map_err(unable)?;
+                response.vote_granted &= self.links.may_grant_pre_vote(response.vote.leader_id.term);
+                encode(kind, &response)
             }
             RpcKind::TransferLeader => {
                 // The target waits for the leader's last entries, and that wait must follow the node's clock.
@@ -183,6 +190,30 @@ impl Core {
             }
         }
     }
+}
+
+/// Signals the end of a stream from the leader when dropped.
+struct StreamEnd {
+    core: Arc<Core>,
+    sender: u64,
+}
+
+impl Drop for StreamEnd {
+    fn drop(&mut self) {
+        if self.core.leader().is_some_and(|leader| leader.raft_id == self.sender) {
+            self.core.leader_stream_ended.notify_one();
+        }
+    }
+}
+
+/// A broken connection may end the stream, or drop it unfinished. Both drop the guard.
+fn signalling_end(core: &Arc<Core>, sender: u64, messages: Messages) -> Messages {
+    let guard = StreamEnd { core: core.clone(), sender };
+    futures::stream::unfold((messages, guard), async |(mut messages, guard)| {
+        Some((messages.next().await?, (messages, guard)))
+    })
+    .fuse()
+    .boxed()
 }
 
 fn serve_calls(core: Arc<Core>, lane: Lane, envelope: Envelope, messages: Messages) -> Messages {

@@ -63,6 +63,21 @@ impl Timeouts {
         self.policy().disk_allowance()
     }
 
+    /// Returns how long a leader's message keeps a follower from voting.
+    pub(crate) fn lease(&self) -> Duration {
+        self.policy().lease()
+    }
+
+    /// Returns the least silence of a leader after which a follower campaigns.
+    pub(crate) fn silence_before_election(&self) -> Duration {
+        self.policy().silence_before_election()
+    }
+
+    /// Returns how long a campaign needs to reach the other voters, so that the next voter's doesn't split the vote.
+    pub(crate) fn election_turn(&self) -> Duration {
+        self.policy().election_turn()
+    }
+
     /// Returns how long to wait for a member's response to a request that needs no sync, such as a heartbeat.
     pub(crate) fn request(&self, peer: u64) -> Duration {
         self.policy().request_timeout(peer)

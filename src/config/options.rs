@@ -102,7 +102,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         "election-timeout",
         "DURATION",
         Some("150ms"),
-        "Followers start an election after 1.7 to 2 times this long without a heartbeat; at least three times --raft-heartbeat. \
+        "Followers replace a silent leader after 1.7 to 2 times this long, and a killed one at once; at least three times --raft-heartbeat. \
          Unless set, it grows with the round trip between control nodes",
     ),
     option("raft-heartbeat", "DURATION", Some("30ms"), "How often the Raft leader sends heartbeats"),

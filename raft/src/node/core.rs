@@ -16,7 +16,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use ruvector_cluster_storage::unstable::disk_latency;
 use ruvector_cluster_storage::{SnapshotStore, Space, Storage, Wal};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::batcher;
@@ -74,6 +74,8 @@ pub(crate) struct Core {
     pub(crate) announcements: Announcements,
     /// When the last message from a leader arrived. `None` if none has since startup.
     pub(super) leader_contact: watch::Sender<Option<Instant>>,
+    /// Signals that a stream of Raft messages from the current leader has ended.
+    pub(crate) leader_stream_ended: Notify,
     /// When the last probe from another node arrived.
     pub(super) probed: watch::Sender<Option<Instant>>,
     pub(super) fitness: Mutex<Fitness>,
@@ -162,7 +164,9 @@ impl Core {
 
     /// Records the arrival of a message from a leader.
     pub(crate) fn record_leader_contact(&self) {
-        self.leader_contact.send_replace(Some(Instant::now()));
+        let now = Instant::now();
+        self.leader_contact.send_replace(Some(now));
+        self.links.ended_lease().observe_message(now);
     }
 
     /// Returns this node's entry in the latest membership.

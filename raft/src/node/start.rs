@@ -7,6 +7,7 @@
 //! - bootstrap or join the cluster,
 //! - notify subscribers when the leader changes,
 //! - trigger heartbeats while this node is the leader,
+//! - campaign as soon as the leader's process is gone,
 //! - probe the other members,
 //! - measure the disk, and give up leadership when it stalls or a port is blocked,
 //! - transfer leadership when the disk is full,
@@ -23,14 +24,14 @@ use std::sync::{Arc, Mutex};
 use futures::future::BoxFuture;
 use openraft::Raft;
 use ruvector_cluster_storage::Storage;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
 use super::{
-    Node, batcher, faults, full_disk, heartbeats, probes, quorum_log, raft_config, reads, removed,
-    watch_leader,
+    Node, batcher, faults, full_disk, heartbeats, killed_leader, probes, quorum_log, raft_config, reads,
+    removed, watch_leader,
 };
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
@@ -147,6 +148,7 @@ impl Node {
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),
+            leader_stream_ended: Notify::new(),
             probed: watch::Sender::new(None),
             fitness: Mutex::new(Fitness::new(identity.raft_id)),
             oldest_live_term: watch::Sender::new(0),
@@ -189,6 +191,7 @@ fn spawn_tasks(
     scope.spawn(batcher::run(core.clone(), proposals));
     scope.spawn(watch_leader::run(core.clone()));
     scope.spawn(heartbeats::run(core.clone()));
+    scope.spawn(killed_leader::run(core.clone()));
     scope.spawn(probes::run(core.clone()));
     scope.spawn(faults::run(core.clone()));
     scope.spawn(full_disk::run(core.clone()));

@@ -26,6 +26,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_LEADER_LEASE: Duration = Duration::from_millis(350);
 /// A late response still counts, and tells the round trip.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// On a fast network, a campaign reaches the other voters well within this time.
+const MIN_ELECTION_TURN: Duration = Duration::from_millis(10);
 /// The number of probes remembered for each member.
 const PROBE_WINDOW: usize = 8;
 /// A round trip counts as sustained if this many consecutive probes took at least as long.
@@ -104,6 +106,8 @@ impl Link {
 
 pub(super) struct Policy {
     configured: Duration,
+    /// The shortest of openraft's random timeouts, at the configured rate.
+    configured_min: Duration,
     /// Whether the operator has chosen how long followers wait for a heartbeat.
     is_explicit: bool,
     current: Duration,
@@ -125,6 +129,7 @@ impl Policy {
         let configured = Duration::from_millis(timing.election_max_ms);
         Self {
             configured,
+            configured_min: Duration::from_millis(timing.election_min_ms),
             is_explicit: !timing.has_default_election_timeouts(),
             current: configured,
             for_network: configured,
@@ -187,6 +192,22 @@ impl Policy {
 
     pub(super) fn disk_allowance(&self) -> Duration {
         self.disk_latency * SYNCS_PER_TIMEOUT
+    }
+
+    pub(super) fn lease(&self) -> Duration {
+        self.current
+    }
+
+    /// openraft waits for the lease, and then for a random timeout.
+    pub(super) fn silence_before_election(&self) -> Duration {
+        self.current + self.current.mul_f64(self.configured_min.div_duration_f64(self.configured))
+    }
+
+    /// A campaign takes a round trip for the pre-vote, two syncs for the own vote, and then the way to the others.
+    pub(super) fn election_turn(&self) -> Duration {
+        let round_trips = self.voters.iter().filter_map(|voter| self.links.get(voter)?.sustained());
+        let campaign = (round_trips.max().unwrap_or_default() + self.disk_latency) * 2;
+        campaign.max(MIN_ELECTION_TURN)
     }
 
     fn network_timeout(&self, now: Instant) -> Duration {

@@ -99,4 +99,8 @@ kinds! {
     DataSlowNode,
     /// Several data nodes request maintenance at once, and each restarts as soon as it may stop.
     Maintenances,
+    /// The leader is killed, and starts again while the others elect its successor.
+    LeaderRestart,
+    /// One follower's streams from the leader break, while a firewall refuses its connections to the leader.
+    FalseAlarm,
 }

@@ -76,6 +76,8 @@ impl Faults {
                 self.cut(kind).await
             }
             FaultKind::LeaderDeposed => self.depose_leader().await,
+            FaultKind::LeaderRestart => self.restart_leader().await,
+            FaultKind::FalseAlarm => self.false_alarm().await,
             FaultKind::SlowLinks => self.slow_links().await,
             FaultKind::BadNetwork => self.bad_network().await,
             FaultKind::DataKill => self.data_kill().await,
@@ -107,6 +109,14 @@ impl Faults {
         let ended = node.kill(how);
         self.wait(10, 6_000).await;
         node.start();
+        ended
+    }
+
+    async fn restart_leader(&self) -> bool {
+        let Some(leader) = self.cluster.leader() else { return false };
+        let ended = leader.kill(End::Kill);
+        self.wait(0, 30).await;
+        leader.start();
         ended
     }
 

@@ -106,6 +106,10 @@ struct State {
     cut: BTreeSet<(String, String)>,
     /// Links that drop requests but pass responses.
     unreached: BTreeSet<(String, String)>,
+    /// Links that refuse new connections, as a firewall can.
+    refused: BTreeSet<(String, String)>,
+    /// How often each link's open streams were broken.
+    resets: BTreeMap<(String, String), u64>,
     /// The extra delay of each link, in microseconds.
     slow: BTreeMap<(String, String), u64>,
     /// The permanent extra delay of the links between control nodes, in microseconds.
@@ -124,6 +128,8 @@ impl Net {
             services: BTreeMap::new(),
             cut: BTreeSet::new(),
             unreached: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            resets: BTreeMap::new(),
             slow: BTreeMap::new(),
             control_delay_us: 0,
             gate: Gate::open(),
@@ -164,6 +170,30 @@ impl Net {
         }
     }
 
+    /// Starts or stops refusing new connections from `from` to `to`. Established ones keep working.
+    pub(crate) fn set_refused(&self, from: &str, to: &str, refused: bool) {
+        let link = (from.to_owned(), to.to_owned());
+        let mut state = self.state();
+        if refused {
+            state.refused.insert(link);
+        } else {
+            state.refused.remove(&link);
+        }
+    }
+
+    /// Breaks each open stream from `from` to `to` at its next message.
+    pub(crate) fn reset_streams(&self, from: &str, to: &str) {
+        *self.state().resets.entry((from.to_owned(), to.to_owned())).or_default() += 1;
+    }
+
+    fn resets(&self, from: &str, to: &str) -> u64 {
+        self.state().resets.get(&(from.to_owned(), to.to_owned())).copied().unwrap_or(0)
+    }
+
+    fn is_refused(&self, from: &str, to: &str) -> bool {
+        self.state().refused.contains(&(from.to_owned(), to.to_owned()))
+    }
+
     /// Adds `us` microseconds of delay to the link from `from` to `to`.
     pub fn set_slow(&self, from: &str, to: &str, us: u64) {
         self.state().slow.insert((from.to_owned(), to.to_owned()), us);
@@ -179,6 +209,7 @@ impl Net {
         let mut state = self.state();
         state.cut.clear();
         state.unreached.clear();
+        state.refused.clear();
         state.slow.clear();
     }
 

@@ -106,7 +106,13 @@ impl Plan {
         let resizes = |kind: &FaultKind| matches!(kind, FaultKind::Split | FaultKind::ReplicationFactor);
         let mut faults: Vec<FaultKind> =
             FaultKind::ALL.iter().copied().filter(|kind| some(kind) && !resizes(kind)).collect();
-        let recent_kinds = [FaultKind::FailureTimeout, FaultKind::DataSlowNode, FaultKind::Maintenances];
+        let recent_kinds = [
+            FaultKind::FailureTimeout,
+            FaultKind::DataSlowNode,
+            FaultKind::Maintenances,
+            FaultKind::LeaderRestart,
+            FaultKind::FalseAlarm,
+        ];
         faults.retain(|kind| !recent_kinds.contains(kind) || is_recent(seed));
         let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
         let mixes_transports = comes("mixed-transports", 300);

@@ -254,10 +254,13 @@ pub(crate) async fn wait_for_shards(client: &Client, control: &Cluster) -> Resul
 
 /// Finds the etcd binary on the `PATH`.
 fn etcd_program() -> Result<PathBuf> {
+    if let Some(program) = std::env::var_os("ETCD") {
+        return Ok(program.into());
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found =
         std::env::split_paths(&path).map(|folder| folder.join("etcd")).find(|program| program.exists());
-    found.context("etcd is not on the PATH: install etcd-server")
+    found.context("etcd is not on the PATH: install etcd-server, or name its binary in ETCD")
 }
 
 /// Starts three etcd members on empty directories, with default settings apart from `settings`.

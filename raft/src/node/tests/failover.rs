@@ -29,7 +29,7 @@ async fn a_killed_leader_is_replaced_soon() {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = |_, config| config.timing = Timing::default();
     let times = kill_leaders(cluster).await;
-    assert!(times[3] < Duration::from_millis(500), "{times:?}");
+    assert!(times[3] < Duration::from_millis(50), "{times:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -60,6 +60,17 @@ impl Faults {
         !others.is_empty()
     }
 
+    /// Makes one follower believe that the leader's process is gone.
+    pub(super) async fn false_alarm(&self) -> bool {
+        let Some((leader, follower)) = self.cluster.leader().zip(self.any_control()) else { return false };
+        let net = &self.cluster.world.net;
+        net.set_refused(&follower.name, &leader.name, true);
+        net.reset_streams(&leader.name, &follower.name);
+        self.wait(100, 3_000).await;
+        net.set_refused(&follower.name, &leader.name, false);
+        leader.name != follower.name
+    }
+
     /// Delays messages to one control node, so that it and its readers learn of commits late.
     pub(super) async fn slow_links(&self) -> bool {
         let late = locked(&self.cluster.late).clone();

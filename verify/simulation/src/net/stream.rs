@@ -30,7 +30,7 @@ impl<T: Send + 'static> Pipe<T> {
     }
 }
 
-/// Forwards `messages` until they end, the receiver is dropped, or a message is lost.
+/// Forwards `messages` until they end, the receiver is dropped, a message is lost, or the stream is reset.
 pub(super) async fn pump<T: Send + 'static>(
     net: Net,
     (from, to): (String, String),
@@ -38,6 +38,7 @@ pub(super) async fn pump<T: Send + 'static>(
     pipe: Pipe<T>,
 ) {
     let mut last = Instant::now();
+    let resets = net.resets(&from, &to);
     loop {
         let message = tokio::select! {
             biased;
@@ -45,6 +46,9 @@ pub(super) async fn pump<T: Send + 'static>(
             message = messages.next() => message,
         };
         let Some(message) = message else { return };
+        if net.resets(&from, &to) != resets {
+            return;
+        }
         let Some(at) = net.arrival(&from, &to) else {
             // The receiver notices the loss by its own timeout.
             pipe.send.closed().await;

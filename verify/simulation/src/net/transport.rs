@@ -159,10 +159,12 @@ impl Transport for NetTransport {
 
     async fn test_connection(&self, url: &str, timeout: Duration) -> Result<(), TransportError> {
         let addr = address_of(url);
-        // The kernel accepts a connection, even for a paused process.
-        let (listener, _) = self.net.service(&addr).ok_or_else(|| failed(&addr, CallError::Refused))?;
-        if self.net.can_connect(self.host.name(), listener.name()) {
-            return Ok(());
+        let to = self.net.name_at(&addr).ok_or_else(|| failed(&addr, CallError::Refused))?;
+        if self.net.can_connect(self.host.name(), &to) {
+            // The kernel accepts a connection, even for a paused process.
+            let is_accepted =
+                self.net.service(&addr).is_some() && !self.net.is_refused(self.host.name(), &to);
+            return if is_accepted { Ok(()) } else { Err(failed(&addr, CallError::Refused)) };
         }
         tokio::time::sleep(timeout).await;
         Err(no_answer(&addr, "no connection in time"))
