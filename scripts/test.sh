@@ -240,6 +240,7 @@ other_checks() {
     check "chaos with a broken collection" broken_collections
     # The leader sets a node aside only while all others are fast.
     check "chaos with a slow node" scripts/chaos.sh --built "$built" --seed "$((seed + 11))" --vector-nodes --only slow-node --seconds 1
+    check systemd scripts/test-systemd.sh "$built" "$RELEASES"
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi
