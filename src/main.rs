@@ -153,7 +153,9 @@ fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> 
     owner.iter().try_for_each(unstable::Owner::take_all).context("the restore is unfinished")?;
     let Restored { cluster_id, generation, revision, raft_id } = restored;
     let security_dir = extras.security.as_ref().map(|security| security.dir.as_path());
-    let steps = restore::next_steps(args, from, &config.client_url(config.listen), security_dir);
+    let url = config.client_url(config.listen);
+    let steps = unstable::unit_steps(&config.data_dir, &url, security_dir)
+        .unwrap_or_else(|| restore::next_steps(args, from, &url, security_dir));
     let mut stdout = std::io::stdout();
     writeln!(
         stdout,

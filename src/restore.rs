@@ -1,7 +1,7 @@
 //! `ruvector-cluster snapshot restore`: turns a backup into the data directory of a new cluster's first control node.
 
 pub(crate) mod owner;
-mod steps;
+pub(crate) mod steps;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -26,6 +26,7 @@ use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::engine::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
 use crate::engine::text::quoted;
 pub use crate::restore::owner::Owner;
+pub use crate::restore::steps::unit_steps;
 use crate::security::Security;
 use crate::server::{self, Parts, Running, ServerError};
 

@@ -564,6 +564,12 @@ tests:
         values: 1x1500
       - series: ruvector_cluster_build_info{cluster="good",instance="n2",kind="control",version="0.2.0"}
         values: 1x1500
+      - series: ruvector_cluster_data_node_versions{cluster="good",instance="n1",version="0.2.0"}
+        values: 3x1500
+      - series: ruvector_cluster_build_info{cluster="behind",instance="n1",kind="control",version="0.2.0"}
+        values: 1x1500
+      - series: ruvector_cluster_data_node_versions{cluster="behind",instance="n1",version="0.1.17"}
+        values: 3x1500
     alert_rule_test:
       - {alertname: RuvectorMixedVersions, eval_time: 23h, exp_alerts: []}
       - alertname: RuvectorMixedVersions
@@ -571,7 +577,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: bad}
             exp_annotations:
-              summary: "The control nodes of cluster bad have run different versions for a day"
+              summary: "The nodes of cluster bad have run different versions for a day"
+              remedy: ruvector-cluster status
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#mixed-versions
+          - exp_labels: {severity: warning, cluster: behind}
+            exp_annotations:
+              summary: "The nodes of cluster behind have run different versions for a day"
               remedy: ruvector-cluster status
               runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#mixed-versions
 

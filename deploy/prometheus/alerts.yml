@@ -296,10 +296,13 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#data-backup-old
 
       - alert: RuvectorMixedVersions
-        expr: count by (cluster) (count by (cluster, version) (ruvector_cluster_build_info{kind="control"})) > 1
+        expr: |
+          count by (cluster) (count by (cluster, version) (
+            ruvector_cluster_build_info{kind=~"control|data"} or ruvector_cluster_data_node_versions
+          )) > 1
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: "The control nodes of cluster {{ $labels.cluster }} have run different versions for a day"
+          summary: "The nodes of cluster {{ $labels.cluster }} have run different versions for a day"
           remedy: ruvector-cluster status
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#mixed-versions

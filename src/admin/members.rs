@@ -183,6 +183,9 @@ impl NewMember {
 }
 
 pub(super) fn view(status: &ClusterStatus) -> View {
+    const COLUMNS: [&str; 7] = ["CONTROL", "STATUS", "ROLE", "ADDRESS", "LAG", "VERSION", "SPARE"];
+    let is_learner = |node: &ControlNode| node.member.role == MemberRole::Learner;
+    let has_learners = status.control_nodes.iter().any(is_learner);
     let row = |node: &ControlNode| {
         let Member { id, role, client_url, peer_url, .. } = &node.member;
         let role = match role {
@@ -190,19 +193,28 @@ pub(super) fn view(status: &ClusterStatus) -> View {
             MemberRole::Voter => "voter",
             MemberRole::Learner => "learner",
         };
-        vec![
+        let mut row = vec![
             id.to_string(),
             if node.answers { "alive" } else { "silent" }.to_owned(),
             role.to_owned(),
             maybe(address(client_url).ok()),
             maybe(node.lag_entries),
             maybe(node.version.as_ref()),
-            maybe(address(peer_url).ok()),
-            maybe(node.certificates.iter().map(|end| end.expires_at).min().map(time)),
-        ]
+        ];
+        if has_learners {
+            let spare = match node.learner_only {
+                Some(false) if is_learner(node) => "yes",
+                Some(true) => "never",
+                Some(false) | None => "-",
+            };
+            row.push(spare.to_owned());
+        }
+        row.push(maybe(address(peer_url).ok()));
+        row.push(maybe(node.certificates.iter().map(|end| end.expires_at).min().map(time)));
+        row
     };
     View {
-        columns: &["CONTROL", "STATUS", "ROLE", "ADDRESS", "LAG", "VERSION"],
+        columns: if has_learners { &COLUMNS } else { &COLUMNS[..6] },
         wide_columns: &["PEER", "CERTIFICATE-ENDS"],
         rows: status.control_nodes.iter().map(row).collect(),
         ..View::default()

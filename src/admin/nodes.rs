@@ -1,5 +1,7 @@
 //! `nodes`: lists, updates and removes data nodes.
 
+use std::collections::BTreeMap;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
@@ -97,7 +99,7 @@ impl Verb {
             Self::List { rack, zone } => {
                 let (json, nodes) =
                     cluster.list("nodes", &filtered("/v1/nodes", &[("rack", rack), ("zone", zone)])).await?;
-                target.output.print(&json, &view(&nodes))
+                target.output.print(&json, &View { below: mixed_versions(&nodes), ..view(&nodes) })
             }
             Self::Show { id } => {
                 let (json, node) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;
@@ -207,13 +209,25 @@ async fn remove_if_unchanged(cluster: &Connected, details: NodeDetails) -> Resul
     }
 }
 
+/// Returns a line for each version of the running nodes, if they differ.
+fn mixed_versions(nodes: &[NodeDetails]) -> Vec<String> {
+    let mut by_version: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
+    for details in nodes.iter().filter(|details| details.node.status != NodeStatus::Down) {
+        by_version.entry(details.version.as_deref().unwrap_or("unknown")).or_default().push(&details.node.id);
+    }
+    if by_version.len() < 2 {
+        return Vec::new();
+    }
+    by_version.into_iter().map(|(version, ids)| format!("Version {version}: {}", some(ids))).collect()
+}
+
 /// Formats the use of a memory or disk, like `40% of 10.0 GiB`.
 pub(super) fn fullness(used_bytes: u64, total_bytes: u64) -> String {
     format!("{}% of {}", percent(used_bytes, total_bytes), bytes(total_bytes))
 }
 
 pub(super) fn view(nodes: &[NodeDetails]) -> View {
-    let row = |NodeDetails { node, usage, maintenance_until, starting, slow, .. }: &NodeDetails| {
+    let row = |NodeDetails { node, usage, maintenance_until, starting, slow, version, .. }: &NodeDetails| {
         let slow = slow.as_ref().map_or("", |slow| if slow.set_aside { ", set aside" } else { ", slow" });
         let disk = usage.disk_total_bytes.zip(usage.disk_free_bytes);
         let disk = disk.map(|(total, free)| fullness(total.saturating_sub(free), total));
@@ -241,6 +255,7 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
             maybe(usage.writes_per_s),
             maybe(node.last_heartbeat.map(time)),
             list(node.labels.iter().map(|(key, value)| format!("{key}={value}"))),
+            maybe(version.as_ref()),
         ]
     };
     View {
@@ -256,7 +271,7 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
             "DISK",
             "VECTORS",
         ],
-        wide_columns: &["SIZE", "ADDRESS", "CAPACITY", "READS/S", "WRITES/S", "HEARD", "LABELS"],
+        wide_columns: &["SIZE", "ADDRESS", "CAPACITY", "READS/S", "WRITES/S", "HEARD", "LABELS", "VERSION"],
         rows: nodes.iter().map(row).collect(),
         ..View::default()
     }

@@ -288,6 +288,19 @@ impl App {
         if self.leads() { self.coordinator.look(look) } else { None }
     }
 
+    pub(crate) fn enforces_security(&self) -> bool {
+        self.security.get().is_some_and(|security| security.credentials().roster().enforced)
+    }
+
+    /// Returns a member's URL as a client should use it. The membership has `http` URLs in every cluster, and a client that
+    /// followed one would send its token in the clear.
+    pub(crate) fn url_for_clients(&self, client_url: &str) -> String {
+        match client_url.strip_prefix("http://") {
+            Some(address) if self.enforces_security() => format!("https://{address}"),
+            _ => client_url.to_owned(),
+        }
+    }
+
     /// Runs planning or similar CPU-heavy work on a background thread, so that it doesn't block other requests.
     ///
     /// # Errors

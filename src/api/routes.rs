@@ -204,7 +204,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Downloads a backup of the replicated state
     GET    "/v1/snapshot",                  Admin,    Any,                  READ,    () => File, backup::snapshot;
     /// Lists control nodes
-    GET    "/v1/members",                   Reader,   Leader(LeaderRead),   LIST,    () => Page<Member>, members::list;
+    GET    "/v1/members",                   Reader,   Leader(LeaderRead),   LIST,    () => Page<members::ListedMember>, members::list;
     /// Adds a running control node
     POST   "/v1/members",                   Admin,    Leader(Write),        NOTHING, AddMemberRequest => Member, members::add;
     /// Removes a control node; returns `{members}`

@@ -38,8 +38,8 @@ pub(crate) use storage::StorageReport;
 
 /// The protocol's limit for a description, such as that of a slow call.
 const MAX_DETAIL_BYTES: usize = 256;
-/// The protocol's limit for an index version.
-const MAX_INDEX_VERSION_BYTES: usize = 64;
+/// The protocol's limit for the version of a node or its indexes.
+const MAX_VERSION_BYTES: usize = 64;
 
 /// The report of one incarnation. The default stands for no heartbeat yet.
 ///
@@ -107,6 +107,12 @@ pub(crate) struct Details {
     pub(crate) collections: Option<ReportedCollections>,
     /// The last version that the node has reported for its indexes.
     pub(crate) index_version: Option<Arc<str>>,
+    /// The version of the node's software, if it reports that.
+    pub(crate) version: Option<Arc<str>>,
+}
+
+fn bounded_version(text: &str) -> Arc<str> {
+    text[..text.floor_char_boundary(MAX_VERSION_BYTES)].into()
 }
 
 impl NodeReport {
@@ -160,10 +166,8 @@ impl NodeReport {
             details: Details {
                 storage: Some(Arc::new(storage)),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
-                index_version: beat
-                    .index_version
-                    .as_ref()
-                    .map(|text| text[..text.floor_char_boundary(MAX_INDEX_VERSION_BYTES)].into()),
+                index_version: beat.index_version.as_deref().map(bounded_version),
+                version: beat.version.as_deref().map(bounded_version),
             },
         }
     }
@@ -189,7 +193,7 @@ impl NodeReport {
             serving,
             details,
         } = self;
-        let Details { storage, collections, index_version } = details;
+        let Details { storage, collections, index_version, version: _ } = details;
         if index_version.is_none() {
             index_version.clone_from(&previous.details.index_version);
         }

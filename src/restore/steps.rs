@@ -7,6 +7,9 @@ use std::path::Path;
 use crate::backup;
 use crate::engine::text::quoted;
 
+/// The data directory of the Debian package's unit.
+const UNIT_DATA_DIR: &str = "/var/lib/ruvector-cluster";
+
 /// Returns the follow-up commands that `snapshot restore` prints after restoring `file`. `args` is its command line.
 pub fn next_steps(args: &[OsString], file: &Path, url: &str, security_dir: Option<&Path>) -> String {
     let server: String = server_options(args, file).map(|word| format!(" {word}")).collect();
@@ -21,6 +24,30 @@ pub fn next_steps(args: &[OsString], file: &Path, url: &str, security_dir: Optio
         ),
         None => steps(&server, url, None),
     }
+}
+
+/// Returns the follow-up commands if `data_dir` is that of the systemd unit, whose nodes have their options already.
+#[must_use]
+pub fn unit_steps(data_dir: &Path, url: &str, security_dir: Option<&Path>) -> Option<String> {
+    if data_dir != Path::new(UNIT_DATA_DIR) {
+        return None;
+    }
+    let address = quoted(url.split_once("://").map_or(url, |(_, address)| address));
+    let secure = security_dir.map(|dir| format!(" --security-dir {}", quoted(&dir.to_string_lossy())));
+    let token = secure.as_ref().map(|secure| {
+        format!(
+            "\nAll admin and operator tokens are revoked, including that of the nightly backup. Create new ones:\n  \
+             ruvector-cluster tokens create admin --role admin{secure} --url {address} > restored-admin.json"
+        )
+    });
+    Some(format!(
+        "The shards pause from the start of this control node until the cluster is resumed. So run both together:\n  \
+         ruvector-cluster cluster resume --wait{} --url {address} &\n  \
+         systemctl start ruvector-cluster; wait\n\
+         Then start the unit on the other control nodes, after emptying their {UNIT_DATA_DIR}.{}",
+        secure.unwrap_or_default(),
+        token.unwrap_or_default()
+    ))
 }
 
 /// `server` are the options of the restored node, each after a space. `security_dir` is quoted.

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_raft::{Leadership, Node};
+use ruvector_cluster_raft::{Leadership, Node, ReadError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -38,15 +38,8 @@ pub(super) async fn run(
 ) {
     let (mut leadership, mut first_attempt) = (node.leadership(), None);
     loop {
-        let in_force = state.borrow_and_update().settings_in_force();
-        if let Some(in_force) = in_force {
-            let ignored = ignored_flags(&settings, &in_force);
-            if !ignored.is_empty() {
-                tracing::info!(
-                    "ignoring flags that apply only at bootstrap; the cluster keeps: {}",
-                    ignored.join(", ")
-                );
-            }
+        if state.borrow_and_update().founded().is_some() {
+            ending.run_until_cancelled(log_ignored_flags(&node, &state, &settings)).await;
             return;
         }
         let mine = leadership.borrow_and_update().mine;
@@ -91,7 +84,21 @@ async fn attempt(
     }
 }
 
-/// Describes this node's flags that differ from the cluster's bootstrap settings.
+/// Waits until this node has caught up, since one that replays the log sees the settings of the bootstrap first.
+async fn log_ignored_flags(node: &Node, state: &watch::Receiver<Arc<Metadata>>, flags: &Settings) {
+    node.hears_leader().await;
+    while let Err(ReadError::NoLeader | ReadError::Timeout) = node.read_index().await {}
+    let in_force = state.borrow().settings_in_force();
+    let ignored = in_force.map(|in_force| ignored_flags(flags, &in_force)).unwrap_or_default();
+    if !ignored.is_empty() {
+        tracing::info!(
+            "ignoring flags that apply only at bootstrap; the cluster keeps: {}",
+            ignored.join(", ")
+        );
+    }
+}
+
+/// Describes this node's flags that differ from the cluster's settings.
 fn ignored_flags(mine: &Settings, founded: &Settings) -> Vec<String> {
     let ms = |of: u64| format!("{of}ms");
     let flags = [

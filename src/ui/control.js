@@ -40,7 +40,9 @@ const accessView = () => h("div", "row",
 function state(node, status) {
   if (!node.answers) return badge("bad", "not responding");
   if (!status.from_leader) return badge("warn", "has no leader");
-  return node.leads ? badge("good", "leader") : badge("idle", node.role === "voter" ? "follower" : node.role);
+  if (node.leads) return badge("good", "leader");
+  if (node.role === "voter") return badge("idle", "follower");
+  return badge("idle", node.learner_only === false ? "spare" : node.role);
 }
 
 /** The certificate that expires first. @param {ControlNode} node @param {number} now */

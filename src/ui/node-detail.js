@@ -34,6 +34,7 @@ export function nodeDetail(model, node) {
       ["Maintenance until", node.intent === "maintenance" && node.maintenance_until && time(node.maintenance_until, model.now)],
       ["Address", node.addr],
       ["Last heartbeat", node.last_heartbeat && ago(node.last_heartbeat, model.now)],
+      ["Version", node.version],
       ["Zone", node.zone],
       ["Rack", node.rack],
       ["Capacity", node.capacity?.toString()],

@@ -7,7 +7,7 @@
  *   shards: Record<string, number>, failures_tolerated: number}} Health
  *
  * @typedef {{id: string, role: string, client_url: string, leads: boolean, answers: boolean, version: string | null,
- *   lag_entries: number | null, certificates: {kind: string, expires_at: string}[]}} ControlNode
+ *   learner_only?: boolean, lag_entries: number | null, certificates: {kind: string, expires_at: string}[]}} ControlNode
  *
  * @typedef {{cluster_id: string | null, revision: number, answered_by: string, from_leader: boolean, now: string,
  *   changed_at: string | null, num_shards: number, replication_factor: number, paused: boolean, health: Health,
@@ -26,7 +26,7 @@
  *   capacity: number, size_bytes: number | null, last_heartbeat: string | null, disk_total_bytes: number | null,
  *   disk_free_bytes: number | null, reads_per_s: number | null, writes_per_s: number | null, vectors: number | null,
  *   capacity_bytes: number | null, maintenance_until: string | null, drain: Drain | null, starting: Start,
- *   attached: string}>} DataNode
+ *   attached: string, version: string}>} DataNode
  *
  * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard
  *

@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn timer_resets_after_a_recovery_and_stands_still_without_a_spare() {
-        assert_eq!(replaced_at(|second| second % 120 < 90, |_| true), None);
+        assert_eq!(replaced_at(|second| second % 120 < 60, |_| true), None);
         assert_eq!(replaced_at(|_| true, |second| !(50..250).contains(&second)), Some(300));
     }
 }

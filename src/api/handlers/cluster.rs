@@ -48,7 +48,7 @@ pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Hand
         cluster_id: founded.cluster_id.clone(),
         generation: founded.generation,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        leader: leadership.leader.as_ref().and_then(members::leader_info),
+        leader: leadership.leader.as_ref().and_then(|leader| members::leader_info(&app, leader)),
         term: leadership.term,
         revision: state.revision(),
         members,

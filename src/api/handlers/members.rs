@@ -36,8 +36,8 @@ use crate::proposer;
 use crate::security::handshakes;
 
 /// Returns the leader's name and URL.
-pub(crate) fn leader_info(leader: &raft::MemberInfo) -> Option<LeaderInfo> {
-    Some(LeaderInfo { id: NodeId::new(&leader.name).ok()?, url: leader.client_url.clone() })
+pub(crate) fn leader_info(app: &App, leader: &raft::MemberInfo) -> Option<LeaderInfo> {
+    Some(LeaderInfo { id: NodeId::new(&leader.name).ok()?, url: app.url_for_clients(&leader.client_url) })
 }
 
 /// Returns all control nodes, sorted by name. A member that the leader has never had contact with has no `last_contact_ms`
@@ -77,13 +77,28 @@ fn member(member: raft::Member) -> Option<Member> {
     })
 }
 
+pub(crate) fn is_learner_only(app: &App, raft_id: u64) -> bool {
+    app.node.members().iter().any(|member| member.info.raft_id == raft_id && member.learner_only)
+}
+
+/// A control node, as `GET /v1/members` lists it.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+pub(crate) struct ListedMember {
+    #[serde(flatten)]
+    member: Member,
+    /// Whether the node never votes. Any other learner is a spare. Absent before 0.1.17.
+    learner_only: bool,
+}
+
 /// `GET /v1/members`.
 pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
     let page = Page::of(&params)?;
     let after: Option<NodeId> = page.after_parsed()?;
     let state = app.read(&params).await?;
     let members = members(&app).into_iter().filter(|m| after.as_ref().is_none_or(|after| m.id > *after));
-    page.list(state.revision(), "members", members, |member| member.id.to_string())
+    let listed =
+        members.map(|member| ListedMember { learner_only: is_learner_only(&app, member.raft_id), member });
+    page.list(state.revision(), "members", listed, |listed| listed.member.id.to_string())
 }
 
 /// `POST /v1/leader/transfer`. Records the idempotency key first, since this node can't propose once the transfer has begun.
@@ -144,7 +159,7 @@ async fn record(app: &App, caller: &Caller, requested: Vec<MemberChange>) {
 }
 
 fn leader_response(app: &App, revision: Revision) -> HandlerResult {
-    let leader = app.node.leadership().borrow().leader.as_ref().and_then(leader_info);
+    let leader = app.node.leadership().borrow().leader.as_ref().and_then(|leader| leader_info(app, leader));
     response::ok(revision, &json!({ "leader": leader }))
 }
 

@@ -64,6 +64,7 @@ pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
 pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView, now_ms: u64) -> NodeDetails {
     let mut node = NodeDetails::from(view::node(state, row, soft_fields.soft));
     (node.usage, node.slow) = (soft_fields.usage, soft_fields.slow);
+    node.version = soft_fields.version;
     node.attached = state.attached_storage().map(|storage| storage.as_str().to_owned());
     node.holds_data = row.is_down().then(|| state.holds_data(&row.id));
     node.starting = state.starting(row, now_ms).map(|start| start.progress);
@@ -101,7 +102,8 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
         last_heartbeat_ms: heartbeat.map(|heartbeat| heartbeat.last_heartbeat_wall_ms),
         heard_by_gossip: Some(leader_view.heard_of.has(row)),
     };
-    NodeView { soft, usage, slow: slow_nodes::state_of(state, leader_view, &row.id) }
+    let version = leader_view.report(&row.id).details.version.as_deref().map(str::to_owned);
+    NodeView { soft, usage, slow: slow_nodes::state_of(state, leader_view, &row.id), version }
 }
 
 /// Returns a shard with the given soft fields.

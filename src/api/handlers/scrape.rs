@@ -1,6 +1,7 @@
 //! `GET /metrics`: serves the metrics that this control node has accumulated. Each scrape also computes gauges from the
 //! replicated state, the cluster's health and the leader view.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -52,6 +53,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     add_backups(&mut scrape, &app.published());
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
+        add_versions(&mut scrape, &app.published(), &leader_view);
         add_damage(&mut scrape, &app);
         add_overload(&mut scrape, &app);
         let state = app.published();
@@ -113,6 +115,17 @@ fn add_collections(scrape: &mut Scrape, state: &Metadata) {
         ["collection", "status"],
         shards,
     );
+}
+
+fn add_versions(scrape: &mut Scrape, state: &Metadata, leader_view: &LeaderView) {
+    let mut counts: BTreeMap<&str, f64> = BTreeMap::new();
+    for row in state.nodes().filter(|row| !row.is_down()) {
+        if let Some(version) = leader_view.report(&row.id).details.version.as_deref() {
+            *counts.entry(version).or_default() += 1.0;
+        }
+    }
+    let series = counts.into_iter().map(|(version, count)| ([version], count));
+    scrape.gauges("data_node_versions", "Live data nodes that report each version", ["version"], series);
 }
 
 fn add_overload(scrape: &mut Scrape, app: &App) {

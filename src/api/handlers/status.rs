@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::operator::{ClusterStatus, ControlNode, Debu
 
 use crate::api::app::App;
 use crate::api::handlers::health::{self, HealthCheck};
+use crate::api::handlers::members;
 use crate::api::handlers::vector_count;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::backups;
@@ -43,6 +44,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
     let furthest = members.iter().filter_map(|member| member.matched).max().filter(|_| status.from_leader);
     for (member, report) in members.into_iter().zip(reports) {
         let mut node = ControlNode::from(member);
+        node.learner_only = Some(members::is_learner_only(&app, node.member.raft_id));
         node.leads = health.leader.as_ref() == Some(&node.member.id);
         node.lag_entries = furthest.zip(node.member.matched).map(|(furthest, own)| furthest - own);
         if let Some(report) = report {

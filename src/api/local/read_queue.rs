@@ -69,6 +69,8 @@ pub(crate) struct NodeView {
     pub(crate) usage: Usage,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) slow: Option<SlowState>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<String>,
 }
 
 /// The soft fields of a row.

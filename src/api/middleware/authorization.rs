@@ -45,10 +45,6 @@ pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpErr
     }
 }
 
-pub(super) fn enforces_security(app: &App) -> bool {
-    app.security.get().is_some_and(|security| security.credentials().roster().enforced)
-}
-
 /// Returns whether security is enforced and the caller has neither a valid token nor a certificate of the cluster's CA.
 pub(super) fn is_anonymous(app: &App, parts: &Parts) -> bool {
     app.security.get().is_some_and(|security| {

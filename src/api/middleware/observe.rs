@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ruvector_cluster_protocol::control::CONTROL_NODES;
 use tokio::time::Instant;
 
-use super::authorization::{enforces_security, is_anonymous};
+use super::authorization::is_anonymous;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError, PROBLEM_JSON};
 use crate::api::local::foreign_nodes::ClusterIdentity;
@@ -45,7 +45,7 @@ impl Observation {
 
     pub(super) fn finish(self, app: &App, parts: &Parts, response: &mut Response) {
         let id = self.request_id.to_str().unwrap_or_default();
-        render_error(response, id, || enforces_security(app));
+        render_error(app, response, id);
         let (status, elapsed) = (response.status(), self.started.elapsed());
         let (method, path) = (&parts.method, parts.uri.path());
         app.metrics.observe_route(self.route.into(), method, status, elapsed);
@@ -85,7 +85,7 @@ fn client_request_id(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Renders an error as a problem body, unless the leader has already done that.
-fn render_error(response: &mut Response, id: &str, needs_tls: impl FnOnce() -> bool) {
+fn render_error(app: &App, response: &mut Response, id: &str) {
     let status = response.status();
     if !status.is_client_error() && !status.is_server_error() {
         return;
@@ -100,10 +100,7 @@ fn render_error(response: &mut Response, id: &str, needs_tls: impl FnOnce() -> b
         status if status.is_client_error() => HttpError::malformed("the request is malformed"),
         _ => HttpError::new(ErrorCode::Internal, "internal error; see this control node's log"),
     });
-    // The membership has `http` URLs in every cluster. A client that followed one would send its token in the clear.
-    if let Some(url) = error.leader_url.as_mut().filter(|_| needs_tls()) {
-        *url = url.replacen("http://", "https://", 1);
-    }
+    error.leader_url = error.leader_url.map(|url| app.url_for_clients(&url));
     *response.status_mut() = error.status();
     if let Ok(bytes) = serde_json::to_vec(&error.problem(id)) {
         response.headers_mut().remove(header::CONTENT_LENGTH);

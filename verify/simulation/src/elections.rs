@@ -101,9 +101,9 @@ impl Settled {
         Self { cluster, leader, followers }
     }
 
-    async fn term(&self) -> u64 {
-        let response = self.cluster.operate(&ApiRequest::get("/v1/cluster")).await.unwrap();
-        response.body["term"].as_u64().unwrap()
+    fn term(&self) -> u64 {
+        let running = self.cluster.control().into_iter().filter_map(|node| node.live());
+        running.map(|live| live.node.leadership().borrow().term).max().unwrap()
     }
 
     /// Makes `follower` believe that the leader is dead, and keeps refusing its connections for a while.
@@ -128,13 +128,13 @@ impl Settled {
 async fn killed_leader_is_replaced_at_once_in_one_election() {
     for seed in 1..=8 {
         let settled = Settled::start(seed, if seed > 4 { 5 } else { 3 }).await;
-        let term = settled.term().await;
+        let term = settled.term();
         let lagging = &settled.followers[usize::from(seed % 2 == 0)];
         settled.cluster.world.net.set_slow(&settled.leader.name, &lagging.name, 3_000);
         settled.leader.kill(End::Kill);
         let time = settled.time_to_next_leader().await;
         assert!(time < Duration::from_millis(100), "seed {seed}: {time:?}");
-        assert_eq!(settled.term().await, term + 1, "seed {seed}");
+        assert_eq!(settled.term(), term + 1, "seed {seed}");
         settled.cluster.end();
     }
 }
@@ -143,14 +143,14 @@ async fn killed_leader_is_replaced_at_once_in_one_election() {
 async fn leader_that_restarts_during_the_election_causes_no_second_one() {
     for (seed, down_ms) in (1..).zip([0, 1, 2, 4, 8, 12, 20, 40]) {
         let settled = Settled::start(seed, 3).await;
-        let term = settled.term().await;
+        let term = settled.term();
         settled.leader.kill(End::Kill);
         sleep(Duration::from_millis(down_ms)).await;
         settled.leader.start();
         sleep(Duration::from_millis(500)).await;
         assert!(settled.cluster.leader().is_some(), "seed {seed}");
         sleep(Duration::from_secs(3)).await;
-        assert_eq!(settled.term().await, term + 1, "seed {seed}");
+        assert_eq!(settled.term(), term + 1, "seed {seed}");
         settled.cluster.end();
     }
 }
@@ -160,14 +160,14 @@ async fn leader_that_restarts_during_the_election_causes_no_second_one() {
 async fn false_alarms_and_short_freezes_never_depose_a_leader() {
     for seed in 1..=6 {
         let settled = Settled::start(seed, if seed > 4 { 5 } else { 3 }).await;
-        let term = settled.term().await;
+        let term = settled.term();
         for follower in settled.followers.iter().chain(&settled.followers) {
             settled.false_alarm(follower).await;
             settled.leader.set_paused(true);
             sleep(Duration::from_millis(210)).await;
             settled.leader.set_paused(false);
             sleep(Duration::from_secs(1)).await;
-            assert_eq!(settled.term().await, term, "seed {seed}: after an alarm at {}", follower.name);
+            assert_eq!(settled.term(), term, "seed {seed}: after an alarm at {}", follower.name);
         }
         // A leader that stays frozen is still replaced.
         settled.leader.set_paused(true);

@@ -232,6 +232,7 @@ impl Session<'_> {
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.follows_lease = true;
+        request.version = Some(env!("CARGO_PKG_VERSION").to_owned());
         request.splits = self.agent.host.split_report();
         request.collections = self.agent.collections.as_ref().map(|host| {
             let mut report = host.report();

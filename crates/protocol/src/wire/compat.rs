@@ -81,6 +81,7 @@ impl From<Heartbeat> for FullHeartbeat {
             index_sizes: Vec::new(),
             partial_index_sizes: false,
             index_version: None,
+            version: None,
             disk: None,
             slow_peers: None,
             serving: None,

@@ -161,6 +161,9 @@ pub struct ControlNode {
     /// The fields of `GET /v1/members`.
     #[serde(flatten)]
     pub member: Member,
+    /// Whether the node never votes. Any other learner is a spare. Absent before 0.1.17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub learner_only: Option<bool>,
     /// Whether the node is the leader.
     pub leads: bool,
     /// Whether the node responded.
@@ -177,6 +180,7 @@ impl From<Member> for ControlNode {
     fn from(member: Member) -> Self {
         Self {
             member,
+            learner_only: None,
             leads: false,
             answers: false,
             version: None,
@@ -231,6 +235,9 @@ pub struct NodeDetails {
     /// Present if the node is an attached server. It is its storage: `shared`, `local` or `read-only`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<String>,
+    /// The version of the node's software. Absent unless the leader has had a heartbeat with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// Present if the node is down: whether it has an assigned copy, or one that it has brought along.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holds_data: Option<bool>,
@@ -247,6 +254,7 @@ impl From<Node> for NodeDetails {
             stop: None,
             slow: None,
             attached: None,
+            version: None,
             holds_data: None,
         }
     }

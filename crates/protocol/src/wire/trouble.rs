@@ -77,6 +77,9 @@ pub struct FullHeartbeat {
     /// Health shows a notice while nodes differ in it.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub index_version: Option<String>,
+    /// The version of the node's software, at most 64 bytes. It is only shown.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub version: Option<String>,
     /// Present if the node measures how long its disk takes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub disk: Option<super::DiskReport>,
@@ -116,6 +119,7 @@ impl FullHeartbeat {
             index_sizes: Vec::new(),
             partial_index_sizes: false,
             index_version: None,
+            version: None,
             disk: None,
             slow_peers: None,
             serving: None,
