@@ -25,7 +25,9 @@ image=$(realpath -m "${CARGO_TARGET_DIR:-target}/systemd/image")
 if [ ! -d "$image" ]; then
     say "installing Debian in $image"
     rm -rf "$image.partial" && mkdir -p "$image.partial"
-    debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,curl "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)" \
+    # The machines can't download the package's dependencies.
+    debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,curl,ca-certificates \
+        "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)" \
         "$image.partial" "${DEBIAN_MIRROR:-http://deb.debian.org/debian}" >"$image.log" 2>&1 || fail "debootstrap failed: see $image.log"
     mv "$image.partial" "$image"
 fi

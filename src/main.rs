@@ -154,7 +154,7 @@ fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> 
     let Restored { cluster_id, generation, revision, raft_id } = restored;
     let security_dir = extras.security.as_ref().map(|security| security.dir.as_path());
     let url = config.client_url(config.listen);
-    let steps = unstable::unit_steps(&config.data_dir, &url, security_dir)
+    let steps = unstable::unit_steps(config, &url, security_dir)
         .unwrap_or_else(|| restore::next_steps(args, from, &url, security_dir));
     let mut stdout = std::io::stdout();
     writeln!(

@@ -85,6 +85,7 @@ pub(crate) async fn run(core: Arc<Core>) {
     }
     core.phase.send_replace(Phase::Running);
     tracing::info!(node = core.config.name, cluster_id = core.links.cluster_id(), "joined the cluster");
+    address_change::stay_learner(&core).await;
 }
 
 /// Makes one bootstrap attempt. Returns `Ok` once this node is a member.

@@ -21,6 +21,8 @@
 mod framing;
 mod server;
 
+use std::error::Error;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -164,7 +166,7 @@ impl HttpTransport {
 fn failed(peer: &str, error: impl Into<SendError>) -> TransportError {
     let error = error.into();
     let mut why = error.to_string();
-    let mut source = std::error::Error::source(&error);
+    let mut source = error.source();
     while let Some(cause) = source {
         why = format!("{why}: {cause}");
         source = cause.source();
@@ -175,6 +177,13 @@ fn failed(peer: &str, error: impl Into<SendError>) -> TransportError {
     } else {
         TransportError::Unreachable { peer, why }
     }
+}
+
+/// A listener that closes during the handshake resets the connection.
+fn is_refusal(error: &(dyn Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |&cause| cause.source());
+    let mut kinds = causes.filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+    kinds.any(|kind| matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset))
 }
 
 fn timed_out(peer: &str) -> TransportError {
@@ -254,10 +263,14 @@ impl Transport for HttpTransport {
 
     async fn test_connection(&self, url: &str, timeout: Duration) -> Result<(), TransportError> {
         let connecting = tokio::time::timeout(timeout, self.bulk.plain.test_connection(url));
-        connecting.await.map_err(|_| timed_out(url))?.map_err(|error| failed(url, error))
+        connecting.await.map_err(|_| timed_out(url))?.map_err(|error| match &error {
+            SendError::NotSent(cause) if is_refusal(cause.as_ref()) => failed(url, error),
+            // A name that doesn't resolve, or a lack of file descriptors, says nothing about the listener.
+            _ => TransportError::NoAnswer { peer: url.to_owned(), why: error.to_string() },
+        })
     }
 
-    async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {
+    async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> io::Result<Listening> {
         server::listen(addr, self.credentials.clone().map(Tls::ForControlNodes), handler).await
     }
 

@@ -229,8 +229,9 @@ fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
     // An undecodable request ends the stream. The leader opens a new one, starting after the last response.
     let requests = messages
         .map(move |message| {
+            let message = message.ok()?;
             core.record_leader_contact();
-            message.ok().and_then(|message| codec::decode_append(message).ok())
+            codec::decode_append(message).ok()
         })
         .take_while(|request| std::future::ready(request.is_some()))
         .filter_map(std::future::ready);

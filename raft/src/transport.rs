@@ -202,7 +202,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Opens a new connection to the listener at the base URL `url`, and closes it. By default, this always succeeds.
     ///
     /// # Errors
-    /// [`TransportError`], if there is no connection within `timeout`.
+    /// [`TransportError`], if there is no connection within `timeout`. [`TransportError::Unreachable`] means that the host
+    /// has refused it, which counts as evidence that the process is gone.
     async fn test_connection(&self, _url: &str, _timeout: Duration) -> Result<(), TransportError> {
         Ok(())
     }

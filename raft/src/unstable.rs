@@ -52,6 +52,11 @@ pub async fn command_versions(node: &Node) -> Result<(u32, Vec<String>), MemberI
     node.command_versions().await
 }
 
+/// Returns whether `other` responds, and runs with [`NodeOptions::is_learner_only`].
+pub async fn refuses_to_vote(node: &Node, other: &MemberInfo) -> bool {
+    node.refuses_to_vote(other).await
+}
+
 /// Announces that the client port closes for a graceful stop, so that the node doesn't report it as blocked.
 pub fn announce_stop(node: &Node) {
     node.core.fitness().observe_stop();

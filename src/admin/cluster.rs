@@ -56,7 +56,7 @@ pub(super) struct Resume {
     /// Keep the backup's tokens even if no data node can report which were revoked after the backup
     #[arg(long)]
     keep_tokens: bool,
-    /// How long to wait for all shards to serve; exits with code 3 on timeout
+    /// How long to wait after the resume for all shards to serve; exits with code 3 on timeout
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "60s")]
     timeout: u64,
     #[command(flatten)]
@@ -105,7 +105,10 @@ impl Verb {
             Self::Upgrade => {
                 let json =
                     target.connect().await?.write(Method::POST, "/v1/cluster/upgrade", &json!({})).await?;
-                let text = format!("The command version is {}.", json["command_version"]);
+                let text = format!(
+                    "The command version is {}. Releases that lack it can't run as control nodes.",
+                    json["command_version"]
+                );
                 target.output.print(&json, &View::text(&text))
             }
             Self::Adopt { cluster_id, consent } => {
@@ -145,6 +148,11 @@ impl Resume {
 
     /// Returns a connection to the restored cluster, once a resume would succeed and drop nothing.
     async fn wait_until_possible(&self, target: &Target) -> Result<Connected, Failure> {
+        // A later question would prolong the pause, and the command may run in the background.
+        if !self.without.is_empty() {
+            let absent = list(&self.without);
+            self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Make sure that they are stopped."))?;
+        }
         waiting::until(None, "the cluster was not resumed", async |progress| {
             // A connection belongs to one cluster, and the restore creates another.
             let cluster = target.connect().await?;
@@ -152,8 +160,8 @@ impl Resume {
             let ResumeResponse { suspended, missing, .. } = &before.resumed;
             if !suspended {
                 progress.show("The cluster is not suspended; waiting for a restored one", "");
-            } else if !missing.is_empty() {
-                progress.show("Waiting for data nodes", &format!(": {}", some(missing)));
+            } else if !missing.is_empty() && before.refusals.is_empty() {
+                progress.show(&format!("Waiting for data nodes: {}", some(missing)), "");
             } else if let Some(obstacle) = self.obstacle(target, &before) {
                 progress.notice(&obstacle);
             } else if let Some(count) = before.surplus_copies {
@@ -220,7 +228,7 @@ impl Resume {
     /// Asks for consent before data is discarded.
     fn confirm(&self, before: &Progress) -> Result<(), Failure> {
         let ResumeResponse { missing, unheld_total, .. } = &before.resumed;
-        if self.accept_data_loss || !self.without.is_empty() {
+        if !self.wait && (self.accept_data_loss || !self.without.is_empty()) {
             let absent = list(self.without.iter().chain(missing.iter().filter(|_| self.accept_data_loss)));
             let warning = must_stop::warning(&before.must_stop);
             self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}.{warning}"))?;
@@ -255,7 +263,10 @@ impl Resume {
         let line =
             |arguments: String| format!("  {}\n", target.aimed(&format!("ruvector-cluster {arguments}")));
         let mut text = String::new();
-        if self.dry_run && !progress.collections.is_empty() && !progress.unheld_collections.is_empty() {
+        if (self.dry_run || self.wait)
+            && !progress.collections.is_empty()
+            && !progress.unheld_collections.is_empty()
+        {
             let resume = self.command(target, &[], "");
             text += &format!(
                 "Before any purge, take the changes above. This command does that, and is then refused:\n  {resume}\n"

@@ -129,7 +129,9 @@ impl NewMember {
             Some(old) => format!(
                 "{id} will replace {old} once it has caught up. If {old} is running, leave it running until then"
             ),
-            None => format!("{id} has joined, and will get the requested role once it has caught up"),
+            None => format!(
+                "{id} has joined, and will get the requested role once it has caught up and a voter's slot is free"
+            ),
         };
         waiting::until(Some(self.timeout), &unfinished, async |progress| {
             let all = members(cluster).await?;

@@ -7,7 +7,6 @@ use ruvector_cluster_raft::{Leadership, Node, ProposeError};
 use tokio::sync::watch;
 
 use crate::engine::metadata::{COMMAND_VERSION, Command, LogEntry, Metadata, Outcome};
-use crate::engine::text::some;
 
 /// Why the version can't be put in force yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +15,9 @@ pub(crate) enum Blocker {
         "control node {0} does not respond; if it is permanently lost, run `ruvector-cluster members remove {0}`"
     )]
     Unresponsive(String),
-    #[error("some control nodes support command versions only up to {0}; upgrade them")]
+    #[error(
+        "some control nodes support command versions only up to {0}; upgrade them (`ruvector-cluster members list` shows the versions)"
+    )]
     Older(u32),
     #[error(
         "these control nodes run with --upgrade manual: {0}; to finish the upgrade, run `ruvector-cluster cluster upgrade`"
@@ -46,7 +47,7 @@ pub(crate) async fn upgrade(
         return Err(Blocker::Older(known));
     }
     if holds == Holds::Respected && !holders.is_empty() {
-        return Err(Blocker::Held(some(&holders)));
+        return Err(Blocker::Held(holders.join(", ")));
     }
     let proposed = super::propose_unchecked(node, leadership, &first).await;
     if matches!(proposed, Err(ProposeError::Unknown)) {

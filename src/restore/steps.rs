@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use crate::backup;
+use crate::config::Config;
 use crate::engine::text::quoted;
 
 /// The data directory of the Debian package's unit.
@@ -26,18 +27,20 @@ pub fn next_steps(args: &[OsString], file: &Path, url: &str, security_dir: Optio
     }
 }
 
-/// Returns the follow-up commands if `data_dir` is that of the systemd unit, whose nodes have their options already.
+/// Returns the follow-up commands if the data directory is that of the systemd unit, whose nodes have their options already.
 #[must_use]
-pub fn unit_steps(data_dir: &Path, url: &str, security_dir: Option<&Path>) -> Option<String> {
-    if data_dir != Path::new(UNIT_DATA_DIR) {
+pub fn unit_steps(config: &Config, url: &str, security_dir: Option<&Path>) -> Option<String> {
+    if config.data_dir != Path::new(UNIT_DATA_DIR) {
         return None;
     }
     let address = quoted(url.split_once("://").map_or(url, |(_, address)| address));
     let secure = security_dir.map(|dir| format!(" --security-dir {}", quoted(&dir.to_string_lossy())));
+    // The new access file keeps these addresses.
+    let all = if config.seeds.is_empty() { address.clone() } else { quoted(&config.seeds.join(",")) };
     let token = secure.as_ref().map(|secure| {
         format!(
             "\nAll admin and operator tokens are revoked, including that of the nightly backup. Create new ones:\n  \
-             ruvector-cluster tokens create admin --role admin{secure} --url {address} > restored-admin.json"
+             ruvector-cluster tokens create admin --role admin{secure} --url {all} > restored-admin.json"
         )
     });
     Some(format!(

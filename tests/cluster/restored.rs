@@ -229,7 +229,7 @@ async fn resume_can_wait_from_before_the_restore_and_clients_learn_of_the_suspen
     nodes[1].kill();
     lose_and_restore(&mut cluster, &backup, &before);
     cluster.spawn(0);
-    waiting.wait_for_log("Waiting for data nodes").await;
+    waiting.wait_for_log("Waiting for data nodes: d2").await;
     let url = format!("{}/v1/vectors/v0", nodes[0].api().base());
     wait_for("an error that names the restore", DEADLINE * 2, async || {
         let response = reqwest::Client::builder().no_proxy().build().unwrap().get(&url).send().await;

@@ -117,11 +117,48 @@ async fn node_with_learner_only_gets_no_free_slot_and_gives_up_the_one_it_has() 
     wait_for_role(&cluster, distant, MemberRole::Learner, 3).await;
     // The leader would have promoted the node that came first.
     cluster.spawn(other);
-    wait_for_role(&cluster, other, MemberRole::Voter, 4).await;
+    wait_for("a fourth voter", DEADLINE, async || {
+        let ClusterView { members, .. } = cluster.any().get_as("/v1/cluster").await?;
+        let voters = members.iter().filter(|member| member.role == MemberRole::Voter).count();
+        if voters == 4 { Ok(()) } else { Err(format!("{members:?}")) }
+    })
+    .await;
     wait_for_role(&cluster, distant, MemberRole::Learner, 4).await;
+    let mut add = Command::new(program("ruvector-cluster"));
+    let refused =
+        add.args(["members", "add", &name(distant), "--url", &cluster.addrs()]).output().await.unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("runs with --learner-only"), "{refused:?}");
     cluster.kill(other);
     cluster.spawn_with(other, &["--learner-only"]);
     wait_for_role(&cluster, other, MemberRole::Learner, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_that_asks_to_be_a_learner_does_not_block_the_spare() {
+    let (mut cluster, spare) = with_spare(3, "5s").await;
+    let leader = cluster.wait_for_leader().await;
+    let [lost, distant] = [(leader + 1) % 3, (leader + 2) % 3];
+    cluster.kill(lost);
+    cluster.kill(distant);
+    cluster.spawn_with(distant, &["--learner-only"]);
+    wait_for_role(&cluster, spare, MemberRole::Voter, 2).await;
+    wait_for_role(&cluster, distant, MemberRole::Learner, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_list_tells_a_spare_from_a_node_that_never_votes() {
+    let (mut cluster, spare) = with_spare(3, "10m").await;
+    let distant = cluster.add();
+    cluster.spawn_with(distant, &["--learner-only"]);
+    wait_for_role(&cluster, distant, MemberRole::Learner, 3).await;
+    let listed: Value = cluster.api(0).get_as("/v1/members").await.unwrap();
+    let learner_only = [spare, distant].map(|node| &listed["members"][node]["learner_only"]);
+    assert_eq!(learner_only, [false, true], "{listed}");
+    let mut list = Command::new(program("ruvector-cluster"));
+    let table = list.args(["members", "list", "--url", &cluster.addrs()]).output().await.unwrap().stdout;
+    let table = String::from_utf8(table).unwrap();
+    let last_column: Vec<_> = table.lines().filter_map(|line| line.split(' ').next_back()).collect();
+    assert_eq!(last_column, ["SPARE", "-", "-", "-", "yes", "never"], "{table}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,4 +31,6 @@ async fn cluster_says_that_it_awaits_its_bootstrap_and_later_names_its_leader_wi
     })
     .await;
     assert!(url.starts_with("https://"), "{url}");
+    let cluster = world.control(0, &admin).get("/v1/cluster").await.unwrap().body;
+    assert!(cluster["leader"]["url"].as_str().unwrap().starts_with("https://"), "{cluster}");
 }

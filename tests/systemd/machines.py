@@ -52,7 +52,7 @@ class Machine:
             case.addCleanup(wait_for, f"an empty {group}", lambda group=group: remove_cgroup(group))
         enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in groups)
         options = ["--boot", "--private-network", "--register=no", "--keep-unit", "--console=passive", "--directory", self.root]
-        self.process = case.start(f"machine{number}", "sh", "-ec", enter + 'exec "$@"', "sh", "systemd-nspawn", *options)
+        self.process = case.start(f"console{number}", "sh", "-ec", enter + 'exec "$@"', "sh", "systemd-nspawn", *options)
         self.init = wait_for(f"machine {number} to start", self.find_init)
         case.addCleanup(self.power_off)
         wait_for(f"machine {number} to boot", lambda: self.run("systemctl is-active multi-user.target"))

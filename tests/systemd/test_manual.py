@@ -159,7 +159,7 @@ class Manual(Case):
             machine.run(commands("lost-quorum.md", "systemctl stop"))
         printed = first.run(commands("lost-quorum.md", "snapshot restore"))
         self.assertIn("systemctl start ruvector-cluster", printed)
-        self.assertIn("resumed", first.run(commands("lost-quorum.md", "resume --wait")).lower())
+        self.assertIn("The cluster is serving", first.run(commands("lost-quorum.md", "resume --wait")))
         for machine in others:
             machine.run("systemctl start ruvector-cluster")
         first.run(commands("lost-quorum.md", "tokens create"))

@@ -185,9 +185,11 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
     cluster.forget(0);
     cluster.spawn_program(&old.join("ruvector-cluster"), 0, &[]);
     assert!(!cluster.process(0).exit_status(DEADLINE).await.success());
-    let last = cluster.process(0).log().lines().last().unwrap_or_default().to_owned();
-    println!("{last}");
-    assert!(last.contains(&format!("version {COMMAND_VERSION}")), "{last}");
+    // The release finds the version in its stored state, or in the log that follows it.
+    let log = cluster.process(0).log();
+    let is_clear =
+        |line: &str| line.contains(&format!("version {COMMAND_VERSION}")) && line.contains("this build");
+    assert!(log.lines().any(is_clear), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

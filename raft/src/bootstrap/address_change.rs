@@ -9,6 +9,8 @@
 //! The node's own log doesn't show whether the node was removed while it was down. The leader knows the current membership, and
 //! accepts new addresses only from members.
 
+use std::time::Duration;
+
 use super::join::{join_through, request};
 use super::messages::JoinResponse;
 use super::phase::{BootstrapError, wait};
@@ -16,6 +18,8 @@ use super::seeds::find_nodes;
 use crate::error::FatalError;
 use crate::member::MemberInfo;
 use crate::node::core::Core;
+
+const LEARNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Announces this member's addresses if they changed. Returns `Ok` once the membership has the current ones. A member that has just
 /// become learner-only announces that in the same way.
@@ -48,6 +52,24 @@ pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError
         return Ok(());
     }
     wait("looking for the leader to update this node's addresses in the membership")
+}
+
+/// Repeats a request for `learner_only` while the membership lacks it. A leader before 0.1.17 ignores it.
+pub(super) async fn stay_learner(core: &Core) {
+    let mut has_warned = false;
+    while core.options.is_learner_only && !*core.removed.borrow() {
+        tokio::time::sleep(LEARNER_CHECK_INTERVAL).await;
+        if core.own_entry().is_none_or(|entry| entry.learner_only) {
+            continue;
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(
+                "this control node may vote until a leader of 0.1.17 or later has recorded --learner-only"
+            );
+        }
+        // The next check repeats a request that has failed.
+        drop(announce_addresses(core).await);
+    }
 }
 
 /// Repeats the announcement for a member that the current leader doesn't reach. The leader that accepted the new addresses may

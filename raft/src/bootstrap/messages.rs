@@ -47,6 +47,9 @@ pub(crate) struct Hello {
     /// Whether the node asks that no leader raises the command version by itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) holds_version: bool,
+    /// Whether the node asks never to vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) learner_only: bool,
     /// Whether the requester is a member of the responder's cluster. Absent if the responder is not sure.
     #[serde(default, rename = "knows_you", skip_serializing_if = "Option::is_none")]
     pub(crate) requester_is_member: Option<bool>,
@@ -148,6 +151,7 @@ mod tests {
             report: None,
             command_version: 2,
             holds_version: false,
+            learner_only: false,
             requester_is_member: Some(true),
         };
         let golden = r#"{"member":{"name":"n1","raft_id":7,"client_url":"http://c","peer_url":"http://p"},"cluster_id":null,"bootstrap_expect":3,"settings":"cw==","disk_full":false,"command_version":2,"knows_you":true}"#;

@@ -173,3 +173,24 @@ async fn heartbeats_share_no_connection_with_client_requests() {
     assert_eq!(responses.next().await.unwrap().unwrap(), "<a>");
     clients.shutdown_background();
 }
+
+/// A follower takes `Unreachable` as evidence that its leader is dead.
+#[tokio::test]
+async fn only_a_refused_test_connection_counts_as_unreachable() {
+    struct NoNames;
+    impl Resolve for NoNames {
+        fn resolve(&self, _: reqwest::dns::Name) -> reqwest::dns::Resolving {
+            Box::pin(async { Err("no such name".into()) })
+        }
+    }
+    let transport = HttpTransport::resolving(Arc::new(NoNames)).unwrap();
+    let timeout = Duration::from_secs(10);
+    // The port is reserved, but nothing listens there.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let addr = socket.local_addr().unwrap();
+    let refused = transport.test_connection(&format!("http://{addr}"), timeout).await;
+    assert!(matches!(refused, Err(TransportError::Unreachable { .. })), "{refused:?}");
+    let unknown = transport.test_connection(&format!("http://leader.invalid:{}", addr.port()), timeout).await;
+    assert!(matches!(unknown, Err(TransportError::NoAnswer { .. })), "{unknown:?}");
+}

@@ -77,8 +77,13 @@ async fn run_next_step(node: &Node, watch: &mut Option<Watch>) -> Result<(), Mem
     let exchange = |learner, voter| {
         ChangeMembers::Batch(vec![promote(learner), ChangeMembers::RemoveVoters(BTreeSet::from([voter]))])
     };
-    let step = voters::next_step(&members, core.raft_id, core.config.max_voters);
-    match step.or_else(|| voters::swap(&members, dead?)) {
+    let swap = || voters::swap(&members, dead?);
+    let step = match voters::next_step(&members, core.raft_id, core.config.max_voters) {
+        // The other voters may have no quorum without the spare, and the removal would then wait for ever.
+        removal @ Some(Step::RemoveVoter { .. }) => swap().or(removal),
+        step => step.or_else(swap),
+    };
+    match step {
         Some(Step::Promote { learner }) => core.change(promote(learner), false).await,
         Some(Step::Replace { learner, replaced }) => core.change(exchange(learner, replaced), false).await,
         Some(Step::Swap { spare, dead }) => {

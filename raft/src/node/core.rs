@@ -121,6 +121,7 @@ impl Core {
             disk_full: *self.space.borrow() == Space::Full,
             command_version: self.config.command_version,
             holds_version: self.options.holds_version,
+            learner_only: self.options.is_learner_only,
             requester_is_member: None,
             report: None,
         }

@@ -27,7 +27,7 @@ const REFUSALS: u32 = 2;
 const TESTS: u32 = 6;
 /// The pause after the first test that succeeds. It doubles each time.
 const TEST_PAUSE: Duration = Duration::from_millis(1);
-/// Below the transport's own timeout for a connection, so that silence is never taken for a refusal.
+/// Allows for the longest supported round trip.
 const TEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Lets the other followers end their leases before the first pre-vote arrives.
 const FIRST_TURN_AFTER: Duration = Duration::from_millis(2);
@@ -69,7 +69,6 @@ async fn refuses_connections(core: &Core, leader: u64) -> bool {
     let mut refusals = 0;
     for test in 0..TESTS {
         match core.links.transport().test_connection(&peer.peer_url, TEST_TIMEOUT).await {
-            // A missing route or host name counts too.
             Err(TransportError::Unreachable { .. }) => refusals += 1,
             Err(TransportError::NoAnswer { .. } | TransportError::Refused { .. }) => return false,
             Ok(()) => {

@@ -273,13 +273,18 @@ async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<()
     if newcomer.must_discover(body, &members(app)) {
         wait_for_discovery(app, body).await?;
     }
-    record(app, caller, newcomer.changes(body, &members(app))).await;
     let info = raft::MemberInfo {
-        name: hello.member.name,
+        name: hello.member.name.clone(),
         raft_id: hello.member.raft_id,
         client_url: body.client_url.clone(),
         peer_url: body.peer_url.clone(),
     };
+    if !body.learner_only && raft::unstable::refuses_to_vote(&app.node, &info).await {
+        let detail =
+            format!("{} runs with --learner-only; to let it vote, first restart it without that", info.name);
+        return Err(HttpError::new(ErrorCode::Conflict, detail));
+    }
+    record(app, caller, newcomer.changes(body, &members(app))).await;
     Ok(app.node.add_member(info, hello.command_version, role).await?)
 }
 

@@ -177,6 +177,10 @@ pub(crate) async fn delete(
     let state = app.published();
     let is_match = |wanted| state.node(&node).is_some_and(|row| row.revision == wanted);
     let mut body = json!({});
+    if state.copies_of(&node) == 0 && state.holds_data(&node) {
+        let warning = "had brought copies along. The cluster has forgotten them, and their shards may start on other copies";
+        body["warnings"] = json!([format!("{node} {warning}.")]);
+    }
     if let Some(leader_view) = app.leader_view().filter(|_| write.if_match.is_none_or(is_match)) {
         for command in release::before_removal(&state, &leader_view, &node) {
             app.propose_for(&write.caller, None, Op::Collection(command)).await?;

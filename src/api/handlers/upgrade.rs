@@ -22,12 +22,26 @@ pub(crate) struct Upgraded {
 /// Does nothing if the leader's version is in force already.
 pub(crate) async fn upgrade(State(app): State<Arc<App>>, write: Write<NoBody>) -> HandlerResult {
     let leadership = app.node.leadership().borrow().mine.ok_or_else(HttpError::not_leading_any_more)?;
-    let in_force = app.read_leading(leadership).await?.command_version();
+    let state = app.read_leading(leadership).await?;
+    let in_force = state.command_version();
     if in_force < COMMAND_VERSION {
-        let (entry, mut state) = (upgrade::entry(write.caller.actor(in_force)), app.state.clone());
-        let proposed = upgrade::upgrade((&app.node, leadership), &mut state, entry, Holds::Ignored).await;
-        let blocked = |why| HttpError::new(ErrorCode::Conflict, format!("cannot upgrade yet: {why}"));
-        proposed.map_err(blocked)??.result?;
+        let blocked = |why: String| HttpError::new(ErrorCode::Conflict, format!("cannot upgrade yet: {why}"));
+        if state.is_suspended() {
+            return Err(blocked(
+                "the cluster is suspended; run `ruvector-cluster cluster resume` first".to_owned(),
+            ));
+        }
+        let entry = upgrade::entry(write.caller.actor(in_force));
+        let (node, mut state) = (app.node.clone(), app.state.clone());
+        // If the client disconnects, older nodes must still be kept from joining until the entry is applied.
+        let upgrading =
+            async move { upgrade::upgrade((&node, leadership), &mut state, entry, Holds::Ignored).await };
+        let proposed = app.node.spawn(upgrading).await.map_err(|_| HttpError::stopping())?;
+        let proposed = proposed.map_err(|blocker| blocked(blocker.to_string()))?;
+        // An outcome that was unknown at first may have been applied since.
+        if app.published().command_version() < COMMAND_VERSION {
+            proposed?.result?;
+        }
     }
     let revision = members::record_key(&app, &write.caller, write.key).await?;
     response::ok(revision, &Upgraded { command_version: COMMAND_VERSION })

@@ -69,3 +69,16 @@ async fn settings_for_restarts_are_checked_and_shown() {
     assert_eq!((&after["stop_grace_ms"], &after["start_limit_ms"]), (&json!(60_000), &json!(7_200_000)));
     assert_ne!(after["revision"], before["revision"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_come_from_heartbeats_and_may_be_unknown() {
+    let world = World::with_control_nodes(1).await;
+    world.propose(&["a"]).await;
+    world.register("b").await;
+    world.heartbeat("a", json!({"incarnation": 1, "installed_revision": 0, "version": "1.2.3"}), 200).await;
+    assert_eq!(world.get("/v1/nodes/a").await["version"], "1.2.3");
+    assert!(world.get("/v1/nodes/b").await["version"].is_null());
+    assert_says(&world.run("nodes show a"), "1.2.3");
+    assert_says(&world.run("nodes list"), "Version 1.2.3: a");
+    assert_says(&world.get("/metrics").await, "data_node_versions{version=\"1.2.3\"} 1");
+}

@@ -133,8 +133,9 @@ impl Known {
         let file_commands_help = ["import", "export", "backup", "restore"]
             .map(|command| help("vector-node", Some(command)))
             .concat();
-        let sidecar_help =
-            ["store", "check", "attach"].map(|command| help("ruvector-sidecar", Some(command))).concat();
+        let sidecar_help = ["store", "check", "attach", "proxy"]
+            .map(|command| help("ruvector-sidecar", Some(command)))
+            .concat();
         Self { grammar, data_node_help: help("vector-node", None), file_commands_help, sidecar_help, names }
     }
 

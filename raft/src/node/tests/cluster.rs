@@ -52,6 +52,7 @@ pub(super) struct Cluster {
     pub(super) size: usize,
     pub(super) members: BTreeMap<usize, Member>,
     pub(super) adjust: fn(usize, &mut NodeConfig),
+    pub(super) options: crate::options::NodeOptions,
     /// The data directories of the nodes that use real files.
     pub(super) real: BTreeMap<usize, PathBuf>,
     pub(super) segment_bytes: u64,
@@ -132,6 +133,7 @@ impl Cluster {
             size,
             members: BTreeMap::new(),
             adjust: |_, _| {},
+            options: crate::options::NodeOptions::default(),
             real: BTreeMap::new(),
             segment_bytes,
             moved: BTreeSet::new(),
@@ -263,7 +265,7 @@ impl Cluster {
         let view = KvView::default();
         let machine = Box::new(KvMachine::new(view.clone()));
         let app = Arc::new(Echo(config.name.clone()));
-        let node = Node::start(config, storage, machine, transport, app).await?;
+        let node = Node::start_with((config, self.options), storage, machine, transport, app).await?;
         self.members.insert(at, Member { disk, rows, view, node: Some(node) });
         Ok(())
     }

@@ -6,10 +6,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::slow_links::assert_stable;
 use super::*;
+use crate::config::Timing;
 use crate::error::{FatalError, MembershipError};
 use crate::fitness::{MemberFault, Response};
 use crate::member::MemberRole;
 use crate::membership::Seat;
+use crate::options::SwapPolicy;
 
 /// An election and its first entry take about 10 syncs. Each split vote adds up to 8.
 const FAILOVER_SYNCS: u32 = 40;
@@ -137,4 +139,23 @@ async fn disk_probes_change_no_byte_and_a_failed_one_stops_the_node() {
     disk.fail_syncs();
     let fatal = timeout(cluster::TIMEOUT, cluster.node(leader).fatal()).await.unwrap();
     assert!(matches!(fatal, FatalError::Storage(_)), "{fatal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn spare_replaces_a_voter_that_responds_while_its_disk_hangs() {
+    let mut cluster = Cluster::in_memory(4);
+    cluster.adjust = |_, config| (config.timing, config.max_voters) = (Timing::default(), 3);
+    cluster.options.swap_policy = Some(SwapPolicy { after_ms: 3_000, since_version: 1 });
+    cluster.start_all(&[0, 1, 2, 3]).await;
+    cluster.put("a", "1").await;
+    cluster.converge("a", "1").await;
+    let leader = cluster.leader().await;
+    let is_voter =
+        |at: usize| crate::voters::is_voter(&cluster.node(leader).members(), cluster.node(at).raft_id());
+    let spare = (0..4).find(|at| !is_voter(*at)).unwrap();
+    let hung = (0..4).find(|at| *at != leader && *at != spare).unwrap();
+    cluster.members[&hung].disk.set_syncs_held(true);
+    cluster.wait_for_fault(hung, Some(MemberFault::DiskStalled)).await;
+    assert!(is_voter(hung));
+    eventually("the swap", async || is_voter(spare) && !is_voter(hung)).await;
 }
