@@ -6,7 +6,7 @@ use ruvector_cluster_security::Need;
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::api::error::PROBLEM_JSON;
 use crate::api::limits::Place;
@@ -31,10 +31,30 @@ pub(crate) fn document(routes: &[Route]) -> Value {
         "info": { "title": env!("CARGO_PKG_NAME"), "version": env!("CARGO_PKG_VERSION"), "description": ABOUT },
         "paths": paths,
         "components": {
-            "schemas": generator.take_definitions(true),
+            "schemas": with_named_variants(generator.take_definitions(true)),
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "Required if the cluster enforces security" } },
         },
     })
+}
+
+/// Gives a schema of its own to each variant that extends another schema by its tag. openapi-typescript drops properties that stand
+/// beside a `$ref`, and openapi-python-client rejects an `allOf` inside a union.
+fn with_named_variants(mut schemas: Map<String, Value>) -> Map<String, Value> {
+    let mut named = Map::new();
+    for (union, schema) in &mut schemas {
+        let variants = schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten();
+        for variant in variants.filter_map(Value::as_object_mut).filter(|it| it.contains_key("properties")) {
+            let Some(Value::String(target)) = variant.remove("$ref") else { continue };
+            let own =
+                ["type", "properties", "required"].map(|key| Some((key.to_owned(), variant.remove(key)?)));
+            let own: Map<String, Value> = own.into_iter().flatten().collect();
+            let name = format!("{}{union}", target.rsplit('/').next().unwrap_or_default());
+            variant.insert("$ref".to_owned(), format!("#/components/schemas/{name}").into());
+            named.insert(name, json!({ "allOf": [{ "$ref": target }, own] }));
+        }
+    }
+    schemas.extend(named);
+    schemas
 }
 
 /// Adapts a schema for client generators, which understand `int64` and `enum`. They map other integer formats to 32 bits, and
@@ -48,14 +68,6 @@ fn for_generators(schema: &mut Schema) {
     if let Some(maximum) = maximum {
         schema.insert("format".into(), "int64".into());
         schema.insert("maximum".into(), maximum.into());
-    }
-    // Generators drop the properties that stand beside a `$ref`, such as the tag of a variant.
-    if schema.get("properties").is_some()
-        && let Some(target) = schema.remove("$ref")
-    {
-        let own = ["type", "properties", "required"].map(|key| Some((key.to_owned(), schema.remove(key)?)));
-        schema
-            .insert("allOf".into(), json!([{ "$ref": target }, Value::from_iter(own.into_iter().flatten())]));
     }
     let Some(variants) = schema.get("oneOf").and_then(Value::as_array) else { return };
     if let Some(names) = variants.iter().map(|one| one.get("const").cloned()).collect::<Option<Value>>() {

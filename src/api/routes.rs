@@ -79,7 +79,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/map",                       Routing,  Any,                  READ,    () => Or<FullShardMap, With<304, Empty>>, map::get;
     /// Returns the difference between the map at revision `from` and the current one; can wait for one
     GET    "/v1/map/changes",               Routing,  Any,                  Only(&["from", "wait_ms"]), () => MapChanges, map::changes;
-    /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
+    /// Streams changes to the map; with `wait_ms` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
     /// Returns the shard and nodes for a key, or the shards of a partition
     GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "partition", "collection", "consistency"]), () => Or<RouteDetails, PartitionRoute>, shards::route;
