@@ -146,7 +146,7 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
 
     // One member suffices to hold the version, whoever leads.
     let leader = cluster.wait_for_leader().await;
-    traffic.expect_restart_of(&cluster.api(leader));
+    traffic.expect_kill();
     cluster.kill(leader);
     cluster.spawn(leader);
     wait_for("/readyz", DEADLINE, async || cluster.api(leader).get_as::<Value>("/readyz").await).await;
@@ -157,7 +157,6 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
     })
     .await;
     cluster.process(leader).wait_for_log("--upgrade manual").await;
-    traffic.expect_restart_of(&nodes[0].api());
     nodes[0].kill();
     nodes[0].spawn();
     wait_for("/readyz", DEADLINE, async || nodes[0].api().get_as::<Value>("/readyz").await).await;

@@ -52,6 +52,13 @@ impl Traffic {
         self.data.expect_restart_of(node);
     }
 
+    /// Allows retries of all requests within the limit on latency, until the next restart is expected.
+    pub(crate) fn expect_kill(&self) {
+        let retry = Retry::Until { timeout: MAX_LATENCY, pause: PAUSE };
+        self.control.expect_kill(retry);
+        self.data.expect_kill(retry);
+    }
+
     /// Waits until both kinds of node have acknowledged more writes, and requires that no request so far failed or was slow.
     pub(crate) async fn check(&mut self, step: &str) {
         let logs = [self.control.log(), self.data.log()];

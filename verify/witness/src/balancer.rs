@@ -33,6 +33,8 @@ pub enum Retry {
 struct Nodes<N> {
     all: Vec<N>,
     restarting: Option<String>,
+    /// Replaces the balancer's own policy until the next restart is expected.
+    during_kill: Option<Retry>,
 }
 
 /// Sends requests to nodes of type `N`, such as addresses. Clones share the nodes and the log.
@@ -46,7 +48,7 @@ pub struct Balancer<N> {
 impl<N: Clone + Display> Balancer<N> {
     /// Creates a balancer with an empty log.
     pub fn new(nodes: Vec<N>, retry: Retry) -> Self {
-        let nodes = Arc::new(Mutex::new(Nodes { all: nodes, restarting: None }));
+        let nodes = Arc::new(Mutex::new(Nodes { all: nodes, restarting: None, during_kill: None }));
         Self { nodes, retry, log: RequestLog::default() }
     }
 
@@ -66,7 +68,14 @@ impl<N: Clone + Display> Balancer<N> {
 
     /// Names the node for [`Retry::OnceIfRestarting`]. Call this before that node is stopped.
     pub fn expect_restart_of(&self, node: &N) {
-        self.nodes().restarting = Some(node.to_string());
+        let mut nodes = self.nodes();
+        nodes.restarting = Some(node.to_string());
+        nodes.during_kill = None;
+    }
+
+    /// Uses `retry` until the next restart is expected. A kill also fails the requests that other nodes have forwarded.
+    pub fn expect_kill(&self, retry: Retry) {
+        self.nodes().during_kill = Some(retry);
     }
 
     fn node(&self, turn: usize) -> Option<N> {
@@ -96,7 +105,8 @@ impl<N: Clone + Display> Balancer<N> {
                 }
                 Err(reason) => reason,
             };
-            let is_retried = match self.retry {
+            let retry = self.nodes().during_kill.unwrap_or(self.retry);
+            let is_retried = match retry {
                 Retry::Never => false,
                 Retry::Once => retries == 0,
                 Retry::OnceIfRestarting => retries == 0 && self.nodes().restarting.as_ref() == Some(&target),
@@ -109,7 +119,7 @@ impl<N: Clone + Display> Balancer<N> {
             if !is_retried {
                 return Err(format!("{target}: {reason}"));
             }
-            if let Retry::Until { pause, .. } = self.retry {
+            if let Retry::Until { pause, .. } = retry {
                 sleep(pause).await;
             }
             retries += 1;
