@@ -144,7 +144,7 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
     restart_data_nodes(&cluster, &mut nodes, &mut traffic, &this_build()).await;
     assert_upgrade_is_pending(&cluster, version).await;
 
-    // One member suffices to hold the version, whoever leads.
+    // One member suffices to hold the version, also under another leader.
     let leader = cluster.wait_for_leader().await;
     traffic.expect_kill();
     cluster.kill(leader);

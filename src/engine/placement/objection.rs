@@ -78,7 +78,13 @@ impl<'a> WantedMove<'a> {
         Source { metadata, leader_view, policy, now_ms, .. }: Source<'_>,
     ) -> Option<(String, bool)> {
         let describer = Describer { metadata, leader_view, policy, now_ms, built: self.built };
-        let reason = describer.ineligible(&self.layout, SHARD, self.to);
+        let reason = match describer.ineligible(&self.layout, SHARD, self.to) {
+            // An operator may try a server again whose `open` has failed. It only needs the space.
+            Some(Ineligible::Impaired(condition)) if condition.cause == Cause::FailedOpen => {
+                describer.shortage(&self.layout, SHARD, self.to)
+            }
+            reason => reason,
+        };
         match reason {
             None | Some(Ineligible::Crowded(_) | Ineligible::NoSource) => {
                 let crowd = self.crowd()?;

@@ -12,6 +12,7 @@ use crate::engine::health::serving::Service;
 use crate::engine::health::targets::Targets;
 use crate::engine::health::{backups, data_nodes, failed_migrations, state};
 use crate::engine::metadata::{Command, Wish};
+use crate::engine::placement::objection;
 
 const SHARD: ShardId = ShardId(0);
 
@@ -120,6 +121,9 @@ fn server_whose_open_has_failed_is_a_notice_and_gets_no_shard_from_balancing() {
     let findings = data_nodes::findings(&world.metadata, &world.leader_view);
     assert!(findings[0].detail.ends_with("b has failed to open a copy (denied)"), "{findings:?}");
     assert_eq!((status(&world), world.metadata.copies_of(&id("b"))), (Healthy, 0));
+    let state = &world.metadata;
+    let by_operator = (state.shard(ShardId(0)).unwrap(), &id("a"), &id("b"));
+    assert_eq!(objection(state, &world.leader_view, state.policy(), 0, by_operator), None);
     world.serving(&id("b")).open_error = None;
     world.tick_until(|world| world.metadata.copies_of(&id("b")) == 4);
 }
