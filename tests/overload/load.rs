@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ruvector_cluster_protocol::wire::{Node, NodeStatus, WatchChange, WatchResponse};
+use ruvector_cluster_protocol::wire::{Node, NodeStatus, WatchChange, WatchEvent};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::support::raw::{Connection, Response};
-use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, Watcher, wait_for};
 
 const SECONDS: u64 = 15;
 /// The number of data nodes that store vectors, with the real client library.
@@ -184,42 +184,20 @@ async fn nodes(api: &Api) -> BTreeMap<String, Node> {
     nodes.into_iter().map(|node| (node.id.to_string(), node)).collect()
 }
 
-/// The changes of data nodes that the test has read. It reads during the load too, since a fast machine writes more than a control
-/// node retains.
-struct Changes {
-    read_until: u64,
-    /// The changed node's labels, by revision.
-    labels: BTreeMap<u64, Value>,
-}
-
-impl Changes {
-    /// Reads one page, in which no data node may be down. Returns whether it was the last one.
-    async fn read(&mut self, api: &Api) -> Result<bool, String> {
-        let path = format!("/v1/watch?from={}", self.read_until);
-        let page: WatchResponse =
-            api.send("GET", &path, &[("accept", "application/json")], None).await?.ok()?;
-        for event in &page.events {
-            for change in &event.changes {
-                let WatchChange::Node(node) = change else { continue };
-                assert_eq!(node.status, NodeStatus::Alive, "revision {}: {node:?}", event.revision);
-                self.labels.insert(event.revision.0, json!(node.labels));
+/// Every acknowledged write is among the changes, as it was written, and no data node was ever down.
+fn check_changes(events: &[WatchEvent], seen: &Seen) {
+    let mut written = seen.written.lock().unwrap().clone();
+    for event in events {
+        for change in &event.changes {
+            let WatchChange::Node(node) = change else { continue };
+            assert_eq!(node.status, NodeStatus::Alive, "revision {}: {node:?}", event.revision);
+            if let Some(sent) = written.remove(&event.revision.0) {
+                let sent: Value = serde_json::from_str(&sent).unwrap();
+                assert_eq!(json!(node.labels), sent["labels"], "revision {}", event.revision);
             }
         }
-        Ok(std::mem::replace(&mut self.read_until, page.revision.0) == page.revision.0)
     }
-
-    /// Every acknowledged write is among the changes, as it was written.
-    async fn check(mut self, api: &Api, seen: &Seen) {
-        while !self.read(api).await.unwrap() {}
-        for (revision, sent) in seen.written.lock().unwrap().iter() {
-            let sent: Value = serde_json::from_str(sent).unwrap();
-            assert_eq!(
-                self.labels.get(revision),
-                Some(&sent["labels"]),
-                "acknowledged at revision {revision}"
-            );
-        }
-    }
+    assert_eq!(written.len(), 0, "acknowledged, and not there: {:?}", written.first_key_value());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,7 +218,8 @@ async fn more_clients_than_permits_cost_neither_a_leader_nor_a_lease() {
     let leader = cluster.wait_for_leader().await;
     let api = cluster.api(leader);
     let (before, term) = (nodes(&api).await, cluster.view(leader).await.unwrap().term);
-    let mut changes = Changes { read_until: cluster.map().await.revision.0, labels: BTreeMap::new() };
+    // A fast machine writes more changes than a control node retains, so they can't be read afterwards.
+    let watcher = Watcher::start(&cluster).await;
 
     let (seen, stop) = (Arc::new(Seen::default()), CancellationToken::new());
     let mut clients = clients(&cluster, leader, &seen, &stop);
@@ -255,8 +234,6 @@ async fn more_clients_than_permits_cost_neither_a_leader_nor_a_lease() {
                 }
             }
         }
-        // This one may be rejected too. A later request then reads its changes.
-        drop(changes.read(&api).await);
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
     stop.cancel();
@@ -276,7 +253,9 @@ async fn more_clients_than_permits_cost_neither_a_leader_nor_a_lease() {
     for (id, node) in &before {
         assert_eq!(node.incarnation, after[id].incarnation, "{id} has registered again");
     }
-    changes.check(&api, &seen).await;
+    let watched = watcher.up_to(cluster.map().await.revision).await;
+    assert!(watched.wrong.is_empty(), "{:?}", watched.wrong);
+    check_changes(&watched.events, &seen);
     assert!(refused.contains_key(&(429, "overloaded".to_owned())), "nobody was refused: {refused:?}");
     assert!(memory.iter().all(|kib| *kib < MEMORY_LIMIT_KIB), "{memory:?}");
     let body = json!({"labels": {"w": "later"}});

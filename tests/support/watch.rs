@@ -83,8 +83,10 @@ async fn read_stream(api: &Api, from: Option<Revision>, seen: &Mutex<Seen>) -> R
     let mut pending = String::new();
     while let Some(chunk) = stream.next().await {
         pending.push_str(&String::from_utf8_lossy(&chunk?).replace("\r\n", "\n"));
-        while let Some((message, rest)) = pending.split_once("\n\n") {
-            record(message, &mut seen.lock().unwrap());
+        if let Some((messages, rest)) = pending.rsplit_once("\n\n") {
+            for message in messages.split("\n\n") {
+                record(message, &mut seen.lock().unwrap());
+            }
             pending = rest.to_owned();
         }
     }
