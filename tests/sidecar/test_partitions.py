@@ -130,8 +130,10 @@ class Programs(SidecarTest):
         self.assert_problem(api.send("POST", "query", {"query": {"do": "error"}, "partition": "a"}), 422, "invalid", "asked for an error")
 
         node.upgrade_program("released")
-        for path, body in [("rows", write_request({"a/1": 2})), ("query", {"query": {}, "partition": "a"})]:
-            wait_for("the released program", lambda path=path, body=body: api.send("POST", path, body).status == 501)
+        # A write that arrives before the new program has connected may be accepted.
+        query = {"query": {}, "partition": "a"}
+        wait_for("the released program", lambda: api.send("POST", "query", query).status == 501)
+        for path, body in [("rows", write_request({"a/1": 2})), ("query", query)]:
             self.assert_problem(api.send("POST", path, body), 501, "unsupported", '"partitions": true')
         cause = f"d1 (shards {docs.id}: the program does not support partitioned collections"
         wait_for("health to name only this collection's shard", lambda: cause in self.cluster.index_failures())
