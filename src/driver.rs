@@ -136,6 +136,7 @@ pub struct Coordinator {
 struct Shared {
     host: Arc<dyn Host>,
     published: watch::Receiver<Arc<Metadata>>,
+    /// The boot clock and log time: in a server, `wall_ms` is that of a `LogClock`.
     clock: Arc<dyn Clock>,
     /// Set while this node leads and tracks leases.
     leading: Mutex<Option<Leading>>,
@@ -166,26 +167,26 @@ struct Leading {
 impl Leading {
     /// Returns whether a quorum confirmed the leadership within half a lease. Two heartbeats fit into a lease, so a shorter gap
     /// can't expire a live node.
-    fn has_recent_quorum(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.confirmed_ms) < self.leader_view.liveness.leader_lease_ms() / 2
+    fn has_recent_quorum(&self, boot_ms: u64) -> bool {
+        boot_ms.saturating_sub(self.confirmed_ms) < self.leader_view.liveness.leader_lease_ms() / 2
     }
 
-    fn observe_confirmation(&mut self, lateness: &Lateness, now_ms: u64) {
+    fn observe_confirmation(&mut self, lateness: &Lateness, boot_ms: u64) {
         // A late leader confirms nothing either. That must not restart the timers.
-        if !self.has_recent_quorum(now_ms) {
-            lateness.excuse_nodes(self, now_ms);
+        if !self.has_recent_quorum(boot_ms) {
+            lateness.excuse_nodes(self, boot_ms);
         }
-        if !self.has_recent_quorum(now_ms) {
-            self.leader_view.liveness.restart_lease_timers(now_ms);
+        if !self.has_recent_quorum(boot_ms) {
+            self.leader_view.liveness.restart_lease_timers(boot_ms);
         }
-        self.confirmed_ms = now_ms;
+        self.confirmed_ms = boot_ms;
     }
 
     /// Stops renewing the leases of nodes that were silent or behind for too long. This is the first step towards declaring a
     /// node down, and precedes every decision. Does nothing without a recent quorum, since no lease could be renewed then.
-    fn stop_granting_overdue_leases(&mut self, metadata: &Metadata, now_ms: u64) {
-        if self.has_recent_quorum(now_ms) {
-            self.leader_view.stop_granting(metadata, now_ms);
+    fn stop_granting_overdue_leases(&mut self, metadata: &Metadata, boot_ms: u64) {
+        if self.has_recent_quorum(boot_ms) {
+            self.leader_view.stop_granting(metadata, boot_ms);
         }
     }
 }
@@ -270,10 +271,10 @@ impl Coordinator {
         let Some(leading) = guard.as_mut().filter(|leading| leading.leadership == leadership) else {
             return Err(shared.not_leader());
         };
-        let (state, now_ms) = (shared.state(), shared.clock.boot_ms());
-        leading.observe_confirmation(&shared.lateness, now_ms);
+        let (state, boot_ms) = (shared.state(), shared.clock.boot_ms());
+        leading.observe_confirmation(&shared.lateness, boot_ms);
         let HeartbeatOutcome { mut response, has_new_trouble, wakes_driver, .. } =
-            handle_heartbeat(&state, &mut leading.leader_view, &mut shared.observed(), heartbeat, now_ms)?;
+            handle_heartbeat(&state, &mut leading.leader_view, &mut shared.observed(), heartbeat, boot_ms)?;
         drop(guard);
         if !mutants::is_on(mutants::Mutant::GrantFromLaterState) {
             response.lease.lease_ms = response.lease.lease_ms.min(longest_ms);

@@ -127,7 +127,7 @@ pub fn is_safe_to_stop(state: &Metadata, view: &LeaderView, node: &NodeId, now: 
     safety.is_some_and(|safety| safety.safe)
 }
 
-/// Computes a what-if plan without a time limit. `now_ms` is in milliseconds since 1970.
+/// Computes a what-if plan without a time limit. `log_ms` is the current log time.
 ///
 /// # Errors
 /// What is wrong with the request.
@@ -135,7 +135,7 @@ pub fn what_if(
     state: &Metadata,
     view: &LeaderView,
     request: &WhatIfRequest,
-    now_ms: u64,
+    log_ms: u64,
 ) -> Result<Forecast, String> {
-    crate::engine::placement::what_if(state, view, request, now_ms, &|| false)
+    crate::engine::placement::what_if(state, view, request, log_ms, &|| false)
 }

@@ -75,7 +75,7 @@ pub struct App {
     pub gossip: Option<watch::Receiver<Arc<Sighting>>>,
     /// The metrics of this node.
     pub metrics: Arc<Metrics>,
-    /// The boot clock and the wall clock.
+    /// The boot clock and log time: in a server, `wall_ms` is that of a `LogClock`.
     pub clock: Arc<dyn Clock>,
     /// Cancelled when this control node stops.
     pub shutdown: CancellationToken,

@@ -30,8 +30,8 @@ pub(super) struct Gathering {
 
 impl Gathering {
     /// Waits for the other heartbeats of this period.
-    pub(super) async fn wait(&self, period_ms: u64, now_ms: u64) {
-        let Some(passed_ms) = now_ms.checked_rem(period_ms) else { return };
+    pub(super) async fn wait(&self, period_ms: u64, boot_ms: u64) {
+        let Some(passed_ms) = boot_ms.checked_rem(period_ms) else { return };
         let has_enough = self.has_enough.notified();
         if self.arrived.fetch_add(1, Relaxed) % ENOUGH == ENOUGH - 1 {
             self.has_enough.notify_waiters();

@@ -58,20 +58,20 @@ impl Lateness {
     }
 
     /// Records the arrivals in the leader view, and pauses its timers for the time that the leader has been late.
-    pub(super) fn excuse_nodes(&self, leading: &mut Leading, now_ms: u64) {
+    pub(super) fn excuse_nodes(&self, leading: &mut Leading, boot_ms: u64) {
         let arrivals = std::mem::take(&mut *self.arrivals());
         let liveness = &mut leading.leader_view.liveness;
         for (node, &Arrival { incarnation, installed_revision, at_ms }) in &arrivals {
             liveness.observe_arrival(&Beat { node, incarnation, installed_revision, received_ms: at_ms });
             leading.timeliness.observe_arrival();
         }
-        if let Some(late) = leading.timeliness.take_lateness(now_ms) {
+        if let Some(late) = leading.timeliness.take_lateness(boot_ms) {
             self.total_ms.fetch_add(late.end - late.start, Relaxed);
             if !is_on(Mutant::LatenessCountsAsSilence) {
                 liveness.pause_timers(&late);
             }
             if is_on(Mutant::LatenessRestartsTimers) {
-                liveness.restart_lease_timers(now_ms);
+                liveness.restart_lease_timers(boot_ms);
             }
             leading.confirmed_ms = paused(leading.confirmed_ms, &late);
         }
@@ -110,9 +110,9 @@ pub(super) async fn keep_probing(shared: &Shared) {
         shared.host.queue_like_a_request().await;
         drop(tokio::time::timeout(MAX_PROBE_QUEUED, shared.lateness.turns.acquire()).await);
         if let Some(leading) = shared.leading().as_mut() {
-            let now_ms = shared.clock.boot_ms();
-            shared.lateness.excuse_nodes(leading, now_ms);
-            leading.timeliness.observe_probe(now_ms);
+            let boot_ms = shared.clock.boot_ms();
+            shared.lateness.excuse_nodes(leading, boot_ms);
+            leading.timeliness.observe_probe(boot_ms);
         }
     }
 }

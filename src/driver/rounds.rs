@@ -121,9 +121,9 @@ impl Driver {
                 && self.shared.host.confirm(leadership).await.is_ok()
                 && let Some(leading) = self.shared.leading().as_mut()
             {
-                let now_ms = self.shared.clock.boot_ms();
-                leading.observe_confirmation(&self.shared.lateness, now_ms);
-                leading.leader_view.liveness.observe_quorum(now_ms);
+                let boot_ms = self.shared.clock.boot_ms();
+                leading.observe_confirmation(&self.shared.lateness, boot_ms);
+                leading.leader_view.liveness.observe_quorum(boot_ms);
                 if leading.leader_view.liveness.suspicions().has_open_reports() {
                     self.shared.wake_up.notify_one();
                 }

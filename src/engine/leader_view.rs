@@ -34,13 +34,23 @@ pub(crate) use crate::engine::liveness::{PROBE_EVERY_MS, Timeliness, paused};
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{Soft, SoftNode};
 
-/// Both clocks, read once per decision.
+/// The boot clock and log time, read once per decision.
+///
+/// A parameter's name says which clock it takes: `boot_ms`, `log_ms`, or `day_ms` for the time of day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// The leader's boot clock, which times leases and progress.
     pub boot_ms: u64,
-    /// Milliseconds since the Unix epoch, for comparison with log time.
+    /// The leader's reading of log time. Despite its name, it doesn't follow the jumps of a wall clock.
+    /// [`Metadata::day_ms`] converts it to the time of day.
     pub wall_ms: u64,
+}
+
+impl Now {
+    /// Returns the current log time, which is never earlier than the last entry that `metadata` has applied.
+    pub(crate) fn log_ms(self, metadata: &Metadata) -> u64 {
+        self.wall_ms.max(metadata.log_time_ms())
+    }
 }
 
 /// The data nodes that gossip reports as alive, with their store ids. This is only a hint, since anybody may send gossip.
@@ -68,7 +78,7 @@ impl FromIterator<(NodeId, String)> for HeardOf {
     }
 }
 
-/// The leader's soft state. Serialisable so that other control nodes can show it.
+/// The leader's soft state. It is never stored or sent; it implements the serde traits because releases did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaderView {
     /// The last heartbeat of each data node that has contacted this leader.
@@ -91,7 +101,7 @@ pub struct LeaderView {
 pub struct LastHeartbeat {
     /// The incarnation that sent them.
     pub incarnation: Incarnation,
-    /// When the leader received the last heartbeat, in milliseconds since the Unix epoch.
+    /// When the leader received the last heartbeat, in log time, like [`Now::wall_ms`].
     pub last_heartbeat_wall_ms: u64,
     /// The revision of the assignments that the node had installed.
     #[serde(default)]
@@ -212,12 +222,12 @@ impl LeaderView {
         node: &NodeId,
         beat: &FullHeartbeat,
         num_shards: u32,
-        wall_ms: u64,
+        log_ms: u64,
     ) -> bool {
         let fresh = || {
             Arc::new(LastHeartbeat {
                 incarnation: beat.incarnation,
-                last_heartbeat_wall_ms: wall_ms,
+                last_heartbeat_wall_ms: log_ms,
                 installed_revision: beat.installed_revision,
                 disk_free_bytes: None,
                 held: BTreeMap::new(),
@@ -230,7 +240,7 @@ impl LeaderView {
             *entry = fresh();
         }
         let last = Arc::make_mut(entry);
-        last.last_heartbeat_wall_ms = last.last_heartbeat_wall_ms.max(wall_ms);
+        last.last_heartbeat_wall_ms = last.last_heartbeat_wall_ms.max(log_ms);
         if beat.installed_revision < last.installed_revision {
             // This heartbeat was delayed, so its list of copies may be outdated.
             return !last.complete;

@@ -153,18 +153,18 @@ impl Liveness {
     /// it once the leader's no-op entry is applied, with the nodes of the state that is published then.
     pub fn begin_leading<'a>(
         &mut self,
-        now_ms: u64,
+        boot_ms: u64,
         lease_ms: u64,
         heartbeat_interval_ms: u64,
         nodes: impl Iterator<Item = (&'a NodeId, Incarnation)>,
     ) {
         let assume = |(node, incarnation): (&'a NodeId, Incarnation)| {
-            let mut lease = NodeLease::counted_from(incarnation, now_ms);
+            let mut lease = NodeLease::counted_from(incarnation, boot_ms);
             lease.is_unheard = true;
             if is_on(Mutant::LeaseForgottenByNewLeader) {
                 lease.counted_ms = 0;
             } else {
-                lease.grants.push((Revision(0), now_ms));
+                lease.grants.push((Revision(0), boot_ms));
             }
             (node.clone(), lease)
         };
@@ -174,11 +174,11 @@ impl Liveness {
 
     /// Records a committed registration. Starts the lease timer, but grants nothing. Forgets the old incarnation's grants, since
     /// the new one has stopped it. Does nothing for a known incarnation.
-    pub fn observe_registration(&mut self, node: &NodeId, incarnation: Incarnation, now_ms: u64) {
+    pub fn observe_registration(&mut self, node: &NodeId, incarnation: Incarnation, boot_ms: u64) {
         if self.nodes.get(node).is_some_and(|known| known.incarnation >= incarnation) {
             return;
         }
-        self.nodes.insert(node.clone(), NodeLease::counted_from(incarnation, now_ms));
+        self.nodes.insert(node.clone(), NodeLease::counted_from(incarnation, boot_ms));
     }
 
     /// Returns whether exactly these incarnations are tracked. `runs` must be sorted by node.
@@ -236,7 +236,7 @@ impl Liveness {
         node: &NodeId,
         incarnation: Incarnation,
         mut trouble: Trouble,
-        now_ms: u64,
+        boot_ms: u64,
     ) -> bool {
         let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation) else {
             return false;
@@ -246,20 +246,20 @@ impl Liveness {
             lease.stop();
         }
         let suspects =
-            self.suspicions.record((node, incarnation), std::mem::take(&mut trouble.suspected), now_ms);
-        self.troubles.record(node, incarnation, trouble, now_ms) || stops || suspects
+            self.suspicions.record((node, incarnation), std::mem::take(&mut trouble.suspected), boot_ms);
+        self.troubles.record(node, incarnation, trouble, boot_ms) || stops || suspects
     }
 
     /// Records the disk that a heartbeat reports. Returns whether a stall has begun or ended.
-    pub(crate) fn observe_disk(&mut self, beat: &Beat<'_>, disk: Option<&DiskReport>, now_ms: u64) -> bool {
+    pub(crate) fn observe_disk(&mut self, beat: &Beat<'_>, disk: Option<&DiskReport>, boot_ms: u64) -> bool {
         let is_tracked = self.nodes.get(beat.node).is_some_and(|lease| lease.incarnation == beat.incarnation);
-        is_tracked && self.stalls.record((beat.node, beat.incarnation), disk, now_ms)
+        is_tracked && self.stalls.record((beat.node, beat.incarnation), disk, boot_ms)
     }
 
     /// Records that a connection broke while the node waited for assignments. Returns whether that may confirm a report.
-    pub(crate) fn observe_broken_poll(&mut self, node: &NodeId, now_ms: u64) -> bool {
+    pub(crate) fn observe_broken_poll(&mut self, node: &NodeId, boot_ms: u64) -> bool {
         let Some(lease) = self.nodes.get_mut(node) else { return false };
-        lease.poll_broke_ms = Some(now_ms);
+        lease.poll_broke_ms = Some(boot_ms);
         self.suspicions.has_open_reports()
     }
 
@@ -281,17 +281,17 @@ impl Liveness {
     }
 
     /// Re-evaluates which nodes are unreachable or suspected, from the current reports and the committed state.
-    pub fn observe_reach(&mut self, metadata: &Metadata, now_ms: u64) {
-        self.observe_slowness(metadata, now_ms);
-        self.stalls.observe(metadata, (now_ms, self.heartbeat_interval_ms));
+    pub fn observe_reach(&mut self, metadata: &Metadata, boot_ms: u64) {
+        self.observe_slowness(metadata, boot_ms);
+        self.stalls.observe(metadata, (boot_ms, self.heartbeat_interval_ms));
         let mut troubles = std::mem::take(&mut self.troubles);
         let heard = |node: &NodeId| {
             self.nodes
                 .get(node)
                 .map(|lease| LastContact { incarnation: lease.incarnation, heard_ms: lease.heard_ms })
         };
-        let is_late = |node: &NodeId| self.is_suspect(node, now_ms);
-        troubles.observe(metadata, heard, is_late, (now_ms, self.heartbeat_interval_ms));
+        let is_late = |node: &NodeId| self.is_suspect(node, boot_ms);
+        troubles.observe(metadata, heard, is_late, (boot_ms, self.heartbeat_interval_ms));
         self.troubles = troubles;
         let contact = |node: &NodeId| {
             self.nodes
@@ -302,12 +302,12 @@ impl Liveness {
             metadata,
             &self.troubles.reach,
             contact,
-            (now_ms, self.heartbeat_interval_ms),
+            (boot_ms, self.heartbeat_interval_ms),
         );
     }
 
-    pub(crate) fn observe_arrivals(&mut self, metadata: &Metadata, now_ms: u64) {
-        self.arrivals.observe(metadata, now_ms);
+    pub(crate) fn observe_arrivals(&mut self, metadata: &Metadata, boot_ms: u64) {
+        self.arrivals.observe(metadata, boot_ms);
     }
 
     /// Returns when a server of shared storage last registered or returned, if that was under this leader.
@@ -347,35 +347,35 @@ impl Liveness {
 
     /// Restarts the lease timer of each node that is not expiring. The leader had no quorum, so the nodes' silence says nothing
     /// about them. This can only delay a verdict.
-    pub(crate) fn restart_lease_timers(&mut self, now_ms: u64) {
+    pub(crate) fn restart_lease_timers(&mut self, boot_ms: u64) {
         for lease in self.nodes.values_mut().filter(|lease| !lease.expiring) {
-            lease.counted_ms = lease.counted_ms.max(now_ms);
-            lease.behind = lease.behind.map(|(needed, _)| (needed, now_ms));
+            lease.counted_ms = lease.counted_ms.max(boot_ms);
+            lease.behind = lease.behind.map(|(needed, _)| (needed, boot_ms));
         }
     }
 
     /// Marks as expiring each node that was silent for the leader's lease length, or behind for a lease. Neither counts the time
     /// in which the leader was late (`overload.rs`).
-    pub fn stop_granting(&mut self, now_ms: u64) {
+    pub fn stop_granting(&mut self, boot_ms: u64) {
         let (lease_ms, leader_lease_ms) = (self.lease_ms, self.leader_lease_ms());
         let (least_beats, least_ms) = UNHEARD_AFTER;
         let unheard_ms = self.heartbeat_interval_ms.saturating_mul(least_beats).max(least_ms);
         for (node, lease) in &mut self.nodes {
             let wait_ms = self.waits.of(node, lease.incarnation, leader_lease_ms);
-            let is_silent = has_passed(lease.silent_since_ms(), wait_ms, now_ms);
-            let is_behind = lease.behind.is_some_and(|(_, since_ms)| has_passed(since_ms, lease_ms, now_ms));
+            let is_silent = has_passed(lease.silent_since_ms(), wait_ms, boot_ms);
+            let is_behind = lease.behind.is_some_and(|(_, since_ms)| has_passed(since_ms, lease_ms, boot_ms));
             lease.expiring |= is_silent || is_behind;
-            lease.is_unheard |= !lease.expiring && has_passed(lease.counted_ms, unheard_ms, now_ms);
+            lease.is_unheard |= !lease.expiring && has_passed(lease.counted_ms, unheard_ms, boot_ms);
         }
     }
 
     /// Returns the nodes that get no more grants and whose last lease has expired or was released, sorted by node. The caller may
     /// propose `down` for these incarnations, unless that is already committed.
-    pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
+    pub fn expired(&self, boot_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
         self.nodes
             .iter()
             .filter(move |(node, lease)| {
-                let is_over = || has_passed(lease.counted_ms, self.wait_ms(node, lease), now_ms);
+                let is_over = || has_passed(lease.counted_ms, self.wait_ms(node, lease), boot_ms);
                 lease.has_stopped || (lease.expiring && is_over())
             })
             .map(|(node, lease)| (node, lease.incarnation))
@@ -383,8 +383,8 @@ impl Liveness {
 
     /// Returns the nodes that recently sent an up-to-date heartbeat while committed as down, sorted by node. The caller may
     /// propose `alive` for these incarnations.
-    pub fn returned(&self, now_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
-        let is_recent = move |at_ms: u64| !has_passed(at_ms, self.lease_ms, now_ms);
+    pub fn returned(&self, boot_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
+        let is_recent = move |at_ms: u64| !has_passed(at_ms, self.lease_ms, boot_ms);
         self.nodes
             .iter()
             .filter(move |(_, lease)| lease.returned_ms.is_some_and(is_recent))
@@ -393,25 +393,25 @@ impl Liveness {
 
     /// Returns whether all of `node`'s grants below revision `taken` have expired, so that it no longer serves what that revision
     /// took from it. Returns `false` for an unknown node.
-    pub fn is_lease_over_below(&self, node: &NodeId, taken: Revision, now_ms: u64) -> bool {
+    pub fn is_lease_over_below(&self, node: &NodeId, taken: Revision, boot_ms: u64) -> bool {
         let Some(lease) = self.nodes.get(node) else { return false };
         let wait_ms = self.wait_ms(node, lease);
-        lease.grants.iter().all(|&(revision, at_ms)| revision >= taken || has_passed(at_ms, wait_ms, now_ms))
+        lease.grants.iter().all(|&(revision, at_ms)| revision >= taken || has_passed(at_ms, wait_ms, boot_ms))
     }
 
     /// Checks whether another store may take over the name of `node`. Returns the incarnation whose lease has expired, which the
     /// registration must name. Denies that incarnation grants for a while, so that the result holds until the registration
     /// commits.
-    pub fn hold_if_over(&mut self, node: &NodeId, is_down: bool, now_ms: u64) -> Option<Incarnation> {
+    pub fn hold_if_over(&mut self, node: &NodeId, is_down: bool, boot_ms: u64) -> Option<Incarnation> {
         let wait_ms = self.wait_ms(node, self.nodes.get(node)?);
         let hold_ms = self.leader_lease_ms().saturating_mul(HOLD_LEASES);
         let lease = self.nodes.get_mut(node)?;
-        if !is_down && !lease.has_stopped && !has_passed(lease.silent_since_ms(), wait_ms, now_ms) {
+        if !is_down && !lease.has_stopped && !has_passed(lease.silent_since_ms(), wait_ms, boot_ms) {
             return None;
         }
         lease.expiring = true;
         lease.returned_ms = None;
-        lease.held_until_ms = now_ms.saturating_add(hold_ms);
+        lease.held_until_ms = boot_ms.saturating_add(hold_ms);
         Some(lease.incarnation)
     }
 
@@ -427,26 +427,26 @@ impl Liveness {
 
     /// Returns whether the node has missed more than two heartbeats, or is suspected of having failed. No lease or verdict depends
     /// on this.
-    pub fn is_suspect(&self, node: &NodeId, now_ms: u64) -> bool {
+    pub fn is_suspect(&self, node: &NodeId, boot_ms: u64) -> bool {
         let after_ms = self.heartbeat_interval_ms.saturating_mul(SUSPECT_AFTER_HALF_BEATS) / 2;
-        self.nodes.get(node).is_some_and(|lease| has_passed(lease.heard_ms, after_ms, now_ms))
+        self.nodes.get(node).is_some_and(|lease| has_passed(lease.heard_ms, after_ms, boot_ms))
             || self.suspicions.is_suspected(node)
     }
 
     /// Returns the time since the node's last heartbeat or registration, or else since this leadership began.
-    pub(crate) fn silence_ms(&self, node: &NodeId, now_ms: u64) -> Option<u64> {
-        Some(now_ms.saturating_sub(self.nodes.get(node)?.heard_ms))
+    pub(crate) fn silence_ms(&self, node: &NodeId, boot_ms: u64) -> Option<u64> {
+        Some(boot_ms.saturating_sub(self.nodes.get(node)?.heard_ms))
     }
 
     /// Returns when the next lease timer expires, if any is running. Decisions can change at that time without any event.
-    pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
+    pub fn next_expiry_ms(&self, boot_ms: u64) -> Option<u64> {
         let ends = |(node, lease): (&NodeId, &NodeLease)| {
             let wait_ms = self.wait_ms(node, lease);
             let counts = lease.grants.iter().map(|(_, at_ms)| at_ms.saturating_add(wait_ms));
             let behind = lease.behind.map(|(_, since_ms)| since_ms.saturating_add(self.lease_ms));
             let timers = [lease.counted_ms, lease.silent_since_ms()].map(|ms| ms.saturating_add(wait_ms));
             let all = counts.chain(timers).chain(behind);
-            all.filter(|at_ms| *at_ms > now_ms).min()
+            all.filter(|at_ms| *at_ms > boot_ms).min()
         };
         self.nodes.iter().filter_map(ends).min()
     }
@@ -457,8 +457,8 @@ fn with_drift(lease_ms: u64) -> u64 {
     lease_ms.saturating_add(lease_ms.div_ceil(20))
 }
 
-fn has_passed(since_ms: u64, length_ms: u64, now_ms: u64) -> bool {
-    now_ms >= since_ms.saturating_add(length_ms)
+fn has_passed(since_ms: u64, length_ms: u64, boot_ms: u64) -> bool {
+    boot_ms >= since_ms.saturating_add(length_ms)
 }
 
 #[cfg(test)]

@@ -137,10 +137,10 @@ impl LogClock {
             }
             course.is_current = true;
         }
-        let now_ms = course.at(boot_ms);
+        let log_ms = course.at(boot_ms);
         let uncounted = is_behind && !is_steady;
-        let ahead_ms = signed_difference(now_ms, day_ms);
-        let shown_ahead_ms = signed_difference(now_ms, state.day_ms(now_ms));
+        let ahead_ms = signed_difference(log_ms, day_ms);
+        let shown_ahead_ms = signed_difference(log_ms, state.day_ms(log_ms));
         let is_off = ahead_ms.abs_diff(shown_ahead_ms) > TOLERANCE_MS;
         let is_over = held.is_some_and(|held| held.uncounted) && is_steady;
         let is_due = is_over || (is_off && (is_steady || uncounted));

@@ -208,8 +208,8 @@ pub(crate) async fn drain(
         return node_response(&app, recorded);
     }
     let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
-    let (planned_from, draining, now_ms) = (state.clone(), node.clone(), app.clock.wall_ms());
-    let planned = app.plan(move || drain_plan::plan(&planned_from, &leader_view, &draining, now_ms)).await?;
+    let (planned_from, draining, log_ms) = (state.clone(), node.clone(), app.clock.wall_ms());
+    let planned = app.plan(move || drain_plan::plan(&planned_from, &leader_view, &draining, log_ms)).await?;
     let planned = match planned {
         // Not recorded under the key, so that a retry is checked again.
         Err(refused) if refused.is_transient => {

@@ -61,13 +61,13 @@ pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
 }
 
 /// Returns a data node with the given soft fields, but without drain progress.
-pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView, now_ms: u64) -> NodeDetails {
+pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView, log_ms: u64) -> NodeDetails {
     let mut node = NodeDetails::from(view::node(state, row, soft_fields.soft));
     (node.usage, node.slow) = (soft_fields.usage, soft_fields.slow);
     node.version = soft_fields.version;
     node.attached = state.attached_storage().map(|storage| storage.as_str().to_owned());
     node.holds_data = row.is_down().then(|| state.holds_data(&row.id));
-    node.starting = state.starting(row, now_ms).map(|start| start.progress);
+    node.starting = state.starting(row, log_ms).map(|start| start.progress);
     node.maintenance_until = row.maintenance_until_ms.map(|until_ms| view::time(state.day_ms(until_ms)));
     node
 }

@@ -160,7 +160,7 @@ fn add_collection_health(scrape: &mut Scrape, state: &Metadata, leader_view: &Le
 }
 
 fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
-    let (state, now_ms, led_for_ms) = (app.published(), app.clock.wall_ms(), app.coordinator.led_for_ms());
+    let (state, log_ms, led_for_ms) = (app.published(), app.clock.wall_ms(), app.coordinator.led_for_ms());
     let mut each = |name: &str, help: &str, value: &dyn Fn(&NodeRow) -> Option<f64>| {
         scrape.gauges(
             name,
@@ -175,7 +175,7 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
         let age_ms = leader_view
             .nodes
             .get(&row.id)
-            .map(|heartbeat| now_ms.saturating_sub(heartbeat.last_heartbeat_wall_ms));
+            .map(|heartbeat| log_ms.saturating_sub(heartbeat.last_heartbeat_wall_ms));
         Some(age_ms.or(led_for_ms)? as f64 / 1_000.0)
     });
     each("data_node_disk_size_bytes", "Size of a data node's disk", &|row| {
@@ -204,7 +204,7 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
         Some(f64::from(u8::from(state.is_set_aside(&row.id))))
     });
     each("data_node_starting", "Whether a data node is down and reports that it opens its copies", &|row| {
-        Some(f64::from(u8::from(state.starting(row, now_ms).is_some())))
+        Some(f64::from(u8::from(state.starting(row, log_ms).is_some())))
     });
     each("data_node_copies", "Copies that are assigned to a data node", &|row| {
         Some(state.copies_of(&row.id) as f64)

@@ -22,10 +22,10 @@ const INTERVAL_MS: u64 = 60_000;
 pub(crate) struct ReportBudget(BTreeMap<CollectionId, u64>);
 
 impl ReportBudget {
-    fn take(&mut self, id: CollectionId, now_ms: u64) -> Result<(), Refusal> {
-        self.0.retain(|_, full_ms| *full_ms > now_ms);
-        let full_ms = self.0.entry(id).or_insert(now_ms);
-        if *full_ms - now_ms > (BURST - 1) * INTERVAL_MS {
+    fn take(&mut self, id: CollectionId, boot_ms: u64) -> Result<(), Refusal> {
+        self.0.retain(|_, full_ms| *full_ms > boot_ms);
+        let full_ms = self.0.entry(id).or_insert(boot_ms);
+        if *full_ms - boot_ms > (BURST - 1) * INTERVAL_MS {
             // Not 429, whose retries would delay the end of a backup that is complete.
             return Err(Refusal::Conflict(format!(
                 "too many backups of @{id} were reported: at most one a minute is recorded"
@@ -72,7 +72,7 @@ mod tests {
     fn budget_refills_and_belongs_to_one_collection() {
         let mut budget = ReportBudget::default();
         let mut accepted =
-            |id, now_ms| (0..100).filter(|_| budget.take(CollectionId(id), now_ms).is_ok()).count() as u64;
+            |id, boot_ms| (0..100).filter(|_| budget.take(CollectionId(id), boot_ms).is_ok()).count() as u64;
         assert_eq!(accepted(0, 0), BURST);
         assert_eq!(accepted(0, INTERVAL_MS - 1), 0);
         assert_eq!(accepted(0, INTERVAL_MS), 1);

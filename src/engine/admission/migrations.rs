@@ -19,7 +19,7 @@ pub(crate) fn target_is_deleting(state: &Metadata, request: &MigrateRequest) -> 
 pub(crate) fn check_target(
     state: &Metadata,
     leader_view: &LeaderView,
-    now_ms: u64,
+    log_ms: u64,
     request: &MigrateRequest,
 ) -> Result<(), Rejection> {
     let is_movable = |row: &&ShardRow| {
@@ -28,7 +28,7 @@ pub(crate) fn check_target(
     };
     let Some(row) = state.shard(request.shard).filter(is_movable) else { return Ok(()) };
     let Some(from) = request.from.as_ref().or(row.primary.as_ref()) else { return Ok(()) };
-    let why = placement::objection(state, leader_view, state.policy(), now_ms, (row, from, &request.to));
+    let why = placement::objection(state, leader_view, state.policy(), log_ms, (row, from, &request.to));
     why.map_or(Ok(()), |detail| Err(Rejection { code: RejectionCode::Invalid, detail }))
 }
 
@@ -41,12 +41,12 @@ pub(crate) fn plan_migration(MigrateRequest { shard, to, from, if_epoch }: Migra
 
 /// Returns the planner's options. A dry run gets the complete plan. A real run gets at most [`MAX_BATCH`] moves, and only one per
 /// shard, since a shard has one migration at a time.
-pub(crate) fn rebalance_options(state: &Metadata, request: &RebalanceRequest, now_ms: u64) -> PlanOptions {
+pub(crate) fn rebalance_options(state: &Metadata, request: &RebalanceRequest, log_ms: u64) -> PlanOptions {
     let policy = state.policy();
     let whole = PlanOptions {
         max_moves: request.max_moves,
         strategy: request.strategy.unwrap_or(policy.strategy),
-        ..PlanOptions::for_operator(now_ms, policy)
+        ..PlanOptions::for_operator(log_ms, policy)
     };
     if request.dry_run {
         return whole;
@@ -75,12 +75,12 @@ pub(crate) fn forecast(
     state: &Metadata,
     leader_view: &LeaderView,
     request: &WhatIfRequest,
-    now_ms: u64,
+    log_ms: u64,
     is_late: &dyn Fn() -> bool,
 ) -> Result<Forecast, Refusal> {
     if state.is_suspended() {
         let detail = "the map of a restored cluster is outdated: resume the cluster first".to_owned();
         return Err(Refusal::Rejected(Rejection { code: RejectionCode::Suspended, detail }));
     }
-    placement::what_if(state, leader_view, request, now_ms, is_late).map_err(Refusal::Invalid)
+    placement::what_if(state, leader_view, request, log_ms, is_late).map_err(Refusal::Invalid)
 }

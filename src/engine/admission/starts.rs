@@ -13,12 +13,12 @@ const RECORD_INTERVAL_PER_NODE_MS: u64 = 10;
 /// Bounds the work for one report. Heartbeats cover any further collections.
 const MAX_COLLECTIONS: usize = 10_000;
 
-/// Returns the operation that records the report, if one is due. `now_ms` is log time.
+/// Returns the operation that records the report, if one is due.
 pub(crate) fn plan_record(
     state: &Metadata,
     node: &NodeId,
     report: &StartReport,
-    now_ms: u64,
+    log_ms: u64,
 ) -> Result<Option<Op>, Refusal> {
     let StartReport { start_id: id, copies_opened, copies_total, bytes_processed, .. } = *report;
     if copies_opened > copies_total {
@@ -31,7 +31,7 @@ pub(crate) fn plan_record(
         // Nothing is rebuilt before a resume, so the start must not use up its limit.
         && !state.is_suspended()
         && state.node(node).is_some_and(|row| row.store_id == report.store_id)
-        && state.start_reported_ms(node).is_none_or(|at_ms| now_ms.abs_diff(at_ms) >= interval_ms);
+        && state.start_reported_ms(node).is_none_or(|at_ms| log_ms.abs_diff(at_ms) >= interval_ms);
     let attempt = Attempt { id, copies_opened, copies_total, bytes_processed };
     Ok(is_due.then(|| {
         Op::RecordStart(RecordStart { node: node.clone(), store_id: report.store_id.clone(), attempt })

@@ -95,9 +95,9 @@ impl PendingCheckpoints {
     }
 
     /// Returns the next command, or `None` if nothing is due. Its entries stay pending until it is applied.
-    pub(super) fn batch(&self, now_ms: u64) -> Option<RaiseCheckpoints> {
+    pub(super) fn batch(&self, boot_ms: u64) -> Option<RaiseCheckpoints> {
         // Nodes are never held back: they change rarely, and a prompt failover depends on `fenced`.
-        let most = if now_ms < self.paused_until_ms { 0 } else { MAX_BATCH };
+        let most = if boot_ms < self.paused_until_ms { 0 } else { MAX_BATCH };
         let in_turn = self.shards.range(self.next..).chain(self.shards.range(..self.next));
         let shards: Vec<_> = in_turn.take(most).map(|(shard, at)| (*shard, at.epoch, at.n)).collect();
         let stores = self.stores.iter().take(MAX_BATCH);
@@ -109,10 +109,10 @@ impl PendingCheckpoints {
     }
 
     /// Drops the entries of a command that was applied, unless they have risen since.
-    pub(crate) fn observe_applied(&mut self, applied: &RaiseCheckpoints, now_ms: u64) {
+    pub(crate) fn observe_applied(&mut self, applied: &RaiseCheckpoints, boot_ms: u64) {
         if let Some((last, ..)) = applied.shards.last() {
             self.next = ShardId(last.0.wrapping_add(1));
-            self.paused_until_ms = now_ms.saturating_add(PAUSE_PER_SHARD_MS * applied.shards.len() as u64);
+            self.paused_until_ms = boot_ms.saturating_add(PAUSE_PER_SHARD_MS * applied.shards.len() as u64);
         }
         for &(shard, epoch, n) in &applied.shards {
             if self.shards.get(&shard) == Some(&Position { epoch, n }) {

@@ -183,8 +183,8 @@ fn plan_support(
 /// After a purge, nobody can tell whether the drop has settled. So a purge waits for that, but a dead primary delays it only for
 /// one failure timeout.
 fn is_purge_due(state: &Metadata, view: &LeaderView, row: &CollectionRow, now: Now) -> bool {
-    let now_ms = now.wall_ms.max(state.log_time_ms());
-    let Some(late_ms) = row.purge_at_ms.and_then(|at_ms| now_ms.checked_sub(at_ms)) else { return false };
+    let log_ms = now.log_ms(state);
+    let Some(late_ms) = row.purge_at_ms.and_then(|at_ms| log_ms.checked_sub(at_ms)) else { return false };
     let timeout_ms = state.timeout().timeout_ms;
     let may_serve = !state.is_suspended() && state.shards_in(row.id).any(ShardRow::was_opened);
     !may_serve || late_ms >= timeout_ms || unsettled_primaries(state, view, row).is_empty()

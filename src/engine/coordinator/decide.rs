@@ -94,7 +94,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
                 decision.ops.extend(takeovers.chunks(MAX_BATCH).map(|batch| Op::TakeOver(batch.to_vec())));
             }
             Lane::Background => {
-                changes.extend(intents(metadata, leader_view, now.wall_ms.max(metadata.log_time_ms())));
+                changes.extend(intents(metadata, leader_view, now.log_ms(metadata)));
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
                 decision.ops.extend(brought::due(metadata, leader_view).into_iter().map(Op::Brought));
@@ -155,9 +155,9 @@ fn planned_changes(
     decision: &mut Decision,
 ) -> Vec<Change> {
     // Log time may be ahead of this leader's clock.
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let log_ms = now.log_ms(metadata);
     let counts = metadata.shard_counts();
-    let is_settled = is_settled(metadata, now_ms);
+    let is_settled = is_settled(metadata, log_ms);
     let has_new_named =
         || metadata.named_collections().any(|row| metadata.shard_counts_in(row.id).unassigned > 0);
     let may_assign = counts.unassigned > 0 && (is_settled || has_new_named());
@@ -251,14 +251,14 @@ fn plan(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Planned {
 
 /// Returns the options of the coordinator's automatic plan.
 pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> PlanOptions {
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let log_ms = now.log_ms(metadata);
     let purpose = Purpose::Automatic {
         levelling: leader_view.levelling,
         levelling_bytes: leader_view.load_watch.levels_bytes(),
     };
     let load =
         if leader_view.load_watch.may_level(now.boot_ms) { LoadMoves::Settled } else { LoadMoves::Watched };
-    PlanOptions { purpose, load, ..PlanOptions::for_operator(now_ms, metadata.policy()) }
+    PlanOptions { purpose, load, ..PlanOptions::for_operator(log_ms, metadata.policy()) }
 }
 
 /// Returns the load watch after this plan. Load balancing counts as unfinished while a migration is in flight.
@@ -275,7 +275,7 @@ fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now
 }
 
 /// Ends the drains that are complete and the maintenance windows that have expired.
-fn intents(metadata: &Metadata, leader_view: &LeaderView, now_ms: u64) -> Vec<Change> {
+fn intents(metadata: &Metadata, leader_view: &LeaderView, log_ms: u64) -> Vec<Change> {
     let change = |row: &NodeRow| match row.intent {
         Intent::Draining => {
             let is_done =
@@ -283,7 +283,7 @@ fn intents(metadata: &Metadata, leader_view: &LeaderView, now_ms: u64) -> Vec<Ch
             is_done.then(|| Change::Drained { node: row.id.clone() })
         }
         Intent::Maintenance => {
-            let is_over = row.maintenance_until_ms.is_some_and(|until_ms| until_ms <= now_ms)
+            let is_over = row.maintenance_until_ms.is_some_and(|until_ms| until_ms <= log_ms)
                 && metadata.provisional_maintenance_start_ms(row).is_none();
             is_over.then(|| Change::MaintenanceOver { node: row.id.clone() })
         }
@@ -332,7 +332,7 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
 
 /// Returns whether the shards of `default` may be assigned: none of its nodes has joined recently, or the first one has waited
 /// long enough.
-pub(super) fn is_settled(metadata: &Metadata, now_ms: u64) -> bool {
+pub(super) fn is_settled(metadata: &Metadata, log_ms: u64) -> bool {
     if metadata.shard_counts().unassigned == 0 {
         return false;
     }
@@ -342,7 +342,7 @@ pub(super) fn is_settled(metadata: &Metadata, now_ms: u64) -> bool {
     let joined = || metadata.nodes().filter(is_eligible).map(|node| node.joined_ms);
     let (Some(first_ms), Some(last_ms)) = (joined().min(), joined().max()) else { return false };
     let settling_ms = heartbeat_interval_ms.saturating_mul(SETTLED_INTERVALS);
-    now_ms >= last_ms.saturating_add(settling_ms) || now_ms >= first_ms.saturating_add(MAX_SETTLING_MS)
+    log_ms >= last_ms.saturating_add(settling_ms) || log_ms >= first_ms.saturating_add(MAX_SETTLING_MS)
 }
 
 fn assignments(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned) -> Vec<Change> {

@@ -105,9 +105,9 @@ impl<'a> Dispatch<'a> {
     /// Cancels the transfers that hold up a repair which is not in the plan.
     pub(super) fn unblock_repairs(&mut self, now: Now) {
         let (metadata, leader_view) = (self.metadata, self.leader_view);
-        let now_ms = now.wall_ms.max(metadata.log_time_ms());
+        let log_ms = now.log_ms(metadata);
         for row in metadata.live_migrations() {
-            if may_yield(metadata, leader_view, row) && blocks_repair(metadata, leader_view, row, now_ms) {
+            if may_yield(metadata, leader_view, row) && blocks_repair(metadata, leader_view, row, log_ms) {
                 // The next plan has the repair of this shard.
                 self.cancel(row);
             }

@@ -37,13 +37,13 @@ pub fn explain(
     shard: ShardId,
 ) -> Option<Explanation> {
     let row = metadata.shard(shard)?;
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let log_ms = now.log_ms(metadata);
     let nothing = LeaderView::default();
     let view = leader_view.unwrap_or(&nothing);
     let options = plan_options(metadata, view, now);
     let explained = placement::explain(metadata, view, metadata.policy(), &options, shard)?;
     let pending = row.migration.and_then(|id| metadata.migration(id));
-    let case = Case { metadata, view, row, pending, explained: &explained, now, now_ms };
+    let case = Case { metadata, view, row, pending, explained: &explained, now, log_ms };
     let waits = case.waits();
     let mut summary = case.summary(&waits);
     if leader_view.is_none() {
@@ -83,7 +83,7 @@ struct Case<'a> {
     explained: &'a Explained,
     now: Now,
     /// Log time may be ahead of this control node's clock.
-    now_ms: u64,
+    log_ms: u64,
 }
 
 impl Case<'_> {
@@ -186,13 +186,13 @@ impl Case<'_> {
         let is_default = self.metadata.collection_of(self.row.id).is_default();
         let detail = "before it places the first copies, the leader waits up to two heartbeat intervals \
                       for another data node to join";
-        (is_default && !is_settled(self.metadata, self.now_ms)).then(|| reason("settling", detail))
+        (is_default && !is_settled(self.metadata, self.log_ms)).then(|| reason("settling", detail))
     }
 
     /// Returns the wait after the shard's last migration has failed.
     fn backoff(&self) -> Option<Reason> {
         let until_ms = migration::retry_waits(self.metadata).get(&self.row.id).copied();
-        let until_ms = until_ms.filter(|until_ms| self.now_ms < *until_ms)?;
+        let until_ms = until_ms.filter(|until_ms| self.log_ms < *until_ms)?;
         let failed = |row: &&MigrationRow| {
             row.shard == self.row.id && row.phase == Phase::Aborted && !row.has_yielded()
         };
@@ -215,7 +215,7 @@ impl Case<'_> {
         if !is_forced && is_dividing(self.metadata, self.row.id) {
             waits.push(reason("dividing", "balancing skips the shard while its nodes divide it for a split"));
         }
-        let cooling = migration::cooling(self.metadata).until_ms(self.row.id, first.kind, self.now_ms);
+        let cooling = migration::cooling(self.metadata).until_ms(self.row.id, first.kind, self.log_ms);
         if let Some(until_ms) = cooling.filter(|_| !is_forced) {
             let until = at(self.metadata, until_ms);
             let detail =

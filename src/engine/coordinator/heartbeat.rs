@@ -107,7 +107,7 @@ impl<'a> Heartbeat<'a> {
     }
 
     /// Decides the grant, and records the node's faults. Also returns whether those have changed.
-    fn record_liveness(&mut self, row: &NodeRow, view: &mut LeaderView, now_ms: u64) -> (Grant, bool) {
+    fn record_liveness(&mut self, row: &NodeRow, view: &mut LeaderView, boot_ms: u64) -> (Grant, bool) {
         let beat = Beat {
             node: self.node,
             incarnation: self.request.incarnation,
@@ -116,14 +116,14 @@ impl<'a> Heartbeat<'a> {
         };
         let committed = Committed { down: row.is_down(), assigned_revision: row.assigned_revision };
         let grant = view.liveness.observe_heartbeat(&beat, committed);
-        view.liveness.observe_response(self.node, beat.received_ms, now_ms);
+        view.liveness.observe_response(self.node, beat.received_ms, boot_ms);
         let Some(trouble) = self.trouble.take() else { return (grant, false) };
         // Recording a stop revokes that grant or return. A zero lease acknowledges the stop.
         let grant = if trouble.stopped { Grant::Expiring } else { grant };
-        let has_stall_changed = view.liveness.observe_disk(&beat, self.report.disk.as_ref(), now_ms);
+        let has_stall_changed = view.liveness.observe_disk(&beat, self.report.disk.as_ref(), boot_ms);
         (
             grant,
-            view.liveness.observe_trouble(self.node, beat.incarnation, trouble, now_ms) || has_stall_changed,
+            view.liveness.observe_trouble(self.node, beat.incarnation, trouble, boot_ms) || has_stall_changed,
         )
     }
 
@@ -200,7 +200,7 @@ impl<'a> Heartbeat<'a> {
     }
 }
 
-/// Records a heartbeat in the leader's soft state, and returns its complete response. `now_ms` is boot clock time.
+/// Records a heartbeat in the leader's soft state, and returns its complete response.
 ///
 /// To ensure correctness:
 /// - A quorum must have confirmed the leadership of `view` after the heartbeat arrived.
@@ -213,13 +213,13 @@ pub fn handle_heartbeat(
     view: &mut LeaderView,
     observed: &mut Observed,
     mut heartbeat: Heartbeat<'_>,
-    now_ms: u64,
+    boot_ms: u64,
 ) -> Result<HeartbeatOutcome, HeartbeatRefusal> {
     let row = admit(state, heartbeat.node, &heartbeat.request)?;
     let founded = state.founded().ok_or(HeartbeatRefusal::NotFound)?;
 
     // A raised wait must be in force before the first longer grant.
-    view.liveness.observe_timeout(state, now_ms);
+    view.liveness.observe_timeout(state, boot_ms);
     // This compares with the previous heartbeat, so it comes first.
     let may_end_handover = view.may_complete_migration(heartbeat.node, &heartbeat.request)
         && state.active_migrations().any(|row| row.phase == Phase::HandingOver);
@@ -229,7 +229,7 @@ pub fn handle_heartbeat(
     let want_all = heartbeat.record_copies(state, view);
     heartbeat.record_checkpoints(state, view, observed, installed);
     // For a new incarnation, this creates the lease entry that holds the report.
-    let (grant, has_new_trouble) = heartbeat.record_liveness(row, view, now_ms);
+    let (grant, has_new_trouble) = heartbeat.record_liveness(row, view, boot_ms);
     let serving = view.report(heartbeat.node).serving.as_ref().map(|serving| &serving.report);
     let serves_otherwise = serving != heartbeat.report.serving.as_ref().map(|serving| &serving.report);
     heartbeat.record_report(state, view, observed);
@@ -250,7 +250,7 @@ pub fn handle_heartbeat(
     // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
     let may_suspect = view.liveness.suspicions().has_open_reports();
     let mut response = heartbeat.into_response(state, view, row, lease);
-    response.peer_disk_ms = observed.peer_disks.for_node(state, view, &row.id, now_ms);
+    response.peer_disk_ms = observed.peer_disks.for_node(state, view, &row.id, boot_ms);
     response.stalled_disks = super::peer_disks::stalled_besides(state, view, &row.id);
     Ok(HeartbeatOutcome {
         response,

@@ -31,7 +31,7 @@ pub(crate) fn must_wait(
     metadata: &Metadata,
     leader_view: &LeaderView,
     (node, report): (&NodeId, &Report),
-    (arrived_ms, now_ms): (u64, u64),
+    (arrived_ms, boot_ms): (u64, u64),
 ) -> bool {
     // A report with an error yields the primary role, and drops no copy.
     let Some(proposal) = report.in_sync_set.as_ref().filter(|_| report.error.is_none()) else { return false };
@@ -42,7 +42,7 @@ pub(crate) fn must_wait(
         && (shard.epoch, shard.in_sync_version) == (report.epoch, proposal.if_version);
     let keeps_majority = 2 * proposal.members.len() > shard.full_copies().count();
     let may_fail_over = !shard.founding && metadata.is_fenced_by_copies(node);
-    let waited_ms = now_ms.saturating_sub(arrived_ms);
+    let waited_ms = boot_ms.saturating_sub(arrived_ms);
     if !is_current || keeps_majority || !may_fail_over || waited_ms >= MAX_WAIT_MS {
         return false;
     }
@@ -70,8 +70,8 @@ pub(crate) fn must_wait(
             // Counted from the report, since the primary may time out and send the proposal again.
             // A late leader finds nothing out.
             Some(since_ms) => {
-                let timely_ms = now_ms.saturating_sub(since_ms.max(suspicions.late_until_ms()));
-                timely_ms < decides_within_ms && now_ms.saturating_sub(since_ms) < MAX_WAIT_MS
+                let timely_ms = boot_ms.saturating_sub(since_ms.max(suspicions.late_until_ms()));
+                timely_ms < decides_within_ms && boot_ms.saturating_sub(since_ms) < MAX_WAIT_MS
             }
             // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk.
             None => may_yet_report,

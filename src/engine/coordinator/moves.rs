@@ -93,7 +93,7 @@ impl Backlog {
             let can_send = |primary| conditions.allows(primary, shard.id, Need::Send);
             step.to.iter().all(is_open) && shard.primary.iter().all(can_send)
         };
-        let now_ms = now.wall_ms.max(metadata.log_time_ms());
+        let log_ms = now.log_ms(metadata);
         let waits = migration::retry_waits(metadata);
         let mut dispatch = Dispatch::of(metadata, leader_view, now);
         let mut done = BTreeSet::new();
@@ -101,7 +101,7 @@ impl Backlog {
             if dispatch.is_exhausted() {
                 break;
             }
-            let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+            let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| log_ms < *until_ms);
             let needs_plan =
                 is_waiting || awaits_start_report(metadata, leader_view, step, now) || !is_valid(step);
             if needs_plan || dispatch.repair(step) {
@@ -127,7 +127,7 @@ pub(super) fn repairs<'a>(
     planned: &'a Planned,
     now: Now,
 ) -> Dispatch<'a> {
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let log_ms = now.log_ms(metadata);
     let waits = migration::retry_waits(metadata);
     let mut dispatch = Dispatch::of(metadata, leader_view, now);
     dispatch.unblock_repairs(now);
@@ -139,7 +139,7 @@ pub(super) fn repairs<'a>(
         }
         // A shard has one migration at a time. Its later moves wait for the next plan.
         let is_first = seen.insert(step.shard);
-        let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+        let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| log_ms < *until_ms);
         if is_first && !is_waiting && !awaits_start_report(metadata, leader_view, step, now) {
             dispatch.repair(step);
         }
@@ -155,14 +155,14 @@ pub(super) fn migrations(
     planned: &Planned,
     now: Now,
 ) -> Vec<Change> {
-    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let log_ms = now.log_ms(metadata);
     let waits = migration::retry_waits(metadata);
     let cooling = migration::cooling(metadata);
     let is_free = |step: &Move| {
-        let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
+        let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| log_ms < *until_ms);
         !is_waiting
             && !is_dividing(metadata, step.shard)
-            && !cooling.is_cooling(step.shard, step.kind, now_ms)
+            && !cooling.is_cooling(step.shard, step.kind, log_ms)
     };
     let copies = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
     let is_moving = planned.plan.moves.iter().any(|step| copies(step.kind))

@@ -48,29 +48,29 @@ struct Ranking {
 }
 
 impl PeerDisks {
-    /// Returns `peer_disk_ms` for a node whose heartbeat was just recorded. `now_ms` is boot clock time.
+    /// Returns `peer_disk_ms` for a node whose heartbeat was just recorded.
     pub(super) fn for_node(
         &mut self,
         state: &Metadata,
         view: &LeaderView,
         node: &NodeId,
-        now_ms: u64,
+        boot_ms: u64,
     ) -> Option<u64> {
         if !needs_comparison(view, node) {
             return None;
         }
-        self.0.take_if(|ranking| now_ms >= ranking.at_ms.saturating_add(MAX_AGE_MS));
-        self.0.get_or_insert_with(|| Ranking::new(state, view, now_ms)).median_without(node)
+        self.0.take_if(|ranking| boot_ms >= ranking.at_ms.saturating_add(MAX_AGE_MS));
+        self.0.get_or_insert_with(|| Ranking::new(state, view, boot_ms)).median_without(node)
     }
 }
 
 impl Ranking {
-    fn new(state: &Metadata, view: &LeaderView, now_ms: u64) -> Self {
+    fn new(state: &Metadata, view: &LeaderView, boot_ms: u64) -> Self {
         let (mut heard, mut unheard) = (Vec::new(), Vec::new());
         for row in state.nodes_in_use().filter(|row| !row.is_down()) {
             let has_reported =
                 view.nodes.get(&row.id).is_some_and(|last| last.incarnation == row.incarnation);
-            if has_reported && !view.liveness.is_suspect(&row.id, now_ms) {
+            if has_reported && !view.liveness.is_suspect(&row.id, boot_ms) {
                 heard.push((row.id.clone(), view.report(&row.id).disk.as_ref().map(|disk| disk.slowest_ms)));
             } else {
                 unheard.push(row.id.clone());
@@ -78,7 +78,7 @@ impl Ranking {
         }
         let mut sorted_ms: Vec<u64> = heard.iter().filter_map(|(_, slowest_ms)| *slowest_ms).collect();
         sorted_ms.sort_unstable();
-        Self { at_ms: now_ms, heard, unheard, sorted_ms }
+        Self { at_ms: boot_ms, heard, unheard, sorted_ms }
     }
 
     /// Returns the lower median of the other nodes, or `None` unless at least half of them were heard.

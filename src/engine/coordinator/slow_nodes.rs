@@ -21,9 +21,9 @@ pub(crate) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Option<SlowN
         let is_over = obstacle.is_some() || slowness.fast_for_ms(now.boot_ms) >= row.wait_ms;
         return is_over.then(|| SlowNodeCommand::Readmit { node: node.clone(), obstacle });
     }
-    let now_ms = now.wall_ms.max(state.log_time_ms());
+    let log_ms = now.log_ms(state);
     let row =
-        state.node(slowness.nodes().next()?).filter(|row| !state.was_just_readmitted(&row.id, now_ms))?;
+        state.node(slowness.nodes().next()?).filter(|row| !state.was_just_readmitted(&row.id, log_ms))?;
     let command = SlowNodeCommand::SetAside { node: row.id.clone(), incarnation: row.incarnation };
     obstacle(state, view, &row.id).is_none().then_some(command)
 }

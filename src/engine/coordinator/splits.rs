@@ -271,7 +271,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
     for (shard, reason) in wanted_splits(state, view, now) {
         let is_due = state.split_of(shard.id).is_none()
             && state.cuts_of(shard.id).len() < MAX_CUTS
-            && now.wall_ms.max(state.log_time_ms()) >= state.next_automatic_split_ms(shard.id);
+            && now.log_ms(state) >= state.next_automatic_split_ms(shard.id);
         let can_start = interruption(state, view, shard).is_none()
             && (are_all_able || !needs_all_nodes(state, shard.id))
             && view.node_without_memory(state, shard).is_none()

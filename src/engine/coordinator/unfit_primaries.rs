@@ -70,8 +70,8 @@ impl Handovers {
             if migration.is_some_and(|row| !must_be_aborted(answering, leader_view, shard, row)) {
                 continue;
             }
-            let now_ms = now.wall_ms.max(metadata.log_time_ms());
-            let failed = failed.get_or_insert_with(|| recently_failed(metadata, now_ms));
+            let log_ms = now.log_ms(metadata);
+            let failed = failed.get_or_insert_with(|| recently_failed(metadata, log_ms));
             // Retrying at once would raise the epoch in a tight loop.
             if failed.contains(&shard.id) {
                 continue;
@@ -142,12 +142,12 @@ fn must_be_aborted(
 }
 
 /// Returns the shards with a recently failed hand-over.
-fn recently_failed(metadata: &Metadata, now_ms: u64) -> BTreeSet<ShardId> {
+fn recently_failed(metadata: &Metadata, log_ms: u64) -> BTreeSet<ShardId> {
     let failed = |row: &&MigrationRow| {
         row.kind == MigrationKind::Promote
             && row.phase == Phase::Aborted
             && !row.by_operator
-            && now_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(RETRY_MS)
+            && log_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(RETRY_MS)
     };
     metadata.migrations().filter(failed).map(|row| row.shard).collect()
 }

@@ -29,8 +29,8 @@ impl LeaderView {
         node: &NodeId,
         beat: &HeartbeatRequest,
         num_shards: u32,
-        wall_ms: u64,
+        log_ms: u64,
     ) -> bool {
-        self.record_heartbeat(node, &FullHeartbeat::from(beat), num_shards, wall_ms)
+        self.record_heartbeat(node, &FullHeartbeat::from(beat), num_shards, log_ms)
     }
 }

@@ -403,9 +403,9 @@ impl<'a> Conditions<'a> {
         refusal.is_some_and(|refusal| refusal.cause != Cause::Unusable || is_first_attempt())
     }
 
-    /// Returns the shards and nodes that have [`Cause::FailedTransfer`] at `now_ms`, which is compared with log time. Each has
-    /// its number of failures.
-    pub(crate) fn failed_targets(self, now_ms: u64) -> impl Iterator<Item = (ShardId, &'a NodeId, u32)> {
+    /// Returns the shards and nodes that have [`Cause::FailedTransfer`] at `log_ms`. Each has its number of
+    /// failures.
+    pub(crate) fn failed_targets(self, log_ms: u64) -> impl Iterator<Item = (ShardId, &'a NodeId, u32)> {
         let mut failures = BTreeMap::new();
         let is_transfer = |row: &&MigrationRow| matches!(row.kind, MigrationKind::Move | MigrationKind::Add);
         for row in self.metadata.migrations().filter(is_transfer) {
@@ -418,7 +418,7 @@ impl<'a> Conditions<'a> {
             }
         }
         failures.into_iter().filter_map(move |((shard, node), (count, last_ms))| {
-            (count >= FAILED_TRANSFERS && now_ms < last_ms.saturating_add(AVOIDED_MS))
+            (count >= FAILED_TRANSFERS && log_ms < last_ms.saturating_add(AVOIDED_MS))
                 .then_some((shard, node, count))
         })
     }

@@ -47,11 +47,11 @@ pub(super) struct NodeLease {
 }
 
 impl NodeLease {
-    pub(super) fn counted_from(incarnation: Incarnation, now_ms: u64) -> Self {
+    pub(super) fn counted_from(incarnation: Incarnation, boot_ms: u64) -> Self {
         Self {
             incarnation,
-            heard_ms: now_ms,
-            counted_ms: now_ms,
+            heard_ms: boot_ms,
+            counted_ms: boot_ms,
             excused_ms: 0,
             grants: Vec::new(),
             behind: None,

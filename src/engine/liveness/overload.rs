@@ -21,12 +21,12 @@ impl Liveness {
     }
 
     /// Records that the response to a heartbeat is ready. A node that learns from it that it is behind has a whole lease from now.
-    pub(crate) fn observe_response(&mut self, node: &NodeId, received_ms: u64, now_ms: u64) {
+    pub(crate) fn observe_response(&mut self, node: &NodeId, received_ms: u64, boot_ms: u64) {
         let behind = self.nodes.get_mut(node).and_then(|lease| lease.behind.as_mut());
         if let Some((_, since_ms)) = behind
             && *since_ms == received_ms
         {
-            *since_ms = now_ms.max(received_ms);
+            *since_ms = boot_ms.max(received_ms);
         }
     }
 

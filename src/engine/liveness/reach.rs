@@ -138,7 +138,7 @@ impl Reach {
         &mut self,
         complaints: Vec<Complaint>,
         last_contact: impl Fn(&NodeId) -> Option<LastContact>,
-        (now_ms, interval_ms): (u64, u64),
+        (boot_ms, interval_ms): (u64, u64),
     ) {
         let unreachable = unreachable(complaints.iter().map(|complaint| (&complaint.by, &complaint.of)));
         let unreachable: BTreeSet<NodeId> = unreachable.into_iter().cloned().collect();
@@ -149,7 +149,7 @@ impl Reach {
         let confirmed_ms = interval_ms.saturating_mul(CONFIRMED_INTERVALS);
         self.nodes.retain(|node, known| {
             known.is_reported = false;
-            is_known(node, known) && now_ms < known.last_ms.saturating_add(forgotten_ms)
+            is_known(node, known) && boot_ms < known.last_ms.saturating_add(forgotten_ms)
         });
         let (mut of, mut disputed) = (BTreeMap::<NodeId, Vec<Complaint>>::new(), Vec::new());
         for complaint in complaints {
@@ -163,8 +163,8 @@ impl Reach {
             let Some(LastContact { incarnation, heard_ms }) = last_contact(&node) else { continue };
             let known = self.nodes.entry(node).or_insert_with(|| Unreached {
                 incarnation,
-                since_ms: now_ms,
-                last_ms: now_ms,
+                since_ms: boot_ms,
+                last_ms: boot_ms,
                 is_confirmed: false,
                 complaints: Vec::new(),
                 age_ms: 0,
@@ -175,23 +175,23 @@ impl Reach {
                 |report: &Complaint| last_contact(&report.by).is_some_and(|by| confirms(by.heard_ms));
             let is_confirmed = confirms(heard_ms) && complaints.iter().any(goes_on);
             known.is_confirmed |= is_confirmed;
-            (known.is_reported, known.last_ms) = (true, now_ms);
+            (known.is_reported, known.last_ms) = (true, boot_ms);
             complaints.truncate(MAX_REPORTS);
             known.complaints = complaints;
         }
-        self.nodes.values_mut().for_each(|known| known.age_ms = now_ms.saturating_sub(known.since_ms));
-        self.set_disputed(disputed, now_ms, confirmed_ms);
+        self.nodes.values_mut().for_each(|known| known.age_ms = boot_ms.saturating_sub(known.since_ms));
+        self.set_disputed(disputed, boot_ms, confirmed_ms);
     }
 
     /// Replaces the inconclusive reports. Those that have lasted for `confirmed_ms` count as persistent.
-    fn set_disputed(&mut self, mut complaints: Vec<Complaint>, now_ms: u64, confirmed_ms: u64) {
+    fn set_disputed(&mut self, mut complaints: Vec<Complaint>, boot_ms: u64, confirmed_ms: u64) {
         complaints.sort();
         let known = std::mem::take(&mut self.disputed);
         self.ends.clear();
         for complaint in complaints {
             let Complaint { by, of, .. } = &complaint;
-            let since_ms = find(&known, by, of).map_or(now_ms, |known| known.since_ms);
-            let goes_on = now_ms >= since_ms.saturating_add(confirmed_ms);
+            let since_ms = find(&known, by, of).map_or(boot_ms, |known| known.since_ms);
+            let goes_on = boot_ms >= since_ms.saturating_add(confirmed_ms);
             if goes_on {
                 self.ends.entry(by.clone()).or_default().insert(of.clone());
                 self.ends.entry(of.clone()).or_default().insert(by.clone());

@@ -66,8 +66,8 @@ impl Slowness {
     }
 
     /// Returns how long the node that is set aside has been fast.
-    pub(crate) fn fast_for_ms(&self, now_ms: u64) -> u64 {
-        self.fast_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
+    pub(crate) fn fast_for_ms(&self, boot_ms: u64) -> u64 {
+        self.fast_since_ms.map_or(0, |since_ms| boot_ms.saturating_sub(since_ms))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -81,7 +81,7 @@ impl Liveness {
     }
 
     /// Re-evaluates which nodes are slow, from the last heartbeat of each live node.
-    pub(super) fn observe_slowness(&mut self, metadata: &Metadata, now_ms: u64) {
+    pub(super) fn observe_slowness(&mut self, metadata: &Metadata, boot_ms: u64) {
         let mut named: BTreeMap<&NodeId, Slow> = BTreeMap::new();
         for (reporter, lease) in &self.nodes {
             for SlowPeer { node, percent, .. } in lease.report.slow_peers.iter().flatten() {
@@ -98,14 +98,14 @@ impl Liveness {
         let nodes: BTreeMap<NodeId, Slow> =
             slow.map(|(node, slow)| ((*node).clone(), slow.clone())).collect();
         let is_fast = metadata.set_aside().is_some_and(|(node, _)| !nodes.contains_key(node));
-        let fast_since_ms = is_fast.then(|| self.slowness.fast_since_ms.unwrap_or(now_ms));
+        let fast_since_ms = is_fast.then(|| self.slowness.fast_since_ms.unwrap_or(boot_ms));
         let mut recent = std::mem::take(&mut self.slowness.recent);
         recent.retain(|_, reporters| {
-            reporters.retain(|_, at_ms| now_ms < *at_ms + REMEMBERED_MS);
+            reporters.retain(|_, at_ms| boot_ms < *at_ms + REMEMBERED_MS);
             !reporters.is_empty()
         });
         for (node, slow) in named {
-            let reports = slow.reporters.into_iter().map(|by| (by, now_ms));
+            let reports = slow.reporters.into_iter().map(|by| (by, boot_ms));
             recent.entry(node.clone()).or_default().extend(reports);
         }
         self.slowness = Slowness { nodes, fast_since_ms, recent };

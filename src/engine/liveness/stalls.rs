@@ -59,32 +59,32 @@ impl Stalls {
         &mut self,
         (node, incarnation): (&NodeId, Incarnation),
         disk: Option<&DiskReport>,
-        now_ms: u64,
+        boot_ms: u64,
     ) -> bool {
         let known = self.0.get_mut(node).filter(|stall| stall.incarnation == incarnation);
         let was_stalled = known.as_ref().is_some_and(|stall| stall.is_certain());
         let Some(disk) = disk.filter(|disk| disk.stalled) else {
             if let Some(stall) = known {
-                stall.failing.ended_ms.get_or_insert(now_ms);
+                stall.failing.ended_ms.get_or_insert(boot_ms);
             }
             return was_stalled;
         };
-        let (since_ms, age_ms) = known.map_or((now_ms, 0), |stall| (stall.since_ms, stall.age_ms));
+        let (since_ms, age_ms) = known.map_or((boot_ms, 0), |stall| (stall.since_ms, stall.age_ms));
         let failing = Failing { cause: CopyFault::Stalled, detail: disk.detail.clone(), ended_ms: None };
         self.0.insert(node.clone(), Stall { incarnation, since_ms, age_ms, failing });
         !was_stalled
     }
 
     /// Forgets the stalls that are over, and those of earlier incarnations. Updates the ages of the others.
-    pub(super) fn observe(&mut self, metadata: &Metadata, (now_ms, interval_ms): (u64, u64)) {
+    pub(super) fn observe(&mut self, metadata: &Metadata, (boot_ms, interval_ms): (u64, u64)) {
         let forgotten_ms = interval_ms.saturating_mul(FORGOTTEN_INTERVALS);
         self.0.retain(|node, stall| {
-            stall.age_ms = now_ms.saturating_sub(stall.since_ms);
+            stall.age_ms = boot_ms.saturating_sub(stall.since_ms);
             metadata.node(node).is_some_and(|row| row.incarnation == stall.incarnation)
                 && stall
                     .failing
                     .ended_ms
-                    .is_none_or(|ended_ms| now_ms < ended_ms.saturating_add(forgotten_ms))
+                    .is_none_or(|ended_ms| boot_ms < ended_ms.saturating_add(forgotten_ms))
         });
     }
 }

@@ -122,7 +122,7 @@ impl Suspicion {
         (primaries, is_down): (u64, bool),
         time: (u64, u64),
     ) -> bool {
-        let (now_ms, interval_ms) = time;
+        let (boot_ms, interval_ms) = time;
         if primaries < self.primaries {
             (self.primaries, self.failures) = (0, self.failures.saturating_add(1));
         }
@@ -133,14 +133,14 @@ impl Suspicion {
         }
         self.reporters = reporters;
         if self.is_current() || is_down {
-            self.failed_ms = now_ms;
+            self.failed_ms = boot_ms;
         }
         let end_ms = |doublings: u32| {
             self.failed_ms.saturating_add(interval_ms.saturating_mul(COOLDOWN_INTERVALS << doublings))
         };
         let doublings = self.failures.checked_sub(1).map(|repeats| repeats.min(MAX_DOUBLINGS));
-        self.cooldown_ms = doublings.map_or(0, end_ms).saturating_sub(now_ms);
-        self.is_current() || (self.failures > 0 && now_ms < end_ms(MAX_DOUBLINGS + 1))
+        self.cooldown_ms = doublings.map_or(0, end_ms).saturating_sub(boot_ms);
+        self.is_current() || (self.failures > 0 && boot_ms < end_ms(MAX_DOUBLINGS + 1))
     }
 }
 
@@ -232,7 +232,7 @@ impl Suspicions {
         &mut self,
         (by, incarnation): (&NodeId, Incarnation),
         suspected: Vec<SuspectedNode>,
-        now_ms: u64,
+        boot_ms: u64,
     ) -> bool {
         let mut known = BTreeMap::new();
         self.reports.retain(|of, reports| {
@@ -242,11 +242,11 @@ impl Suspicions {
         let mut is_new = false;
         for SuspectedNode { node, addr, symptom, .. } in suspected.into_iter().filter(|of| of.node != *by) {
             let old = known.remove(&node).filter(|old| (old.incarnation, &old.addr) == (incarnation, &addr));
-            let broken_since_ms = old.as_ref().map_or(now_ms, |old| old.broken_since_ms);
+            let broken_since_ms = old.as_ref().map_or(boot_ms, |old| old.broken_since_ms);
             let since_ms = old.filter(|old| old.symptom == symptom).map(|old| old.since_ms);
             is_new |= since_ms.is_none();
             let report =
-                Report { incarnation, addr, symptom, since_ms: since_ms.unwrap_or(now_ms), broken_since_ms };
+                Report { incarnation, addr, symptom, since_ms: since_ms.unwrap_or(boot_ms), broken_since_ms };
             self.reports.entry(node).or_default().insert(by.clone(), report);
         }
         is_new || !known.is_empty()

@@ -9,10 +9,10 @@ pub(super) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-pub(super) fn leading_since(now_ms: u64, nodes: &[&str]) -> Liveness {
+pub(super) fn leading_since(boot_ms: u64, nodes: &[&str]) -> Liveness {
     let ids: Vec<_> = nodes.iter().map(|name| id(name)).collect();
     let mut liveness = Liveness::default();
-    liveness.begin_leading(now_ms, LEASE_MS, 1_000, ids.iter().map(|node| (node, Incarnation(1))));
+    liveness.begin_leading(boot_ms, LEASE_MS, 1_000, ids.iter().map(|node| (node, Incarnation(1))));
     liveness
 }
 
@@ -27,9 +27,9 @@ pub(super) fn beat(liveness: &mut Liveness, at_ms: u64, installed: u64, committe
     liveness.observe_heartbeat(&beat, committed)
 }
 
-pub(super) fn expired_at(liveness: &mut Liveness, now_ms: u64) -> Vec<String> {
-    liveness.stop_granting(now_ms);
-    liveness.expired(now_ms).map(|(node, _)| node.to_string()).collect()
+pub(super) fn expired_at(liveness: &mut Liveness, boot_ms: u64) -> Vec<String> {
+    liveness.stop_granting(boot_ms);
+    liveness.expired(boot_ms).map(|(node, _)| node.to_string()).collect()
 }
 
 #[test]

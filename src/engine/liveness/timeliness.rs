@@ -42,11 +42,11 @@ pub(crate) struct Timeliness {
 }
 
 impl Timeliness {
-    pub(crate) fn new(now_ms: u64) -> Self {
-        let due_ms = now_ms.saturating_add(PROBE_EVERY_MS);
+    pub(crate) fn new(boot_ms: u64) -> Self {
+        let due_ms = boot_ms.saturating_add(PROBE_EVERY_MS);
         Self {
             due_ms,
-            counted_until_ms: now_ms,
+            counted_until_ms: boot_ms,
             accumulated_ms: 0,
             is_overloaded: false,
             has_heard: false,
@@ -61,14 +61,14 @@ impl Timeliness {
     }
 
     /// Returns the time for which the leader was late, without what earlier calls have returned.
-    pub(crate) fn take_lateness(&mut self, now_ms: u64) -> Option<Range<u64>> {
+    pub(crate) fn take_lateness(&mut self, boot_ms: u64) -> Option<Range<u64>> {
         let since_ms =
             if self.is_deaf { self.counted_until_ms } else { self.due_ms.max(self.counted_until_ms) };
-        let late = since_ms..now_ms;
-        if !self.is_late(now_ms) || late.is_empty() {
+        let late = since_ms..boot_ms;
+        if !self.is_late(boot_ms) || late.is_empty() {
             return None;
         }
-        self.counted_until_ms = now_ms;
+        self.counted_until_ms = boot_ms;
         self.accumulated_ms =
             self.accumulated_ms.saturating_add(late.end - late.start).min(OVERLOADED_FROM_MS);
         self.is_overloaded |= self.accumulated_ms == OVERLOADED_FROM_MS;
@@ -76,16 +76,16 @@ impl Timeliness {
     }
 
     /// Records that a probe has arrived. Call [`Timeliness::take_lateness`] first.
-    pub(crate) fn observe_probe(&mut self, now_ms: u64) {
-        self.is_deaf = self.is_late(now_ms) && !self.has_heard;
+    pub(crate) fn observe_probe(&mut self, boot_ms: u64) {
+        self.is_deaf = self.is_late(boot_ms) && !self.has_heard;
         self.has_heard = false;
-        self.due_ms = now_ms.saturating_add(PROBE_EVERY_MS);
+        self.due_ms = boot_ms.saturating_add(PROBE_EVERY_MS);
         self.accumulated_ms = self.accumulated_ms.saturating_sub(RECOVERED_PER_PROBE_MS);
         self.is_overloaded &= self.accumulated_ms > 0;
     }
 
-    fn is_late(&self, now_ms: u64) -> bool {
-        now_ms > self.due_ms.saturating_add(TOLERANCE_MS)
+    fn is_late(&self, boot_ms: u64) -> bool {
+        boot_ms > self.due_ms.saturating_add(TOLERANCE_MS)
     }
 
     /// Returns whether the leader has been late for much of the recent past.

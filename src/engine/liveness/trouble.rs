@@ -83,7 +83,7 @@ impl Troubles {
         node: &NodeId,
         incarnation: Incarnation,
         trouble: Trouble,
-        now_ms: u64,
+        boot_ms: u64,
     ) -> bool {
         let before = self.by_node.remove(node).filter(|trouble| trouble.incarnation == incarnation);
         if before.is_none() && trouble.is_none() {
@@ -91,7 +91,7 @@ impl Troubles {
         }
         let (known, unreachable) =
             before.map(|node_trouble| (node_trouble.failing, node_trouble.unreachable)).unwrap_or_default();
-        let failing = merged(&known, trouble.failing, now_ms);
+        let failing = merged(&known, trouble.failing, boot_ms);
         let is_new = failing != *known || unreachable != trouble.unreachable;
         let failing = if failing == *known { known } else { Arc::new(failing) };
         if !failing.is_empty() || !trouble.unreachable.is_empty() {
@@ -108,14 +108,14 @@ impl Troubles {
         metadata: &Metadata,
         last_contact: impl Fn(&NodeId) -> Option<LastContact>,
         is_late: impl Fn(&NodeId) -> bool,
-        (now_ms, interval_ms): (u64, u64),
+        (boot_ms, interval_ms): (u64, u64),
     ) {
         if self.by_node.is_empty() && self.reach.is_empty() {
             return;
         }
         let forgotten_ms = interval_ms.saturating_mul(FORGOTTEN_INTERVALS);
         let is_over = |failing: &Failing| {
-            failing.ended_ms.is_some_and(|ended_ms| now_ms >= ended_ms.saturating_add(forgotten_ms))
+            failing.ended_ms.is_some_and(|ended_ms| boot_ms >= ended_ms.saturating_add(forgotten_ms))
         };
         self.by_node.retain(|node, node_trouble| {
             if node_trouble.failing.values().any(is_over) {
@@ -139,7 +139,7 @@ impl Troubles {
             });
         let complaints = complaints.collect();
         let last_contact = |node: &NodeId| last_contact(node).filter(|_| metadata.is_alive(node));
-        self.reach.observe(complaints, last_contact, (now_ms, interval_ms));
+        self.reach.observe(complaints, last_contact, (boot_ms, interval_ms));
     }
 }
 
@@ -147,10 +147,10 @@ impl Troubles {
 fn merged(
     known: &BTreeMap<ShardId, Failing>,
     now: Vec<FailingCopy>,
-    now_ms: u64,
+    boot_ms: u64,
 ) -> BTreeMap<ShardId, Failing> {
     let ended = known.iter().map(|(shard, failing)| {
-        let ended_ms = Some(failing.ended_ms.unwrap_or(now_ms));
+        let ended_ms = Some(failing.ended_ms.unwrap_or(boot_ms));
         (*shard, Failing { ended_ms, ..failing.clone() })
     });
     let mut failing: BTreeMap<ShardId, Failing> = ended.collect();

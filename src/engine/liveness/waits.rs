@@ -42,7 +42,7 @@ impl Waits {
 
 impl Liveness {
     /// Adopts the failure timeout of `state`. Call it under the lock that `state` was read under, before a grant or a verdict.
-    pub(crate) fn observe_timeout(&mut self, state: &Metadata, now_ms: u64) {
+    pub(crate) fn observe_timeout(&mut self, state: &Metadata, boot_ms: u64) {
         let row = state.timeout();
         if row.revision <= self.waits.revision {
             return;
@@ -56,8 +56,8 @@ impl Liveness {
             row.waited_lease_ms
         };
         if row.set_at != self.waits.set_at {
-            // `now_ms` may have been read before the lock was taken, and so before the last grant.
-            self.waits.since_ms = self.nodes.values().map(|lease| lease.counted_ms).fold(now_ms, u64::max);
+            // `boot_ms` may have been read before the lock was taken, and so before the last grant.
+            self.waits.since_ms = self.nodes.values().map(|lease| lease.counted_ms).fold(boot_ms, u64::max);
         }
         let registered =
             state.registered_leases().map(|(node, run, lease_ms)| (node.clone(), (run, lease_ms)));
@@ -66,10 +66,10 @@ impl Liveness {
     }
 
     /// Returns the command that shortens a wait, if this leader has waited out the leases of before the last change.
-    pub(crate) fn plan_settlement(&self, state: &Metadata, now_ms: u64) -> Option<SettleTimeout> {
+    pub(crate) fn plan_settlement(&self, state: &Metadata, boot_ms: u64) -> Option<SettleTimeout> {
         let row = state.timeout();
         let is_lowered = row.waited_lease_ms > row.granted_lease_ms;
-        let has_waited = has_passed(self.waits.since_ms, with_drift(row.waited_lease_ms), now_ms)
+        let has_waited = has_passed(self.waits.since_ms, with_drift(row.waited_lease_ms), boot_ms)
             || is_on(Mutant::LoweredWaitAtOnce);
         if self.waits.is_unchanged() || row.set_at != self.waits.set_at || (is_lowered && !has_waited) {
             return None;

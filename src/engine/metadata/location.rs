@@ -86,12 +86,12 @@ impl Metadata {
 
     /// Returns each node's latest change of location, if it still moves copies or is unconfirmed. Examines at most `most` nodes,
     /// because each needs a scan of its shards. Unconfirmed changes come first, then the newest.
-    pub(crate) fn changed_places(&self, now_ms: u64, most: usize) -> Vec<ChangedPlace<'_>> {
+    pub(crate) fn changed_places(&self, log_ms: u64, most: usize) -> Vec<ChangedPlace<'_>> {
         let mut changes: BTreeMap<&NodeId, ChangedPlace<'_>> = BTreeMap::new();
         for event in self.stored_events(Revision(0)) {
             let EventRow { kind, node: Some(node), at_ms, actor, .. } = &event.row else { continue };
             match kind.as_str() {
-                PLACE_CHANGED if self.timeout_start_ms(*at_ms).saturating_add(MATTERS_MS) > now_ms => {
+                PLACE_CHANGED if self.timeout_start_ms(*at_ms).saturating_add(MATTERS_MS) > log_ms => {
                     let undoes = |last: &ChangedPlace<'_>| {
                         let undone = |field| last.event.change(field).map(|(old, new)| (new, old));
                         last.is_unconfirmed

@@ -142,7 +142,7 @@ impl MembersRow {
         old: Option<&Self>,
         command: &RecordMembers,
         actor: &str,
-        now_ms: u64,
+        log_ms: u64,
     ) -> (Self, Vec<MemberEvent>) {
         let RecordMembers { seen, requested } = command;
         let mut row = Self {
@@ -151,7 +151,7 @@ impl MembersRow {
             requests: old
                 .iter()
                 .flat_map(|old| &old.requests)
-                .filter(|it| it.until_ms > now_ms)
+                .filter(|it| it.until_ms > log_ms)
                 .cloned()
                 .collect(),
         };
@@ -169,7 +169,7 @@ impl MembersRow {
             Request {
                 change: change.clone(),
                 actor: actor.to_owned(),
-                until_ms: now_ms.saturating_add(lasts_ms),
+                until_ms: log_ms.saturating_add(lasts_ms),
             }
         }));
         row.requests.drain(..row.requests.len().saturating_sub(MAX_REQUESTS));
@@ -251,7 +251,7 @@ mod tests {
         row: &mut Option<MembersRow>,
         (term, voters, learners): (u64, &[u64], &[u64]),
         (actor, requested): (&str, &[MemberChange]),
-        now_ms: u64,
+        log_ms: u64,
     ) -> Vec<String> {
         let member = |&raft_id: &u64| SeenMember {
             raft_id,
@@ -265,7 +265,7 @@ mod tests {
             members: voters.iter().chain(learners).map(member).collect(),
         };
         let command = RecordMembers { seen, requested: requested.to_vec() };
-        let (after, events) = MembersRow::after(row.as_ref(), &command, actor, now_ms);
+        let (after, events) = MembersRow::after(row.as_ref(), &command, actor, log_ms);
         *row = Some(after);
         events.iter().map(|event| format!("{} {} {}", event.kind, event.node, event.actor)).collect()
     }

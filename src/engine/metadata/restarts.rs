@@ -158,16 +158,16 @@ impl Metadata {
     }
 
     /// Returns the node's start, if the node is down and still reports one.
-    pub(crate) fn starting(&self, node: &NodeRow, now_ms: u64) -> Option<Starting> {
-        let now_ms = now_ms.max(self.log_time_ms());
+    pub(crate) fn starting(&self, node: &NodeRow, log_ms: u64) -> Option<Starting> {
+        let log_ms = log_ms.max(self.log_time_ms());
         let (start, deadlines) =
-            self.start_of(node).filter(|(_, deadlines)| now_ms < deadlines.silence_ms)?;
+            self.start_of(node).filter(|(_, deadlines)| log_ms < deadlines.silence_ms)?;
         let stall = if start.attempts > MAX_ATTEMPTS {
             Some(StuckStart::CrashLoop)
-        } else if now_ms >= deadlines.limit_ms {
+        } else if log_ms >= deadlines.limit_ms {
             Some(StuckStart::OverLimit)
         } else {
-            (now_ms >= deadlines.stall_ms).then_some(StuckStart::NoProgress)
+            (log_ms >= deadlines.stall_ms).then_some(StuckStart::NoProgress)
         };
         let mut progress = StartProgress::default();
         progress.started_at = time(self.day_ms(start.began_ms));

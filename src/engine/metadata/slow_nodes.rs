@@ -60,10 +60,10 @@ impl Metadata {
         self.tables.set_aside.get(node).is_some_and(|row| row.ended_ms.is_none())
     }
 
-    /// Returns whether the node was readmitted too recently to be set aside at the log time `now_ms`.
-    pub(crate) fn was_just_readmitted(&self, node: &NodeId, now_ms: u64) -> bool {
+    /// Returns whether the node was readmitted too recently to be set aside at `log_ms`.
+    pub(crate) fn was_just_readmitted(&self, node: &NodeId, log_ms: u64) -> bool {
         let ended_ms = self.tables.set_aside.get(node).and_then(|row| row.ended_ms);
-        ended_ms.is_some_and(|ended_ms| now_ms < ended_ms.saturating_add(COOLDOWN_MS))
+        ended_ms.is_some_and(|ended_ms| log_ms < ended_ms.saturating_add(COOLDOWN_MS))
     }
 
     /// Returns why `node` can't be set aside now. All other nodes with copies must be well. `is_impaired` adds what the leader knows

@@ -31,7 +31,7 @@ const SIZES_WAIT_MS: u64 = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Budget {
     bytes_per_s: u64,
-    now_ms: u64,
+    log_ms: u64,
     /// Until when the started transfers occupy the budget, in milliseconds since 1970.
     taken_until_ms: u64,
     /// The size of a transfer that occupies the budget is still unknown.
@@ -48,8 +48,8 @@ impl Budget {
             return None;
         }
         // Log time may be ahead of this leader's clock.
-        let now_ms = now.wall_ms.max(metadata.log_time_ms());
-        let mut budget = Self { bytes_per_s, now_ms, taken_until_ms: 0, in_doubt: false, has_queued: false };
+        let log_ms = now.log_ms(metadata);
+        let mut budget = Self { bytes_per_s, log_ms, taken_until_ms: 0, in_doubt: false, has_queued: false };
         let set_at = metadata.policy_revision();
         let counts = |row: &&MigrationRow| !row.phase.is_ended() || row.revision >= set_at;
         let mut started: Vec<(u64, &MigrationRow)> =
@@ -91,7 +91,7 @@ impl Budget {
     ) -> Option<Lacking> {
         let is_doubtful = self.in_doubt || size_bytes(metadata, leader_view, shard).is_none();
         let from_ms = self.taken_until_ms.saturating_sub(AHEAD_MS);
-        let is_free = from_ms <= self.now_ms;
+        let is_free = from_ms <= self.log_ms;
         let is_admitted = match turn {
             Turn::Start { known_ms } => is_free && (!is_doubtful || known_ms >= SIZES_WAIT_MS),
             // Unknown sizes are resolved while the migration is queued.
@@ -112,7 +112,7 @@ impl Budget {
         shard: &ShardRow,
         turn: Turn,
     ) {
-        let from_ms = self.taken_until_ms.max(self.now_ms);
+        let from_ms = self.taken_until_ms.max(self.log_ms);
         let time_ms = self.time_ms(size_bytes(metadata, leader_view, shard), leader_view.index_bytes(shard));
         self.taken_until_ms = from_ms.saturating_add(time_ms);
         self.has_queued |= turn.is_queued();

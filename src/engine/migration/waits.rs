@@ -43,18 +43,18 @@ pub fn cooling(metadata: &Metadata) -> Cooling {
 }
 
 impl Cooling {
-    /// Returns the end of the shard's cool-down for this kind of migration, or `None` if it is not cooling down at `now_ms`.
-    pub fn until_ms(&self, shard: ShardId, kind: MigrationKind, now_ms: u64) -> Option<u64> {
+    /// Returns the end of the shard's cool-down for this kind of migration, or `None` if it is not cooling down at `log_ms`.
+    pub fn until_ms(&self, shard: ShardId, kind: MigrationKind, log_ms: u64) -> Option<u64> {
         let of_kind = match kind {
             MigrationKind::Move | MigrationKind::Add | MigrationKind::Remove => &self.copies,
             MigrationKind::Promote => &self.primaries,
         };
-        of_kind.get(&shard).copied().filter(|until_ms| now_ms < *until_ms)
+        of_kind.get(&shard).copied().filter(|until_ms| log_ms < *until_ms)
     }
 
     /// Returns whether the shard is still in its cool-down for this kind of migration.
-    pub fn is_cooling(&self, shard: ShardId, kind: MigrationKind, now_ms: u64) -> bool {
-        self.until_ms(shard, kind, now_ms).is_some()
+    pub fn is_cooling(&self, shard: ShardId, kind: MigrationKind, log_ms: u64) -> bool {
+        self.until_ms(shard, kind, log_ms).is_some()
     }
 }
 

@@ -42,8 +42,7 @@ pub(crate) struct Source<'a> {
     pub(crate) metadata: &'a Metadata,
     pub(crate) leader_view: &'a LeaderView,
     pub(crate) policy: &'a RebalancePolicy,
-    /// Compared with log time.
-    pub(crate) now_ms: u64,
+    pub(crate) log_ms: u64,
     /// A node to treat as draining.
     pub(crate) assume_draining: Option<&'a NodeId>,
 }
@@ -70,13 +69,13 @@ fn is_share(gone: u64, all: u64, policy: &RebalancePolicy) -> bool {
 
 /// Returns whether so many nodes went down within `mass_failure_hold_ms` that a partition is likely. Rebuilding then waits.
 /// Nodes that neither hold nor take copies don't count.
-pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u64) -> bool {
+pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, log_ms: u64) -> bool {
     let (mut all, mut gone) = (0_u64, 0_u64);
     for node in metadata.nodes_in_use() {
         all += 1;
         gone += match node.verdict {
             Verdict::Down { since_ms } if node.intent != Intent::Maintenance => u64::from(
-                now_ms < metadata.timeout_start_ms(since_ms).saturating_add(policy.mass_failure_hold_ms),
+                log_ms < metadata.timeout_start_ms(since_ms).saturating_add(policy.mass_failure_hold_ms),
             ),
             Verdict::Alive | Verdict::Down { .. } => 0,
         };
@@ -123,7 +122,7 @@ impl Built {
         let duplicates = source.spare_brought(&nodes, &shards, &mut specs_of_shards);
         let (racks, zone_of_rack, zones) =
             number_racks(metadata.nodes().map(|node| (node.zone.as_deref(), node.rack.as_deref())));
-        let is_held_back = is_mass_failure(metadata, source.policy, source.now_ms)
+        let is_held_back = is_mass_failure(metadata, source.policy, source.log_ms)
             || is_mass_cut_off(metadata, source.leader_view, source.policy);
         let room = Room::of(metadata, source.leader_view, source.policy);
         let specs = metadata.nodes().map(|node| {
@@ -147,7 +146,7 @@ impl Built {
                 || (usage == NodeUse::Queued && effect() <= Effect::Avoid)
         };
         let last_resort = (0..nodes.len()).filter(is_avoided).collect();
-        let failed = source.conditions().failed_targets(source.now_ms);
+        let failed = source.conditions().failed_targets(source.log_ms);
         let mut problem = Problem {
             nodes: specs,
             zone_of_rack,
@@ -238,7 +237,7 @@ impl<'a> Source<'a> {
             (Verdict::Down { .. }, Intent::Maintenance) => NodeUse::Away,
             (Verdict::Down { since_ms }, Intent::Schedulable | Intent::Draining | Intent::Drained) => {
                 let since_ms = self.metadata.timeout_start_ms(since_ms);
-                let grace_over = self.now_ms >= since_ms.saturating_add(self.policy.down_grace_ms);
+                let grace_over = self.log_ms >= since_ms.saturating_add(self.policy.down_grace_ms);
                 let is_held_back = is_held_back || self.leader_view.is_heard_by_others(node);
                 match intent {
                     _ if grace_over && !is_held_back => NodeUse::Dead,

@@ -34,7 +34,7 @@ pub(super) struct Describer<'a> {
     pub(super) metadata: &'a Metadata,
     pub(super) leader_view: &'a LeaderView,
     pub(super) policy: &'a RebalancePolicy,
-    pub(super) now_ms: u64,
+    pub(super) log_ms: u64,
     pub(super) built: &'a Built,
 }
 
@@ -49,8 +49,8 @@ pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
 }
 
 /// Returns when rebuilding resumes, if a mass failure currently holds it back.
-pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u64) -> Option<u64> {
-    if !is_mass_failure(metadata, policy, now_ms) {
+pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, log_ms: u64) -> Option<u64> {
+    if !is_mass_failure(metadata, policy, log_ms) {
         return None;
     }
     let end = |node: &NodeRow| match node.verdict {
@@ -59,7 +59,7 @@ pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_m
         }
         Verdict::Alive => None,
     };
-    let mut ends: Vec<u64> = metadata.nodes().filter_map(end).filter(|end_ms| *end_ms > now_ms).collect();
+    let mut ends: Vec<u64> = metadata.nodes().filter_map(end).filter(|end_ms| *end_ms > log_ms).collect();
     ends.sort_unstable();
     // Fewer nodes count as time passes, so the predicate is monotonic.
     let first = ends.partition_point(|end_ms| is_mass_failure(metadata, policy, *end_ms));
@@ -118,11 +118,11 @@ impl<'a> Describer<'a> {
             Verdict::Down { since_ms } => self.metadata.timeout_start_ms(since_ms),
             Verdict::Alive => {
                 let age_ms = self.conditions().refusal(&row.id, Scope::Node, Need::HoldRows)?.age_ms?;
-                self.now_ms.saturating_sub(age_ms)
+                self.log_ms.saturating_sub(age_ms)
             }
         };
         let grace_over_ms = since_ms.saturating_add(self.policy.down_grace_ms);
-        let held_until_ms = held_until_ms(self.metadata, self.policy, self.now_ms).unwrap_or(0);
+        let held_until_ms = held_until_ms(self.metadata, self.policy, self.log_ms).unwrap_or(0);
         let is_by_time = row.intent != Intent::Maintenance && !self.leader_view.is_heard_by_others(row);
         is_by_time.then_some(grace_over_ms.max(held_until_ms))
     }

@@ -18,36 +18,35 @@ pub(crate) struct DrainTrial<'a> {
     metadata: &'a Metadata,
     leader_view: &'a LeaderView,
     node: &'a NodeId,
-    now_ms: u64,
+    log_ms: u64,
     solved: Solved,
     pub(crate) plan: Plan,
 }
 
 impl<'a> DrainTrial<'a> {
-    /// `now_ms` is compared with log time.
     pub(crate) fn of(
         metadata: &'a Metadata,
         leader_view: &'a LeaderView,
         node: &'a NodeId,
-        now_ms: u64,
+        log_ms: u64,
     ) -> Self {
         let policy = metadata.policy();
         let options = PlanOptions {
             assume_draining: Some(node.clone()),
             load: LoadMoves::Watched,
-            ..PlanOptions::for_operator(now_ms, policy)
+            ..PlanOptions::for_operator(log_ms, policy)
         };
         let solved = Solved::of(metadata, leader_view, policy, &options, None);
         let plan = solved.to_planned(metadata, leader_view, policy, &options).plan;
-        Self { metadata, leader_view, node, now_ms, solved, plan }
+        Self { metadata, leader_view, node, log_ms, solved, plan }
     }
 
     /// Returns a function that lists each other node with its reason not to take a shard's copy. That function returns `None` if
     /// some node could take the copy, so that the shard itself has to wait.
     pub(crate) fn reasons<'t>(&'t self) -> impl Fn(ShardId) -> Option<Vec<(&'t NodeId, Ineligible<'t>)>> {
-        let Self { metadata, leader_view, now_ms, .. } = *self;
+        let Self { metadata, leader_view, log_ms, .. } = *self;
         let built = &self.solved.built;
-        let describer = Describer { metadata, leader_view, policy: metadata.policy(), now_ms, built };
+        let describer = Describer { metadata, leader_view, policy: metadata.policy(), log_ms, built };
         let layout = describer.after_plan(&self.solved.solution, &self.solved.solution.unplaced);
         move |id| {
             let shard = place_of(&built.shards, id)?;

@@ -109,7 +109,7 @@ impl<'a> Case<'a> {
         let unused = || layout.shares(Unit::Copies);
         let shares = (options.strategy == Strategy::Balanced).then(|| measured.unwrap_or_else(unused));
         Self {
-            describer: Describer { metadata, leader_view, policy, now_ms: options.now_ms, built },
+            describer: Describer { metadata, leader_view, policy, log_ms: options.now_ms, built },
             solved,
             layout,
             shard,

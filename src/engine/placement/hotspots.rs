@@ -46,7 +46,7 @@ pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now
         },
         strategy: Strategy::Balanced,
         load: LoadMoves::Settled,
-        ..PlanOptions::for_operator(now.wall_ms.max(metadata.log_time_ms()), policy)
+        ..PlanOptions::for_operator(now.log_ms(metadata), policy)
     };
     let Solved { built, solution, loads, recent: Recent { resting, .. }, before, .. } =
         Solved::of(metadata, leader_view, policy, &options, None).measured(policy);
@@ -81,8 +81,8 @@ pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now
 /// Returns the shards that `split_hot` applies to, and that alone have more load than any node's share. Omits a shard if its last
 /// split did not divide the load.
 pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<ShardId> {
-    let (policy, now_ms) = (metadata.policy(), now.wall_ms.max(metadata.log_time_ms()));
-    let built = &Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
+    let (policy, log_ms) = (metadata.policy(), now.log_ms(metadata));
+    let built = &Built::of(Source { metadata, leader_view, policy, log_ms, assume_draining: None }, None);
     let Some(loads) = &LoadUnit::of(metadata, leader_view).loads(built, leader_view) else {
         return Vec::new();
     };

@@ -281,7 +281,7 @@ impl<'a> Describer<'a> {
                 let dead_from_ms =
                     self.replaced_from_ms(row).max(self.metadata.awaited_until_ms(row, self.policy));
                 let is_dead = self.built.problem.nodes[node].usage == NodeUse::Dead
-                    && dead_from_ms <= Some(self.now_ms);
+                    && dead_from_ms <= Some(self.log_ms);
                 self.down(row) + if is_dead { ", which is longer than the grace period" } else { "" }
             }
             Ineligible::HeardByOthers => format!(
@@ -316,7 +316,7 @@ impl<'a> Describer<'a> {
     fn down(&self, row: &NodeRow) -> String {
         let Verdict::Down { since_ms } = row.verdict else { return String::new() };
         let down = format!("has been down since {}", at(self.metadata.day_ms(since_ms)));
-        match self.metadata.starting(row, self.now_ms) {
+        match self.metadata.starting(row, self.log_ms) {
             Some(start) => format!("is starting ({}), and {down}", start_progress(&start.progress)),
             None => down,
         }

@@ -68,11 +68,11 @@ impl LoadUnit {
 }
 
 /// Collects the migrations that are in flight, or were done less than [`COOL_DOWN_MS`] ago.
-pub(super) fn recent(metadata: &Metadata, leader_view: &LeaderView, built: &Built, now_ms: u64) -> Recent {
+pub(super) fn recent(metadata: &Metadata, leader_view: &LeaderView, built: &Built, log_ms: u64) -> Recent {
     let mut recent = Recent::default();
     for row in metadata.migrations() {
         let rests = row.phase == Phase::Done
-            && now_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS);
+            && log_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS);
         if !rests && row.phase.is_ended() {
             continue;
         }

@@ -26,12 +26,12 @@ const SHARD: usize = 0;
 /// - The rack or zone of `to` is at its cap while others are not, and `from` is outside of it.
 /// - `to` is less fit to serve than `from`.
 ///
-/// Returns `None` if none of these applies, even if the move is invalid for another reason. `now_ms` is compared with log time.
+/// Returns `None` if none of these applies, even if the move is invalid for another reason.
 pub fn objection(
     metadata: &Metadata,
     leader_view: &LeaderView,
     policy: &RebalancePolicy,
-    now_ms: u64,
+    log_ms: u64,
     (shard, from, to): (&ShardRow, &NodeId, &NodeId),
 ) -> Option<String> {
     if shard.primary.as_ref() == Some(from) && shard.in_sync.contains(to) {
@@ -41,12 +41,12 @@ pub fn objection(
         let fault = target.condition.filter(|_| target.effect > source.effect && metadata.is_alive(to));
         return fault.map(|fault| format!("{to} {}, so it can't become the primary", fault.sentence()));
     }
-    let source = Source { metadata, leader_view, policy, now_ms, assume_draining: None };
+    let source = Source { metadata, leader_view, policy, log_ms, assume_draining: None };
     let (why, is_about_space) =
         WantedMove::of(&Built::of_one(source, shard, Some(to)), from, to)?.against(source)?;
     let built = Built::of_one(source, shard, None);
     let could = WantedMove::of(&built, from, to)?.candidates();
-    let describer = Describer { metadata, leader_view, policy, now_ms, built: &built };
+    let describer = Describer { metadata, leader_view, policy, log_ms, built: &built };
     match could.is_empty() {
         false => Some(format!("{why}; possible targets: {}", describer.names(&could))),
         true if is_about_space => Some(format!("{why}; no other node can take it now")),
@@ -75,9 +75,9 @@ impl<'a> WantedMove<'a> {
     /// Returns the objection, and whether it is about the target node itself rather than its rack or zone.
     fn against(
         &self,
-        Source { metadata, leader_view, policy, now_ms, .. }: Source<'_>,
+        Source { metadata, leader_view, policy, log_ms, .. }: Source<'_>,
     ) -> Option<(String, bool)> {
-        let describer = Describer { metadata, leader_view, policy, now_ms, built: self.built };
+        let describer = Describer { metadata, leader_view, policy, log_ms, built: self.built };
         let reason = match describer.ineligible(&self.layout, SHARD, self.to) {
             // An operator may try a server again whose `open` has failed. It only needs the space.
             Some(Ineligible::Impaired(condition)) if condition.cause == Cause::FailedOpen => {

@@ -62,7 +62,7 @@ pub enum Extent {
 /// What a plan may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanOptions {
-    /// Milliseconds since 1970; compared with log time.
+    /// The current log time, in milliseconds.
     pub now_ms: u64,
     /// Whether an operator or the coordinator requested the plan.
     pub purpose: Purpose,
@@ -80,9 +80,9 @@ pub struct PlanOptions {
 
 impl PlanOptions {
     /// Returns the options for an operator's rebalance, with the policy's strategy.
-    pub fn for_operator(now_ms: u64, policy: &RebalancePolicy) -> Self {
+    pub fn for_operator(log_ms: u64, policy: &RebalancePolicy) -> Self {
         Self {
-            now_ms,
+            now_ms: log_ms,
             purpose: Purpose::Operator,
             strategy: policy.strategy,
             load: LoadMoves::All,
@@ -212,7 +212,7 @@ impl Solved {
         explained: Option<ShardId>,
     ) -> Self {
         let assume_draining = options.assume_draining.as_ref();
-        let source = Source { metadata, leader_view, policy, now_ms: options.now_ms, assume_draining };
+        let source = Source { metadata, leader_view, policy, log_ms: options.now_ms, assume_draining };
         let mut built = Built::of(source, explained);
         if options.weighs(metadata) {
             built.problem.weigh(&built.machines);
@@ -269,7 +269,7 @@ impl Solved {
             // Automatic plans are made every second, and nothing reads their list of unplaceable shards.
             Purpose::Automatic { .. } => 0,
         };
-        let describer = Describer { metadata, leader_view, policy, now_ms: options.now_ms, built };
+        let describer = Describer { metadata, leader_view, policy, log_ms: options.now_ms, built };
         Planned {
             plan: Plan {
                 base_revision: metadata.revision(),

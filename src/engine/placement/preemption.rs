@@ -44,7 +44,7 @@ pub(crate) fn blocks_repair(
     metadata: &Metadata,
     leader_view: &LeaderView,
     row: &MigrationRow,
-    now_ms: u64,
+    log_ms: u64,
 ) -> bool {
     let Some(shard) = metadata.shard(row.shard) else { return false };
     let is_sound = |node: &&NodeId| {
@@ -58,7 +58,7 @@ pub(crate) fn blocks_repair(
     let mut without = shard.clone();
     without.migration = None;
     without.learners.retain(|node| Some(node) != row.to.as_ref());
-    let source = Source { metadata, leader_view, policy: metadata.policy(), now_ms, assume_draining: None };
+    let source = Source { metadata, leader_view, policy: metadata.policy(), log_ms, assume_draining: None };
     let steps = solve(&Built::of_one(source, &without, None).problem, None).steps;
     steps.iter().any(|step| step.why != Why::Surplus)
 }

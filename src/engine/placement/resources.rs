@@ -77,10 +77,10 @@ pub(crate) struct Excess {
 /// Returns how far each node that is over a watermark stays above it once it has shed what it can. It omits a node whose turn
 /// comes in a later plan. This builds the planner's problem, but balances nothing.
 pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMap<NodeId, Excess> {
-    let (policy, now_ms) = (metadata.policy(), metadata.log_time_ms());
-    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
+    let (policy, log_ms) = (metadata.policy(), metadata.log_time_ms());
+    let built = Built::of(Source { metadata, leader_view, policy, log_ms, assume_draining: None }, None);
     let mut layout = Layout::new(&built.problem);
-    let (options, recent) = (PlanOptions::for_operator(now_ms, policy), Default::default());
+    let (options, recent) = (PlanOptions::for_operator(log_ms, policy), Default::default());
     let goal = options.goal(metadata, policy, (&built.machines, None, &recent));
     if policy.strategy == Strategy::Balanced {
         layout.measure(&goal);

@@ -25,8 +25,8 @@ use crate::engine::metadata::Metadata;
 use model::Model;
 use scenario::Scenario;
 
-/// Computes the forecast for `request`. `now_ms` is in milliseconds since 1970. No further round of planning starts once
-/// `is_late` returns true, and the forecast then says that it is incomplete.
+/// Computes the forecast for `request`. No further round of planning starts once `is_late` returns true,
+/// and the forecast then says that it is incomplete.
 ///
 /// # Errors
 /// What is wrong with the request.
@@ -34,10 +34,10 @@ pub(crate) fn what_if(
     metadata: &Metadata,
     leader_view: &LeaderView,
     request: &WhatIfRequest,
-    now_ms: u64,
+    log_ms: u64,
     is_late: &dyn Fn() -> bool,
 ) -> Result<Forecast, String> {
-    let source = Source { metadata, leader_view, policy: metadata.policy(), now_ms, assume_draining: None };
+    let source = Source { metadata, leader_view, policy: metadata.policy(), log_ms, assume_draining: None };
     let scenario = Scenario::of(metadata, leader_view, request)?;
     let mut model = Model::new(source, scenario.nodes);
     let before = model.node_usage();

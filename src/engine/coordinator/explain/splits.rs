@@ -125,7 +125,7 @@ impl Case<'_> {
                  `shards split {}` tries again",
                 row.id
             )
-        } else if self.now_ms < due_ms {
+        } else if self.log_ms < due_ms {
             format!(
                 "its last split ended recently, so it waits until {} (split_interval_ms)",
                 at(metadata, due_ms)
@@ -135,7 +135,7 @@ impl Case<'_> {
                 into,
                 is_automatic: true,
                 phase: SplitPhase::Queued,
-                since_ms: self.now_ms,
+                since_ms: self.log_ms,
                 reason: String::new(),
                 spread: None,
             };

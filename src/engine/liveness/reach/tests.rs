@@ -86,11 +86,11 @@ proptest! {
 }
 
 /// Evaluates a report of `d02` by `d01`, if `is_reported`. The last heartbeats arrived at `heard_ms`.
-fn observe(reach: &mut Reach, now_ms: u64, heard_ms: u64, is_reported: bool) {
+fn observe(reach: &mut Reach, boot_ms: u64, heard_ms: u64, is_reported: bool) {
     let complaint = Complaint { of: id(2), by: id(1), detail: "no answer".to_owned() };
     let heard = |_: &NodeId| Some(LastContact { incarnation: Incarnation(1), heard_ms });
     let complaints = if is_reported { vec![complaint] } else { Vec::new() };
-    reach.observe(complaints, heard, (now_ms, INTERVAL_MS));
+    reach.observe(complaints, heard, (boot_ms, INTERVAL_MS));
 }
 
 fn is_certain(reach: &Reach) -> Option<bool> {
@@ -111,8 +111,8 @@ fn unreachability_is_confirmed_after_two_intervals() {
 #[test]
 fn a_process_that_died_is_left_to_its_lease() {
     let mut reach = Reach::default();
-    for now_ms in (10_000..30_000).step_by(500) {
-        observe(&mut reach, now_ms, 9_900, true);
+    for boot_ms in (10_000..30_000).step_by(500) {
+        observe(&mut reach, boot_ms, 9_900, true);
         assert_eq!(is_certain(&reach), Some(false));
     }
 }
@@ -120,14 +120,14 @@ fn a_process_that_died_is_left_to_its_lease() {
 #[test]
 fn flapping_link_keeps_the_node_doubtful_and_confirmed() {
     let mut reach = Reach::default();
-    for now_ms in [10_000, 11_000, 12_000] {
-        observe(&mut reach, now_ms, now_ms, true);
+    for boot_ms in [10_000, 11_000, 12_000] {
+        observe(&mut reach, boot_ms, boot_ms, true);
     }
     for round in 0..20 {
-        let now_ms = 13_000 + round * 9_000;
-        observe(&mut reach, now_ms, now_ms, false);
+        let boot_ms = 13_000 + round * 9_000;
+        observe(&mut reach, boot_ms, boot_ms, false);
         assert_eq!(is_certain(&reach), Some(false));
-        observe(&mut reach, now_ms + 8_000, now_ms + 8_000, true);
+        observe(&mut reach, boot_ms + 8_000, boot_ms + 8_000, true);
         assert_eq!(is_certain(&reach), Some(true));
     }
     observe(&mut reach, 201_999 - 1_000, 201_000, false);
@@ -139,8 +139,8 @@ fn flapping_link_keeps_the_node_doubtful_and_confirmed() {
 #[test]
 fn new_incarnation_clears_the_reports() {
     let mut reach = Reach::default();
-    for now_ms in [10_000, 11_000, 12_000] {
-        observe(&mut reach, now_ms, now_ms, true);
+    for boot_ms in [10_000, 11_000, 12_000] {
+        observe(&mut reach, boot_ms, boot_ms, true);
     }
     let heard = |_: &NodeId| Some(LastContact { incarnation: Incarnation(2), heard_ms: 12_500 });
     reach.observe(Vec::new(), heard, (12_500, INTERVAL_MS));
@@ -152,9 +152,9 @@ fn every_link_of_a_split_between_zones_is_known() {
     let pairs = (0..5).flat_map(|near| (5..10).flat_map(move |far| [(near, far), (far, near)]));
     let complaint = |(by, of)| Complaint { by: id(by), of: id(of), detail: String::new() };
     let mut reach = Reach::default();
-    for now_ms in [0, CONFIRMED_INTERVALS * INTERVAL_MS] {
-        reach.observe(pairs.clone().map(complaint).collect(), |_| None, (now_ms, INTERVAL_MS));
-        assert!(pairs.clone().all(|(by, of)| reach.is_disputed(&id(by), &id(of)) == (now_ms > 0)));
+    for boot_ms in [0, CONFIRMED_INTERVALS * INTERVAL_MS] {
+        reach.observe(pairs.clone().map(complaint).collect(), |_| None, (boot_ms, INTERVAL_MS));
+        assert!(pairs.clone().all(|(by, of)| reach.is_disputed(&id(by), &id(of)) == (boot_ms > 0)));
     }
     assert_eq!(reach.disputed_ends()[&id(9)], (0..5).map(id).collect());
     assert!(!reach.is_disputed(&id(0), &id(1)));

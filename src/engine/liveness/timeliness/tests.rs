@@ -2,10 +2,10 @@
 
 use super::*;
 
-/// Lets a probe arrive at `now_ms`, and returns the lateness that it ends.
-fn probe(timeliness: &mut Timeliness, now_ms: u64) -> Option<Range<u64>> {
-    let late = timeliness.take_lateness(now_ms);
-    timeliness.observe_probe(now_ms);
+/// Lets a probe arrive at `boot_ms`, and returns the lateness that it ends.
+fn probe(timeliness: &mut Timeliness, boot_ms: u64) -> Option<Range<u64>> {
+    let late = timeliness.take_lateness(boot_ms);
+    timeliness.observe_probe(boot_ms);
     late
 }
 
@@ -54,9 +54,9 @@ fn overload_takes_a_second_of_lateness_and_ends_within_two_timely_ones() {
     assert!(!timeliness.is_overloaded());
     probe(&mut timeliness, 60_000);
     assert!(timeliness.is_overloaded());
-    for now_ms in (60_100..=62_000).step_by(100) {
-        probe(&mut timeliness, now_ms);
-        assert_eq!(timeliness.is_overloaded(), now_ms < 61_900, "{now_ms}");
+    for boot_ms in (60_100..=62_000).step_by(100) {
+        probe(&mut timeliness, boot_ms);
+        assert_eq!(timeliness.is_overloaded(), boot_ms < 61_900, "{boot_ms}");
     }
 }
 

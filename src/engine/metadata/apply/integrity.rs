@@ -55,7 +55,7 @@ impl Tx<'_> {
         if self.state.running_verifications().count() >= MAX_RUNNING {
             return Err(Reason::TooManyVerifications { limit: MAX_RUNNING }.into());
         }
-        let (id, created_ms) = (self.revision, self.now_ms());
+        let (id, created_ms) = (self.revision, self.log_ms());
         let mut integrity = self.integrity();
         let all = &mut integrity.verifications;
         if all.len() >= MAX_VERIFICATIONS
@@ -121,7 +121,7 @@ impl Tx<'_> {
         if lost_rows < were_lost || differing_rows < differed {
             self.emit(about(), Message::RowsResolved { lost: lost_rows, differing: differing_rows });
         }
-        let (counts, at_ms) = (record.counts.combine(counted, u64::max), self.now_ms());
+        let (counts, at_ms) = (record.counts.combine(counted, u64::max), self.log_ms());
         let mut integrity = self.integrity();
         let IntegrityRow { verifications, damage, total } = &mut integrity;
         let covers = |row: &VerificationRow| shard.is_none_or(|shard| row.covers(shard));

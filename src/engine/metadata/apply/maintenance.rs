@@ -43,7 +43,7 @@ impl Tx<'_> {
             return Err(Reason::CopyNeeded { node: node.clone(), shard: shortfall.shard }.into());
         }
         if waiting.competes {
-            let maintenance_until_ms = Some(self.now_ms().saturating_add(waiting.duration_ms));
+            let maintenance_until_ms = Some(self.log_ms().saturating_add(waiting.duration_ms));
             self.put_node(NodeRow { maintenance_until_ms, ..self.node(node)? });
         }
         self.rows.extend(self.state.tables.maintenance_queue.delete(node));
@@ -61,7 +61,7 @@ impl Tx<'_> {
         if self.state.command_version() < GRANTS_DOWN_NODES {
             return;
         }
-        let now_ms = self.now_ms();
+        let log_ms = self.log_ms();
         for (id, before) in &self.before.nodes {
             let state = &*self.state;
             let has_returned = before.as_ref().is_some_and(|row| row.is_down()) && state.is_alive(id);
@@ -71,10 +71,10 @@ impl Tx<'_> {
                 shards.any(|shard| shard.full_copies().any(is_other_granted))
             };
             if has_returned && state.is_granted(id) && shares_shard() {
-                let until_ms = state.node(id).and_then(|row| row.maintenance_until_ms).unwrap_or(now_ms);
+                let until_ms = state.node(id).and_then(|row| row.maintenance_until_ms).unwrap_or(log_ms);
                 let waiting = Waiting {
                     requested: self.revision,
-                    duration_ms: until_ms.saturating_sub(now_ms),
+                    duration_ms: until_ms.saturating_sub(log_ms),
                     competes: true,
                 };
                 self.rows.insert(self.state.tables.maintenance_queue.put(id.clone(), waiting));
@@ -87,12 +87,12 @@ impl Tx<'_> {
         if self.state.command_version() < QUEUES_MAINTENANCE {
             return;
         }
-        let now_ms = self.now_ms();
+        let log_ms = self.log_ms();
         for (id, before) in &self.before.nodes {
             let was_in_maintenance = before.as_ref().is_some_and(|row| row.intent == Intent::Maintenance);
             if was_in_maintenance && self.state.node(id).is_some_and(|row| row.intent != Intent::Maintenance)
             {
-                self.rows.insert(self.state.tables.maintenance_ends.put(id.clone(), now_ms));
+                self.rows.insert(self.state.tables.maintenance_ends.put(id.clone(), log_ms));
                 self.rows.extend(self.state.tables.maintenance_queue.delete(id));
             }
         }

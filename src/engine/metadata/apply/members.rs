@@ -8,7 +8,7 @@ use crate::engine::metadata::members::{MemberChange, MemberEvent, MembersRow, Re
 impl Tx<'_> {
     pub(super) fn record_members(&mut self, command: &RecordMembers) {
         let actor = cut(self.actor.to_owned());
-        let (row, events) = MembersRow::after(self.state.members(), command, &actor, self.now_ms());
+        let (row, events) = MembersRow::after(self.state.members(), command, &actor, self.log_ms());
         if events.is_empty() && command.requested.is_empty() {
             return;
         }

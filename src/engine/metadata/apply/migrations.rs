@@ -47,7 +47,7 @@ impl Tx<'_> {
         let id = MigrationId(self.state.head.last_migration.0 + 1);
         self.state.head.last_migration = id;
         shard.migration = Some(id);
-        let now_ms = self.now_ms();
+        let log_ms = self.log_ms();
         let about = About { shard: Some(shard.id), migration: Some(id), node: route.to.as_ref() };
         self.event("migration_queued", about, request.reason.clone());
         self.put_migration(MigrationRow {
@@ -66,9 +66,9 @@ impl Tx<'_> {
             reason: cut(request.reason.clone()),
             by_operator,
             error: None,
-            created_ms: now_ms,
+            created_ms: log_ms,
             started_ms: None,
-            updated_ms: now_ms,
+            updated_ms: log_ms,
             revision: Revision(0),
         });
         self.put_shard(shard);
@@ -219,7 +219,7 @@ impl Tx<'_> {
                 // Remembered, because a restart of the target voids what it has reported.
                 migration.target_incarnation = self.state.node(&to).map(|node| node.incarnation);
                 migration.phase = Phase::Preparing;
-                migration.started_ms = Some(self.now_ms());
+                migration.started_ms = Some(self.log_ms());
                 if !shard.learners.contains(&to) {
                     shard.learners.push(to);
                 }

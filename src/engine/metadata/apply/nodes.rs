@@ -149,7 +149,7 @@ impl Tx<'_> {
             (Wish::Maintain { duration_ms }, _) => {
                 check_duration(duration_ms)?;
                 self.queue_maintenance(id, duration_ms);
-                let until_ms = self.now_ms().saturating_add(duration_ms);
+                let until_ms = self.log_ms().saturating_add(duration_ms);
                 (Intent::Maintenance, Some(until_ms), format!("{id} will be away for {duration_ms} ms"))
             }
             (Wish::EndDrain, Intent::Draining | Intent::Drained)
@@ -201,7 +201,7 @@ impl Tx<'_> {
             return Ok(());
         }
         // An operator has extended the window since the leader decided.
-        if row.maintenance_until_ms.is_some_and(|until_ms| until_ms > self.now_ms()) {
+        if row.maintenance_until_ms.is_some_and(|until_ms| until_ms > self.log_ms()) {
             return Err(reject(RejectionCode::Conflict, format!("the maintenance of {id} lasts on")));
         }
         self.put_node(NodeRow { intent: Intent::Schedulable, maintenance_until_ms: None, ..row });
@@ -224,7 +224,7 @@ impl Tx<'_> {
         if row.is_down() {
             return Ok(());
         }
-        self.put_node(NodeRow { verdict: Verdict::Down { since_ms: self.now_ms() }, ..row });
+        self.put_node(NodeRow { verdict: Verdict::Down { since_ms: self.log_ms() }, ..row });
         let about = About { node: Some(id), ..About::default() };
         match cause {
             Some(cause) => self.emit(about, cause),
@@ -315,7 +315,7 @@ impl Tx<'_> {
         let floor = &mut self.state.head.incarnation_floor;
         *floor = (*floor).max(row.incarnation);
         let has_brought = self.forget_store(id);
-        let removed = RemovedStore { node: id.clone(), at_ms: self.now_ms(), has_brought };
+        let removed = RemovedStore { node: id.clone(), at_ms: self.log_ms(), has_brought };
         self.remove_node(id);
         self.event("node_deleted", About { node: Some(id), ..About::default() }, format!("{id} was deleted"));
         self.clear_key(id);

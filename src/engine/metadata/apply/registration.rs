@@ -243,7 +243,7 @@ impl Tx<'_> {
             incarnation,
             assigned_revision: Revision(0),
             assignments_revision: Revision(0),
-            joined_ms: self.now_ms(),
+            joined_ms: self.log_ms(),
             revision: self.revision,
         }
     }

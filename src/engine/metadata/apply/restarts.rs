@@ -21,25 +21,25 @@ impl Tx<'_> {
     pub(super) fn record_start(&mut self, RecordStart { node, store_id, attempt }: &RecordStart) {
         // Another store doesn't have the node's copies.
         let Some(known) = self.state.node(node).filter(|row| row.store_id == *store_id) else { return };
-        let (now_ms, mut row) = (self.now_ms(), self.restart_row(known));
+        let (log_ms, mut row) = (self.log_ms(), self.restart_row(known));
         if row.finished == Some(attempt.id) {
             return;
         }
         let first =
-            Start { attempts: 1, last: *attempt, began_ms: now_ms, advanced_ms: now_ms, reported_ms: now_ms };
+            Start { attempts: 1, last: *attempt, began_ms: log_ms, advanced_ms: log_ms, reported_ms: log_ms };
         let start = row.start.get_or_insert(first);
         let last = &mut start.last;
         if attempt.id != last.id {
             *start = Start { attempts: start.attempts.saturating_add(1), began_ms: start.began_ms, ..first };
         } else {
             if attempt.copies_opened > last.copies_opened || attempt.bytes_processed > last.bytes_processed {
-                start.advanced_ms = now_ms;
+                start.advanced_ms = log_ms;
             }
             // Reports may arrive out of order.
             last.copies_opened = last.copies_opened.max(attempt.copies_opened);
             last.bytes_processed = last.bytes_processed.max(attempt.bytes_processed);
             last.copies_total = attempt.copies_total.max(last.copies_opened);
-            start.reported_ms = now_ms;
+            start.reported_ms = log_ms;
         }
         self.put_restart(node, row);
     }
@@ -77,7 +77,7 @@ impl Tx<'_> {
         let mut row = self.restart_row(before);
         let Some(start) = &mut row.start else { return };
         start.last.copies_opened = start.last.copies_total;
-        (start.advanced_ms, start.reported_ms) = (self.now_ms(), self.now_ms());
+        (start.advanced_ms, start.reported_ms) = (self.log_ms(), self.log_ms());
         self.put_restart(&before.id, row);
     }
 
@@ -97,7 +97,7 @@ impl Tx<'_> {
         let finished = row.start.map(|start| start.last.id).or(row.finished);
         self.put_restart(
             &before.id,
-            RestartRow { returned_ms: self.now_ms(), spent_ms, finished, ..RestartRow::default() },
+            RestartRow { returned_ms: self.log_ms(), spent_ms, finished, ..RestartRow::default() },
         );
     }
 
@@ -105,11 +105,11 @@ impl Tx<'_> {
     fn restart_row(&self, node: &NodeRow) -> RestartRow {
         let served_until_ms = match node.verdict {
             Verdict::Down { since_ms } => since_ms,
-            Verdict::Alive => self.now_ms(),
+            Verdict::Alive => self.log_ms(),
         };
         let known = self.state.tables.restarts.get(&node.id).copied();
         let recent = known.filter(|row| served_until_ms.saturating_sub(row.returned_ms) < STABLE_MS);
-        recent.unwrap_or(RestartRow { returned_ms: self.now_ms(), ..RestartRow::default() })
+        recent.unwrap_or(RestartRow { returned_ms: self.log_ms(), ..RestartRow::default() })
     }
 
     fn put_restart(&mut self, node: &NodeId, row: RestartRow) {

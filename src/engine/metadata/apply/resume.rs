@@ -171,7 +171,7 @@ impl Tx<'_> {
 
     /// Marks the nodes that reported as alive, and all others as down. A heartbeat revives a down node as usual.
     fn set_verdicts(&mut self, heard: &BTreeSet<NodeId>) {
-        let down = Verdict::Down { since_ms: self.now_ms() };
+        let down = Verdict::Down { since_ms: self.log_ms() };
         let verdict = |row: &NodeRow| match (heard.contains(&row.id), row.is_down()) {
             (true, true) => Some(Verdict::Alive),
             (false, false) => Some(down),

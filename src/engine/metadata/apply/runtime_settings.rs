@@ -177,7 +177,7 @@ impl Tx<'_> {
     }
 
     fn store_without_quorum(&mut self, without_quorum: WithoutQuorum) {
-        let serve_ended_ms = (self.state.without_quorum() == WithoutQuorum::Serve).then(|| self.now_ms());
+        let serve_ended_ms = (self.state.without_quorum() == WithoutQuorum::Serve).then(|| self.log_ms());
         let row = QuorumRow { without_quorum, serve_ended_ms, revision: self.revision };
         self.edit_settings(|settings| settings.quorum = Some(row));
     }

@@ -107,9 +107,9 @@ impl Tx<'_> {
         if self.state.command_version() < REPLACES_EXPIRED_TOKENS {
             return None;
         }
-        let (security, wall_ms) = (&self.state.security, self.state.day_ms(self.now_ms()));
+        let (security, day_ms) = (&self.state.security, self.state.day_ms(self.log_ms()));
         let is_full = security.tokens.len() >= MAX_TOKENS;
-        let expired = security.tokens().filter(|other| other.expires_ms.is_some_and(|ms| ms <= wall_ms));
+        let expired = security.tokens().filter(|other| other.expires_ms.is_some_and(|ms| ms <= day_ms));
         let candidates = expired.filter(|other| is_full || other.name == token.name);
         candidates
             .min_by_key(|other| (other.name != token.name, other.expires_ms))

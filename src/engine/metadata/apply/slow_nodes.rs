@@ -32,14 +32,14 @@ impl Tx<'_> {
         if self.state.is_set_aside(node) {
             return Ok(());
         }
-        let now_ms = self.now_ms();
-        let cooldown = self.state.was_just_readmitted(node, now_ms).then_some(AsideObstacle::Cooldown);
+        let log_ms = self.log_ms();
+        let cooldown = self.state.was_just_readmitted(node, log_ms).then_some(AsideObstacle::Cooldown);
         if let Some(obstacle) = cooldown.or_else(|| self.state.obstacle_to_setting_aside(node, |_, _| false))
         {
             return Err(Reason::NotSetAside { node: node.clone(), obstacle }.into());
         }
         let table = &mut self.state.tables.set_aside;
-        let is_old = |row: &AsideRow| row.ended_ms.is_some_and(|ms| now_ms >= ms.saturating_add(RELAPSE_MS));
+        let is_old = |row: &AsideRow| row.ended_ms.is_some_and(|ms| log_ms >= ms.saturating_add(RELAPSE_MS));
         let old: Vec<NodeId> =
             table.iter().filter(|(_, row)| is_old(row)).map(|(id, _)| id.clone()).collect();
         self.rows.extend(old.iter().filter_map(|id| table.delete(id)));
@@ -55,7 +55,7 @@ impl Tx<'_> {
         let wait_ms =
             if obstacle.is_some() { row.wait_ms } else { row.wait_ms.saturating_mul(2).min(MAX_WAIT_MS) };
         let message = Message::NodeReadmitted { node: node.clone(), obstacle: obstacle.cloned() };
-        self.put_aside_row(node, AsideRow { wait_ms, ended_ms: Some(self.now_ms()), ..row }, message);
+        self.put_aside_row(node, AsideRow { wait_ms, ended_ms: Some(self.log_ms()), ..row }, message);
     }
 
     fn put_aside_row(&mut self, node: &NodeId, row: AsideRow, message: Message) {

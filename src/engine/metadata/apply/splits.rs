@@ -50,7 +50,7 @@ impl Tx<'_> {
     pub(super) fn cancel_split(&mut self, shard: ShardRow, reason: &str) {
         self.split_event("split_cancelled", shard.id, reason);
         let ended =
-            SplitRow { cuts: self.state.cuts_of(shard.id), ended_ms: Some(self.now_ms()), active: None };
+            SplitRow { cuts: self.state.cuts_of(shard.id), ended_ms: Some(self.log_ms()), active: None };
         self.put_split(shard, ended);
     }
 
@@ -93,7 +93,7 @@ impl Tx<'_> {
         // The id is used up even if the split is cancelled, since data nodes may have halves under it.
         self.use_shard_id(self.state.collection_of(id), into);
         self.split_event("split_queued", id, reason);
-        let (reason, since_ms) = (truncated(reason.to_owned()), self.now_ms());
+        let (reason, since_ms) = (truncated(reason.to_owned()), self.log_ms());
         let spread = measured.and_then(|measured| measured.spread);
         self.put_active(
             shard,
@@ -126,7 +126,7 @@ impl Tx<'_> {
             SplitStep::Requeue => SplitPhase::Queued,
             SplitStep::Cut => return self.cut_shard(shard, &split),
         };
-        self.put_active(shard, ActiveSplit { phase, since_ms: self.now_ms(), ..split });
+        self.put_active(shard, ActiveSplit { phase, since_ms: self.log_ms(), ..split });
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl Tx<'_> {
         }
         let row = SplitRow {
             cuts: self.state.cuts_of(from).with(cut),
-            ended_ms: Some(self.now_ms()),
+            ended_ms: Some(self.log_ms()),
             active: None,
         };
         self.put_split(ShardRow { id: into, ..shard.clone() }, row.clone());

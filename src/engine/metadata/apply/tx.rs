@@ -99,7 +99,7 @@ impl<'a> Tx<'a> {
     }
 
     /// Returns the current log time.
-    pub(super) fn now_ms(&self) -> u64 {
+    pub(super) fn log_ms(&self) -> u64 {
         self.state.head.log_time_ms
     }
 
@@ -200,7 +200,7 @@ impl<'a> Tx<'a> {
         if self.state.migration(row.id) == Some(&row) {
             return;
         }
-        row.updated_ms = self.now_ms();
+        row.updated_ms = self.log_ms();
         let id = row.id;
         let before = self.state.migrations.insert(id, Arc::new(row));
         self.before.migrations.entry(id).or_insert(before);
@@ -223,7 +223,7 @@ impl<'a> Tx<'a> {
         let row = EventRow {
             revision: self.revision,
             seq,
-            at_ms: self.now_ms(),
+            at_ms: self.log_ms(),
             kind: kind.to_owned(),
             node: about.node.cloned(),
             shard: about.shard,

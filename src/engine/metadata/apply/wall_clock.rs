@@ -15,7 +15,7 @@ const MAX_OFFSETS: usize = 32;
 impl Tx<'_> {
     /// Records `offset`, replacing all offsets that start at the same log time or later.
     pub(super) fn set_day(&mut self, offset: DayOffset) -> Result<(), Rejection> {
-        if offset.from_ms > self.now_ms() {
+        if offset.from_ms > self.log_ms() {
             return Err(reject(RejectionCode::Invalid, "log time has not come that far"));
         }
         let mut all = self.state.day.as_ref().clone();

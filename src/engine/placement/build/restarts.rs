@@ -17,7 +17,7 @@ impl<'a> Source<'a> {
         let is_awaited = |(node, row): &(NodeIndex, &NodeRow)| {
             specs[*node].usage == NodeUse::Dead
                 && self.assume_draining != Some(&row.id)
-                && self.metadata.awaited_until_ms(row, self.policy) > Some(self.now_ms)
+                && self.metadata.awaited_until_ms(row, self.policy) > Some(self.log_ms)
         };
         let awaited: Vec<_> = self.metadata.nodes().enumerate().filter(is_awaited).collect();
         awaited.iter().for_each(|(node, _)| specs[*node].usage = NodeUse::Away);

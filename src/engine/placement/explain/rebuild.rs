@@ -47,20 +47,20 @@ impl Case<'_> {
     /// Returns the log time at which the start of `node` reaches its limit, if this shard waits for that start.
     fn start_limit_ms(&self, node: NodeIndex) -> Option<u64> {
         self.awaited_until_ms(node)?;
-        let start = self.describer.metadata.starting(self.describer.row(node)?, self.describer.now_ms)?;
+        let start = self.describer.metadata.starting(self.describer.row(node)?, self.describer.log_ms)?;
         start.stall.is_none().then_some(start.limit_ms)
     }
 
     /// Finds the absent copies that can't be rebuilt. Costs one plan if a copy is absent.
     pub(super) fn forecast(&self, options: &PlanOptions) -> Stranded {
-        let Some(now_ms) = self.absent().map(|(_, from_ms)| from_ms).max() else {
+        let Some(log_ms) = self.absent().map(|(_, from_ms)| from_ms).max() else {
             return Stranded::default();
         };
         let Describer { metadata, leader_view, policy, .. } = self.describer;
-        // An unreachable node's age does not depend on `now_ms`, so treat it as draining, which also moves its copies.
+        // An unreachable node's age does not depend on `log_ms`, so treat it as draining, which also moves its copies.
         let mut names = self.absent().map(|(node, _)| self.describer.name(node));
         let assume_draining: Option<NodeId> = names.find(|node| metadata.is_alive(node)).cloned();
-        let options = PlanOptions { now_ms: now_ms.max(options.now_ms), assume_draining, ..options.clone() };
+        let options = PlanOptions { now_ms: log_ms.max(options.now_ms), assume_draining, ..options.clone() };
         let Solved { built, solution, .. } =
             &Solved::of(metadata, leader_view, policy, &options, Some(self.row.id));
         let Some(unplaced) = solution.unplaced.iter().find(|(of, _)| *of == self.shard) else {
@@ -99,10 +99,10 @@ impl Case<'_> {
 
     /// Returns what blocks a rebuild, other than the grace period and a pause.
     pub(super) fn rebuild_waits(&self) -> Vec<Reason> {
-        let Describer { metadata, leader_view, policy, now_ms, .. } = self.describer;
+        let Describer { metadata, leader_view, policy, log_ms, .. } = self.describer;
         let hold = if self.absent().next().is_none() {
             None
-        } else if let Some(until_ms) = held_until_ms(metadata, policy, now_ms) {
+        } else if let Some(until_ms) = held_until_ms(metadata, policy, log_ms) {
             Some(format!(
                 "so many nodes went down at once that it looks like a partition: rebuilding waits until {} (mass_failure_hold_ms)",
                 at(metadata.day_ms(until_ms))

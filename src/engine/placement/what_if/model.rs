@@ -222,7 +222,7 @@ impl<'a> Model<'a> {
     }
 
     fn update_weights(&mut self) {
-        if PlanOptions::for_operator(self.source.now_ms, self.source.policy).weighs(self.source.metadata) {
+        if PlanOptions::for_operator(self.source.log_ms, self.source.policy).weighs(self.source.metadata) {
             let machines = self.machines();
             self.problem.weigh(&machines);
         }
@@ -243,7 +243,7 @@ impl<'a> Model<'a> {
         let options = PlanOptions {
             purpose: Purpose::Automatic { levelling: is_balancing, levelling_bytes: begun.bytes },
             load: if begun.load { LoadMoves::Settled } else { LoadMoves::Watched },
-            ..PlanOptions::for_operator(self.source.now_ms, &policy)
+            ..PlanOptions::for_operator(self.source.log_ms, &policy)
         };
         let machines = self.machines();
         let mut goal = options.goal(self.source.metadata, &policy, (&machines, self.loads.as_ref(), recent));

@@ -12,7 +12,7 @@ impl Tx<'_> {
     pub(super) fn record_backup(&mut self, id: CollectionId, started_ms: u64) -> Result<(), Rejection> {
         self.require_serving()?;
         let name = self.collection_named(&format!("@{id}"))?.name.clone();
-        let started_ms = started_ms.min(self.now_ms());
+        let started_ms = started_ms.min(self.log_ms());
         if Some(started_ms) > self.state.last_backup_ms(id) {
             let row = self.state.tables.backups.put(id, started_ms);
             self.changed(row);

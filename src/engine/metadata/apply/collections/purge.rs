@@ -45,10 +45,10 @@ impl Tx<'_> {
             return Err(CollectionReason::HasAliases { name, aliases: row.aliases.clone() }.into());
         }
         // A new revision would have to settle again, so a client that repeats its request could delay the purge forever.
-        if grace_ms == 0 && row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.now_ms()) {
+        if grace_ms == 0 && row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.log_ms()) {
             return Ok(id);
         }
-        let purge_at_ms = Some(self.now_ms().saturating_add(grace_ms));
+        let purge_at_ms = Some(self.log_ms().saturating_add(grace_ms));
         self.emit(About::default(), CollectionMessage::Dropped { name, id, grace_ms });
         self.put_collection(CollectionRow { is_dropped: true, purge_at_ms, ..(*row).clone() });
         Ok(id)
@@ -78,7 +78,7 @@ impl Tx<'_> {
     ) -> Result<(), Rejection> {
         // An undrop or a new deadline may have been committed since the leader decided.
         let is_due = |row: &Arc<CollectionRow>| {
-            let is_late = row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.now_ms());
+            let is_late = row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.log_ms());
             (row.revision == if_revision && is_late) || is_on(Mutant::PurgeUnchecked)
         };
         let row = self.state.collection(id).filter(is_due).ok_or(CollectionReason::NotDue { id })?;
