@@ -107,7 +107,7 @@ const INTO_ENGINE: &[(&str, &[&str])] = &[
     ("admin", &["health", "metadata", "text"]),
     ("api", &["admission", "coordinator", "health", "leader_view", "metadata", "placement", "text"]),
     ("server", &["coordinator", "metadata", "text"]),
-    ("cluster", &["metadata"]),
+    ("cluster", &["health", "metadata"]),
     ("compat", &["coordinator", "leader_view", "liveness", "load", "metadata"]),
     ("unstable", &["coordinator", "health", "leader_view", "metadata", "placement", "text"]),
 ];

@@ -10,7 +10,7 @@ use super::failure::{Exit, Failure};
 use super::output::{Mode, View, counted, maybe, remaining, time};
 use super::target::Target;
 use super::{collections, drain, health, members, nodes, splits};
-use crate::engine::health::splits::SHARDS_SPLITTING;
+use crate::engine::health::code::Code;
 use crate::engine::text::{MAX_NAMED, percent, some};
 
 /// The maximum number of data nodes shown. Those that need attention come first.
@@ -40,7 +40,7 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
         one.node.status = NodeStatus::Alive;
     }
     let mut summary = summary(&status, &nodes);
-    if status.health.reasons.iter().any(|reason| reason.code == SHARDS_SPLITTING) {
+    if status.health.reasons.iter().any(|reason| Code::ShardsSplitting.is_of(reason)) {
         // If this request fails, the health notice still names the shards.
         let call = Call::get("/v1/shards").query("splitting", true);
         let (_, shards) = all_shards(&cluster, &call).await.unwrap_or_default();

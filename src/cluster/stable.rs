@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::live::Live;
 use super::{ClusterError, Result, millis};
+use crate::engine::health::code::Code;
 
 /// The polling interval. Not every condition is a change of the replicated state.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -97,7 +98,8 @@ async fn missing(live: &Live) -> Vec<String> {
     if missing.is_empty() {
         match live.request::<Health>(Call::get("/v1/health")).await {
             Ok(health) => {
-                let unheard = health.reasons.into_iter().filter(|reason| reason.code == "nodes_unheard");
+                let unheard =
+                    health.reasons.into_iter().filter(|reason| reason.code == Code::NodesUnheard.as_str());
                 missing.extend(unheard.map(|reason| reason.detail));
             }
             Err(error) => missing.push(format!("a response from the leader ({error})")),

@@ -16,6 +16,7 @@ pub(crate) mod backups;
 mod brought;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
+pub(crate) mod code;
 pub(crate) mod collections;
 pub(crate) mod control_faults;
 pub(crate) mod control_links;

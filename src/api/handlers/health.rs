@@ -26,6 +26,7 @@ use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
+use crate::engine::health::code::Code;
 use crate::engine::health::collections::assessment;
 use crate::engine::health::control_links::ControlLinks;
 use crate::engine::health::{control_nodes, unheard};
@@ -187,7 +188,7 @@ pub(crate) fn leaderless(app: &App, why: &str, links: &ControlLinks) -> Finding 
     if app.is_removed() {
         control_nodes::removed(REMOVED.to_owned())
     } else if let Phase::Waiting { why } = &*app.node.phase().borrow() {
-        control_nodes::bootstrapping("no_leader", why.clone())
+        control_nodes::bootstrapping(Code::NoLeader, why.clone())
     } else {
         control_nodes::no_leader(&app.published(), why, &members::members(app), links)
     }

@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::metadata::Metadata;
 use crate::engine::metadata::brought::{Start, Wait};
 use crate::engine::text::some;
@@ -79,7 +80,7 @@ pub(super) fn unused(state: &Metadata) -> Option<Finding> {
         some(unused.iter().map(describe))
     );
     let nodes: BTreeSet<&NodeId> = unused.iter().map(|(_, node)| *node).collect();
-    let finding = Finding::new(Healthy, "copies_brought_along", detail).about(nodes);
+    let finding = Code::CopiesBroughtAlong.finding(Healthy, detail).about(nodes);
     let discard = format!("To discard a copy, {}", discard(state, shard, node));
     if state.shard(shard).is_none() {
         let advice = format!(

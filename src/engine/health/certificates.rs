@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::wire::{Member, MemberRole};
 use serde::{Deserialize, Serialize};
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::text::{duration, some};
 
 /// A control node's report about its certificates.
@@ -58,7 +59,7 @@ pub(crate) fn compare<'a>(
         let detail = format!(
             "{skew}new connections between control node {id} and {others} are refused, which can block an election: {why}"
         );
-        findings.push(Finding::new(Degraded, "certificate_refused", detail).about([id]).remedy(
+        findings.push(Code::CertificateRefused.finding(Degraded, detail).about([id]).remedy(
             "Correct the wrong clock; the node then renews its certificate automatically. If all clocks are right, copy one \
              security directory to all control nodes. Then",
             "health --wait healthy",
@@ -97,7 +98,7 @@ fn skew(node: &str, clock_ms: u64, reference: &str, reference_ms: u64) -> Option
 }
 
 fn clock_differs(node: &NodeId, skew: String) -> Finding {
-    Finding::new(Healthy, "clock_differs", skew).about([node]).remedy(
+    Code::ClockDiffers.finding(Healthy, skew).about([node]).remedy(
         "Correct the wrong clock: with a skew of more than a day, new certificates are rejected. Then check",
         "security status",
     )
@@ -116,7 +117,7 @@ pub(crate) fn data_node_clock(
     let detail = format!(
         "{skew}; the data node rejects the leader's certificate, and will stop serving when it needs a new connection"
     );
-    let finding = Finding::new(Degraded, "certificate_refused", detail).about([node]);
+    let finding = Code::CertificateRefused.finding(Degraded, detail).about([node]);
     Some(finding.remedy("Correct the wrong clock. Then", "health --wait healthy"))
 }
 
@@ -133,7 +134,7 @@ fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Finding> {
             some(nodes.clone()),
             keys.len()
         );
-        Finding::new(Healthy, "cas_differ", detail).about(nodes).remedy(
+        Code::CasDiffer.finding(Healthy, detail).about(nodes).remedy(
             "Copy the security directory of one of them to all control nodes, and continue the rotation with that one. Then check",
             "security status",
         )

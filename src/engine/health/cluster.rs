@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::{HealthStatus, Member};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{self, TlsReport};
+use super::code::Code;
 use super::control_links::ControlLinks;
 use super::targets::Targets;
 use super::{
@@ -108,12 +109,12 @@ pub(crate) fn assess(
         state::assess(state, leader.as_ref().ok().cloned(), members, links, &heard_of, reported, now_ms);
     let unheard = from_leader.unheard.iter().filter(|node| state.is_alive(node)).count();
     health.healthy_nodes = health.healthy_nodes.saturating_sub(unheard as u64);
-    let unavailable = health.reasons.iter_mut().find(|reason| reason.code == "shards_unavailable");
+    let unavailable = health.reasons.iter_mut().find(|reason| Code::ShardsUnavailable.is_of(reason));
     if let Some((reason, copies)) = unavailable.zip(from_leader.newest_copies) {
         reason.detail += &format!("; {copies}");
     }
     // A rollback comes first, since it causes the other problems, and their remedies don't apply.
-    health.reasons.sort_by_key(|reason| reason.code != "nodes_ahead");
+    health.reasons.sort_by_key(|reason| !Code::NodesAhead.is_of(reason));
     let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
     health.extend(findings);
     let gone = control_nodes::out_of_contact(health.leader.as_ref(), members);

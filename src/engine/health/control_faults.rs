@@ -8,55 +8,67 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Member, MemberRole};
 
-use super::{Remedy, unheard};
+use super::Remedy;
+use super::code::Code;
 use crate::engine::text::some;
 
-const DISK_STALLED: &str = "control_disk_stalled";
-const LOG_STALLED: &str = "control_log_stalled";
-const PEER_PORT_BLOCKED: &str = "control_peer_port_blocked";
-
-fn finding(code: &str, node: &NodeId, detail: String, advice: &str) -> Finding {
-    Finding::new(Degraded, code, detail)
+fn finding(code: Code, node: &NodeId, detail: String, advice: &str) -> Finding {
+    code.finding(Degraded, detail)
         .about([node])
         .remedy(&format!("{advice}. It recovers automatically"), "health --wait healthy")
 }
 
 pub(crate) fn disk_stalled(node: &NodeId) -> Finding {
     let detail = format!("the disk of control node {node} hangs, or is too slow to store its log");
-    finding(DISK_STALLED, node, detail, "Stop no other control node. Check this one's volume and kernel log")
+    finding(
+        Code::ControlDiskStalled,
+        node,
+        detail,
+        "Stop no other control node. Check this one's volume and kernel log",
+    )
 }
 
 pub(crate) fn log_stalled(node: &NodeId) -> Finding {
     let detail = format!("control node {node} responds, but its log does not advance");
     let advice =
         "Stop no other control node. Check this one's disk, and that large packets from the leader reach it";
-    finding(LOG_STALLED, node, detail, advice)
+    finding(Code::ControlLogStalled, node, detail, advice)
 }
 
 pub(crate) fn peer_port_blocked(node: &NodeId) -> Finding {
     let detail = format!("most voters cannot connect to the peer port of control node {node}");
-    finding(PEER_PORT_BLOCKED, node, detail, "Check its firewall, and the peer address that it advertises")
+    finding(
+        Code::ControlPeerPortBlocked,
+        node,
+        detail,
+        "Check its firewall, and the peer address that it advertises",
+    )
 }
 
 pub(crate) fn client_port_blocked(node: &NodeId) -> Finding {
     let detail = format!("most voters cannot connect to the client port of control node {node}");
     finding(
-        "control_client_port_blocked",
+        Code::ControlClientPortBlocked,
         node,
         detail,
         "Check its firewall, and the client address that it advertises",
     )
 }
 
-fn is_named(member: &Member, findings: &[Finding], codes: &[&str]) -> bool {
+fn is_named(member: &Member, findings: &[Finding], codes: &[Code]) -> bool {
     findings
         .iter()
-        .any(|finding| codes.contains(&finding.code.as_str()) && finding.nodes.contains(&member.id))
+        .any(|finding| codes.iter().any(|code| code.is_of(finding)) && finding.nodes.contains(&member.id))
 }
 
 /// Returns the members that count as failed. A blocked client port keeps no member from voting.
 pub(super) fn failed<'a>(members: &'a [Member], findings: &[Finding]) -> Vec<&'a Member> {
-    let codes = [DISK_STALLED, LOG_STALLED, PEER_PORT_BLOCKED, unheard::CONTROL_NODES];
+    let codes = [
+        Code::ControlDiskStalled,
+        Code::ControlLogStalled,
+        Code::ControlPeerPortBlocked,
+        Code::ControlNodesUnheard,
+    ];
     members.iter().filter(|member| is_named(member, findings, &codes)).collect()
 }
 
@@ -64,7 +76,8 @@ pub(super) fn failed<'a>(members: &'a [Member], findings: &[Finding]) -> Vec<&'a
 /// apply.
 pub(super) fn quorum_stalled(members: &[Member], gone: &[&Member], findings: &[Finding]) -> Option<Finding> {
     let voters = || members.iter().filter(|member| member.role == MemberRole::Voter);
-    let is_stalled = |member: &&Member| is_named(member, findings, &[DISK_STALLED, LOG_STALLED]);
+    let is_stalled =
+        |member: &&Member| is_named(member, findings, &[Code::ControlDiskStalled, Code::ControlLogStalled]);
     voters().find(is_stalled)?;
     let (lost, working): (Vec<_>, Vec<_>) =
         voters().partition(|member| is_stalled(member) || gone.contains(member));
@@ -74,8 +87,8 @@ pub(super) fn quorum_stalled(members: &[Member], gone: &[&Member], findings: &[F
     let names = some(lost.iter().map(|member| member.id.to_string()));
     let detail =
         format!("changes and failovers cannot commit, because too many voters are stalled or gone: {names}");
-    let finding = Finding::new(Unavailable, "control_quorum_stalled", detail)
-        .about(lost.iter().map(|member| &member.id));
+    let finding =
+        Code::ControlQuorumStalled.finding(Unavailable, detail).about(lost.iter().map(|member| &member.id));
     Some(
         finding
             .remedy("Repair them as the other findings say; no data is lost. Then", "health --wait healthy"),

@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::text::some;
 
 /// From about this round trip on, the default election timeout grows.
@@ -41,7 +42,7 @@ impl ControlLinks {
         let ((one, other), _) = *slow.first()?;
         let named = some(slow.iter().map(|((one, other), ms)| format!("{ms} ms between {one} and {other}")));
         let detail = format!("links between control nodes are slow, with a round trip of {named}");
-        Some(Finding::new(Healthy, "control_links_slow", detail).about([one, other]).remedy(
+        Some(Code::ControlLinksSlow.finding(Healthy, detail).about([one, other]).remedy(
             "Writes and leader failover take longer over these links. Unless the nodes are meant to be this far apart, check \
              their network and CPU. If you set --election-timeout, allow four round trips. To list their addresses",
             "members list",

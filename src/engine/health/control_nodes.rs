@@ -5,12 +5,12 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailab
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{Member, MemberRole, WithoutQuorum};
 
+use super::code::Code;
 use super::control_links::ControlLinks;
 use super::{Remedy, control_faults};
 use crate::engine::metadata::{COMMAND_VERSION, Metadata};
 use crate::engine::text::{duration, some};
 
-const GONE: &str = "control_nodes_gone";
 const REMOVE: &str = "members remove";
 
 /// A control node counts as gone after this long without contact with the leader. This is many Raft heartbeats.
@@ -47,7 +47,8 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
         };
         let detail = format!("if one more control node fails, the control cluster loses its quorum: {cause}");
         notices.push(
-            Finding::new(Healthy, "no_spare_voter", detail)
+            Code::NoSpareVoter
+                .finding(Healthy, detail)
                 .remedy(&format!("{advice}. Then check"), "members list"),
         );
     }
@@ -59,7 +60,7 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
         let advice = format!(
             "{add}, if --max-voters allows it, or remove one voter with `members remove`. To list the members"
         );
-        notices.push(Finding::new(Healthy, "even_voters", detail).remedy(&advice, "members list"));
+        notices.push(Code::EvenVoters.finding(Healthy, detail).remedy(&advice, "members list"));
     }
     notices
 }
@@ -84,7 +85,8 @@ fn cut_off(running: &[&Member]) -> Option<Finding> {
     running.first()?;
     let detail =
         format!("control nodes that are running, but do not respond to the leader: {}", describe(running));
-    let finding = Finding::new(Degraded, GONE, detail).about(running.iter().map(|member| &member.id));
+    let finding =
+        Code::ControlNodesGone.finding(Degraded, detail).about(running.iter().map(|member| &member.id));
     Some(
         finding
             .remedy("Check their logs, and their links to the leader. To list the addresses", "members list"),
@@ -94,7 +96,7 @@ fn cut_off(running: &[&Member]) -> Option<Finding> {
 fn unresponsive(gone: &[&Member]) -> Option<Finding> {
     let Member { id, role, .. } = gone.first()?;
     let detail = format!("control nodes that do not respond: {}", describe(gone));
-    let finding = Finding::new(Degraded, GONE, detail).about([id]);
+    let finding = Code::ControlNodesGone.finding(Degraded, detail).about([id]);
     let then = match role {
         MemberRole::Voter => {
             "; a new one with an empty directory and the usual --seeds then replaces it as a voter"
@@ -123,7 +125,7 @@ pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Finding> {
         "the command version stays {in_force} instead of {COMMAND_VERSION} because of --upgrade manual, so you can still downgrade"
     );
     let advice = "Features that need the new version wait. Once all nodes run well, finish the upgrade, which is final";
-    let finding = Finding::new(Healthy, "upgrade_pending", detail).remedy(advice, "cluster upgrade");
+    let finding = Code::UpgradePending.finding(Healthy, detail).remedy(advice, "cluster upgrade");
     Some(finding).filter(|_| !state.has_version_of_bootstrap())
 }
 
@@ -143,7 +145,8 @@ pub(crate) fn offer_spare(
             && is_spare(member)
     };
     let Some(spare) = members.iter().filter(is_ready).max_by_key(|member| member.matched) else { return };
-    let is_unresponsive = |one: &&mut Finding| one.code == GONE && one.remedy.contains(REMOVE);
+    let is_unresponsive =
+        |one: &&mut Finding| Code::ControlNodesGone.is_of(one) && one.remedy.contains(REMOVE);
     let Some(finding) = health.reasons.iter_mut().find(is_unresponsive) else { return };
     let mut voters = members.iter().filter(|member| member.role == MemberRole::Voter);
     let Some(voter) = voters.find(|member| finding.nodes.contains(&member.id)) else { return };
@@ -177,13 +180,13 @@ pub(crate) fn no_leader(state: &Metadata, why: &str, members: &[Member], links: 
     let silent: Vec<&Member> = members.iter().filter(|member| !links.is_running(&member.id)).collect();
     let data_nodes = data_nodes_without_leader(state);
     if silent.is_empty() {
-        return Finding::new(Unavailable, "no_leader", format!("{why}{data_nodes}")).remedy(
+        return Code::NoLeader.finding(Unavailable, format!("{why}{data_nodes}")).remedy(
             "All control nodes are running. If no leader is elected within seconds, check their links, CPUs and disks. Then",
             "health --wait healthy",
         );
     }
     let detail = format!("{why}; control nodes that do not respond: {}{data_nodes}", describe(&silent));
-    Finding::new(Unavailable, "no_leader", detail).about(silent.iter().map(|member| &member.id)).remedy(
+    Code::NoLeader.finding(Unavailable, detail).about(silent.iter().map(|member| &member.id)).remedy(
         "Check their network, or start them with their data directories if they have stopped; no data is lost. If a \
          majority of the disks is lost, save a surviving node's state for `snapshot restore`",
         "snapshot save survivor.snapshot --stale",
@@ -205,22 +208,23 @@ fn data_nodes_without_leader(state: &Metadata) -> &'static str {
     }
 }
 
-pub(crate) fn bootstrapping(code: &str, detail: String) -> Finding {
-    Finding::new(Unavailable, code, detail).remedy(
+pub(crate) fn bootstrapping(code: Code, detail: String) -> Finding {
+    code.finding(Unavailable, detail).remedy(
         "Check that all control nodes in --seeds run and reach each other. Then",
         "health --wait healthy",
     )
 }
 
 pub(crate) fn removed(detail: String) -> Finding {
-    Finding::new(Unavailable, "removed", detail).remedy(
+    Code::Removed.finding(Unavailable, detail).remedy(
         "Stop this control node, and remove it from --url and the access file. To list the remaining members",
         "members list",
     )
 }
 
 pub(crate) fn disk_full(node: &NodeId) -> Finding {
-    Finding::new(Degraded, "control_disk_full", format!("the disk of control node {node} is full"))
+    Code::ControlDiskFull
+        .finding(Degraded, format!("the disk of control node {node} is full"))
         .about([node])
         .remedy(
             "Free disk space on it, but delete nothing in its data directory. It recovers automatically",

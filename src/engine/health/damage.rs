@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::backups::restore_advice;
+use super::code::Code;
 use super::collections::{is_active, naming};
 use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::leader_view::LeaderView;
@@ -27,7 +28,7 @@ pub(crate) const FILES_ADVICE: &str = "Their nodes replace them automatically, w
 
 /// A way in which rows are not repaired.
 pub(crate) struct Problem {
-    code: &'static str,
+    code: Code,
     pub(crate) what: &'static str,
     pub(crate) advice: &'static str,
     /// Whether a restore into the serving collection replaces such rows.
@@ -40,7 +41,7 @@ pub(crate) struct Problem {
 
 pub(crate) const PROBLEMS: [Problem; 3] = [
     Problem {
-        code: "rows_lost",
+        code: Code::RowsLost,
         what: "rows that are lost, because no copy has them intact",
         advice: "Reads of these ids fail, and searches skip them. They return if a node that had an earlier copy \
                  comes back with them. Otherwise write them again, or delete them",
@@ -49,7 +50,7 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
         rows: |copy| (copy.lost_rows, copy.lost_ids.as_slice()),
     },
     Problem {
-        code: "rows_damaged",
+        code: Code::RowsDamaged,
         what: "damaged rows that wait for a good copy",
         advice: "These copies serve no searches meanwhile. The rows are repaired automatically once the \
                  shards' other copies are back, or the disk's read errors have passed. Write or delete these \
@@ -59,7 +60,7 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
         rows: |copy| (copy.damaged_rows, copy.damaged_ids.as_slice()),
     },
     Problem {
-        code: "rows_differ",
+        code: Code::RowsDiffer,
         what: "rows that differ between in-sync copies, with no majority to decide",
         advice: "Write these ids again",
         is_restorable: false,
@@ -101,7 +102,7 @@ impl Problem {
         let described = some(copies.iter().filter_map(|(node, copy)| self.describe(node, copy)));
         let nodes: BTreeSet<&NodeId> = copies.iter().map(|(node, _)| *node).collect();
         let collections = naming(state, copies.iter().map(|(_, copy)| copy.shard));
-        let finding = Finding::new(status, self.code, format!("{}: {described}{collections}", self.what));
+        let finding = self.code.finding(status, format!("{}: {described}{collections}", self.what));
         Some(finding.about(nodes).remedy(&advice, &remedy))
     }
 }
@@ -144,7 +145,7 @@ fn damaged_files(state: &Metadata, reports: &StorageReports) -> Option<Finding> 
     nodes.first()?;
     let collections = naming(state, reports.damaged_files().filter_map(|files| files.shard));
     let detail = format!("damaged files that are not replaced yet: {}{collections}", some(texts));
-    let finding = Finding::new(Healthy, "files_damaged", detail).about(nodes);
+    let finding = Code::FilesDamaged.finding(Healthy, detail).about(nodes);
     Some(finding.remedy(&format!("{FILES_ADVICE}. To see the disks"), "nodes list -o wide"))
 }
 
@@ -162,7 +163,7 @@ fn repaired(state: &Metadata, now_ms: u64) -> Option<Finding> {
     nodes.first()?;
     let detail = format!("damaged data was repaired in the last 24 hours: {}", some(texts));
     let advice = "Check the disks of these nodes, and drain a node if its damage recurs. To see the files";
-    Some(Finding::new(Healthy, "damage_repaired", detail).about(nodes).remedy(advice, "events --kind damage"))
+    Some(Code::DamageRepaired.finding(Healthy, detail).about(nodes).remedy(advice, "events --kind damage"))
 }
 
 fn blocked_compactions(view: &LeaderView, reports: &StorageReports) -> Option<Finding> {
@@ -178,7 +179,5 @@ fn blocked_compactions(view: &LeaderView, reports: &StorageReports) -> Option<Fi
     let detail = format!("deleted data stays on disk for lack of space: {}", some(texts));
     let advice = "Free that much space, grow the disks, or move copies away. The compactions then start \
                   automatically. To see the disks";
-    Some(
-        Finding::new(Healthy, "compaction_blocked", detail).about(nodes).remedy(advice, "nodes list -o wide"),
-    )
+    Some(Code::CompactionBlocked.finding(Healthy, detail).about(nodes).remedy(advice, "nodes list -o wide"))
 }

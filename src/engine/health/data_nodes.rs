@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::{self, is_active, naming};
 use super::remedy::{Blockers, RAISE_WATERMARK};
 use super::targets::Targets;
@@ -68,7 +69,7 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
         some(texts)
     );
     let advice = "See their logs. A node has to read its assignments, and send their `revision` as `installed_revision`. Then";
-    Some(Finding::new(Degraded, "nodes_behind", detail).about(nodes).remedy(advice, "health --wait healthy"))
+    Some(Code::NodesBehind.finding(Degraded, detail).about(nodes).remedy(advice, "health --wait healthy"))
 }
 
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
@@ -94,7 +95,7 @@ fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         naming(state, stuck.iter().copied())
     );
     let advice = "Fix the problems in the other findings. To see the copies of the first shard";
-    Some(Finding::new(Unavailable, "shards_not_served", detail).remedy(advice, &explain))
+    Some(Code::ShardsNotServed.finding(Unavailable, detail).remedy(advice, &explain))
 }
 
 /// Returns the nodes that the leader suspects of having failed, and has not declared down yet.
@@ -121,7 +122,7 @@ fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         some(rows.iter().map(|row| format!("{} at {}", row.id, row.addr)))
     );
     let advice = "Other in-sync copies take over their shards where possible. Check that these nodes are running. Then";
-    let finding = Finding::new(Degraded, "nodes_suspected", detail).about(rows.iter().map(|row| &row.id));
+    let finding = Code::NodesSuspected.finding(Degraded, detail).about(rows.iter().map(|row| &row.id));
     Some(finding.remedy(advice, "health --wait healthy"))
 }
 
@@ -163,7 +164,7 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
         });
         let status = if shards().any(|shard| is_active(state, shard)) { Degraded } else { Healthy };
         let detail = format!("data nodes {what}: {}; {fix}{}", some(texts), naming(state, shards()));
-        let finding = Finding::new(status, "copies_failing", detail).about(nodes.into_keys());
+        let finding = Code::CopiesFailing.finding(status, detail).about(nodes.into_keys());
         match cause {
             CopyFault::Index => super::indexes::with_remedy(finding, state, leader_view),
             _ => finding.drain("Repair them", blockers),
@@ -183,7 +184,7 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
          and any firewalls between the nodes",
         some(texts)
     );
-    Some(Finding::new(Degraded, "nodes_unreachable", detail).about(nodes))
+    Some(Code::NodesUnreachable.finding(Degraded, detail).about(nodes))
 }
 
 /// Reports the nodes that can't reach others, unless `unreachable` names them already.
@@ -200,7 +201,7 @@ fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         "data nodes that can't reach others, though all their heartbeats arrive: {}; check their routes and firewalls",
         some(texts)
     );
-    Some(Finding::new(Degraded, "nodes_cut_off", detail).about(nodes))
+    Some(Code::NodesCutOff.finding(Degraded, detail).about(nodes))
 }
 
 /// Offers a drain only if it can work. It can't copy from the finding's nodes.
@@ -224,7 +225,7 @@ fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
     let detail =
         format!("some links between data nodes are failing, and either end may be at fault: {}", some(links));
     let advice = "Check their options, and the network between them. To see their addresses";
-    Some(Finding::new(Degraded, "links_broken", detail).remedy(advice, "nodes list -o wide"))
+    Some(Code::LinksBroken.finding(Degraded, detail).remedy(advice, "nodes list -o wide"))
 }
 
 fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
@@ -247,9 +248,7 @@ fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> 
     } else {
         "To wait until it is safe to stop the next node"
     };
-    Some(
-        Finding::new(Degraded, "nodes_stopped", detail).about(&nodes).remedy(advice, "health --wait healthy"),
-    )
+    Some(Code::NodesStopped.finding(Degraded, detail).about(&nodes).remedy(advice, "health --wait healthy"))
 }
 
 fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets) -> Option<Finding> {
@@ -265,7 +264,7 @@ fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets)
         share(state.policy().disk_watermark.0),
         some(nodes)
     );
-    let finding = Finding::new(Healthy, "disk_watermark", detail).about(full.iter().map(|row| &row.id));
+    let finding = Code::DiskWatermark.finding(Healthy, detail).about(full.iter().map(|row| &row.id));
     let has_free_space = |row: &&NodeRow| {
         Room::fullest(row, leader_view, state.policy())
             .is_some_and(|limit| percent(limit.used, limit.total) < 99)

@@ -5,6 +5,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Una
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::{is_active, naming};
 use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::Metadata;
@@ -29,7 +30,7 @@ fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
              respond. After {} (down_grace_ms), their copies are rebuilt on other nodes, if any can receive them. Then",
             duration(state.policy().down_grace_ms)
         );
-        let finding = Finding::new(status(state, &nodes), "disk_stalled", detail).about(nodes);
+        let finding = Code::DiskStalled.finding(status(state, &nodes), detail).about(nodes);
         return Some(finding.remedy(&advice, "health --wait healthy"));
     };
     detail += &format!(
@@ -39,7 +40,7 @@ fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     );
     let advice = "Repair their disks, and don't erase them: they have the only copies with all writes. The shards \
                   recover by themselves once the disks respond. To see the first shard";
-    let finding = Finding::new(Unavailable, "disk_stalled", detail).about(nodes);
+    let finding = Code::DiskStalled.finding(Unavailable, detail).about(nodes);
     Some(finding.remedy(advice, &format!("shards explain {first}")))
 }
 
@@ -72,7 +73,7 @@ fn slow(state: &Metadata, view: &LeaderView) -> Option<Finding> {
         some(nodes.iter().map(|node| describe(view, node)))
     );
     let advice = "Check the storage that they share and its limits, or reduce the load. Then";
-    let finding = Finding::new(status(state, &nodes), "disks_slow", detail).about(nodes);
+    let finding = Code::DisksSlow.finding(status(state, &nodes), detail).about(nodes);
     Some(finding.remedy(advice, "health --wait healthy"))
 }
 

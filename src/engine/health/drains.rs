@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress, Fin
 use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase};
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::shard_label;
 use super::time_left::{Outlook, copied_by, size_of};
 use crate::engine::coordinator::{explain, release};
@@ -210,7 +211,7 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
         state.copies_of(node),
         shard_label(state, *shard)
     );
-    let finding = Finding::new(HealthStatus::Healthy, "drain_stalled", detail).about([node]);
+    let finding = Code::DrainStalled.finding(HealthStatus::Healthy, detail).about([node]);
     Some(if is_paused {
         finding.remedy("To let the drain continue", "rebalance resume")
     } else {
@@ -222,21 +223,21 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
 
 /// Reports the live nodes that take no copies, although no operator has drained their stores. `nodes_down` has the others.
 pub(super) fn unexpected(state: &Metadata) -> impl Iterator<Item = Finding> {
-    let finding = |notice, code: &str, what: &str| {
+    let finding = |notice, code: Code, what: &str| {
         let nodes: Vec<&NodeId> =
             state.nodes_with_notice(notice).filter(|node| state.is_alive(node)).collect();
         nodes.first()?;
         let detail =
             format!("data nodes that are drained and take no copies, because {what}: {}", some(&nodes));
-        Some(Finding::new(HealthStatus::Healthy, code, detail).about(nodes))
+        Some(code.finding(HealthStatus::Healthy, detail).about(nodes))
     };
     // Their machines may be about to be deleted, so the remedy gives them no copies.
     let removed =
-        finding(DrainNotice::Removed, "removed_nodes_back", "they registered again after their removal");
+        finding(DrainNotice::Removed, Code::RemovedNodesBack, "they registered again after their removal");
     let advice = "If one should take copies, run `nodes undrain` with its name. Otherwise stop them first, and once they are empty run";
     let removed = removed.map(|finding| finding.remedy_for_nodes(advice, "nodes remove"));
     let replaced =
-        finding(DrainNotice::NewStore, "new_disks_drained", "their drain outlasted a change of their disk");
+        finding(DrainNotice::NewStore, Code::NewDisksDrained, "their drain outlasted a change of their disk");
     let advice = "If they should stay empty, `nodes drain` ends this notice. To let them take copies";
     removed.into_iter().chain(replaced.map(|finding| finding.remedy_for_nodes(advice, "nodes undrain")))
 }
@@ -260,7 +261,7 @@ pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now
     let detail = format!("migration {id} of {shard} has made no progress for {idle}: {reports}{others}");
     let nodes: BTreeSet<&NodeId> =
         stalled.iter().flat_map(|(.., reports)| reports).map(|one| &one.node).collect();
-    let finding = Finding::new(HealthStatus::Healthy, "migrations_stalled", detail).about(nodes);
+    let finding = Code::MigrationsStalled.finding(HealthStatus::Healthy, detail).about(nodes);
     Some(
         finding.remedy(
             "See the logs of these nodes. To see the first migration",

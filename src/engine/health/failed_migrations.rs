@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::Phase;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::metadata::{Metadata, MigrationRow};
 use crate::engine::text::{counted, some};
 
@@ -37,5 +38,5 @@ pub(super) fn finding(state: &Metadata, now_ms: u64) -> Option<Finding> {
     });
     let detail = format!("shards whose latest migrations have failed: {}", some(texts));
     let advice = "See the logs of their nodes. If a transfer is only slow, raise the policy's phase_timeout_ms. To see the first shard";
-    Some(Finding::new(Healthy, "migrations_failed", detail).remedy(advice, &command))
+    Some(Code::MigrationsFailed.finding(Healthy, detail).remedy(advice, &command))
 }

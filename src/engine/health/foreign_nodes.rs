@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{HealthStatus, Lineage};
 
+use super::code::Code;
 use super::{Remedy, restore};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::quoted;
@@ -36,7 +37,7 @@ pub(crate) fn finding(state: &Metadata, clusters: &BTreeMap<&NodeId, &str>) -> O
          empty data directories",
         names.join(", ")
     );
-    let finding = Finding::new(HealthStatus::Healthy, "foreign_data_nodes", detail);
+    let finding = Code::ForeignDataNodes.finding(HealthStatus::Healthy, detail);
     if own.is_some() && clusters.keys().any(|node| state.node(node).is_some()) {
         let advice = "The backup has nodes with these names. If that cluster is an earlier restore of this one, made by version \
                       0.1.0, and only then, adopt its nodes";

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::leader_view::{Cause, LeaderView, Need};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::some;
@@ -39,8 +40,7 @@ pub(super) fn mixed_versions(state: &Metadata, leader_view: &LeaderView) -> Opti
         some(groups)
     );
     let advice = "Restart the outdated nodes with the new program, one at a time. After each";
-    let finding =
-        Finding::new(Healthy, "index_versions_mixed", detail).about(by_version.into_values().flatten());
+    let finding = Code::IndexVersionsMixed.finding(Healthy, detail).about(by_version.into_values().flatten());
     Some(finding.remedy(advice, "health --wait healthy"))
 }
 

@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::naming;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::{Metadata, ShardRow};
@@ -28,7 +29,7 @@ pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Find
     // A drain is no remedy: it would move the shortage to the other nodes.
     let advice = "Give them more memory, or add data nodes. If the available memory suffices, raise the \
                   setting memory_watermark. To see what the nodes hold";
-    Some(Finding::new(Healthy, "memory_watermark", detail).about(nodes).remedy(advice, "nodes list"))
+    Some(Code::MemoryWatermark.finding(Healthy, detail).about(nodes).remedy(advice, "nodes list"))
 }
 
 /// `waiting` are the shards that should split.
@@ -43,5 +44,5 @@ pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&Sh
         naming(state, shards.iter().copied())
     );
     let advice = "Give these nodes more memory, or add data nodes. For details";
-    Some(Finding::new(Healthy, "splits_lack_memory", detail).about(nodes).remedy(advice, &explain))
+    Some(Code::SplitsLackMemory.finding(Healthy, detail).about(nodes).remedy(advice, &explain))
 }

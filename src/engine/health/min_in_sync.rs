@@ -5,6 +5,7 @@ use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active, naming};
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
@@ -44,7 +45,7 @@ pub(super) fn below(state: &Metadata) -> Option<Finding> {
          `{lower}` accepts writes now, on fewer disks. To see the first shard"
     );
     let explain = format!("shards explain {first}");
-    Some(Finding::new(Unavailable, "below_min_in_sync", detail).remedy(&advice, &explain))
+    Some(Code::BelowMinInSync.finding(Unavailable, detail).remedy(&advice, &explain))
 }
 
 /// Names the nodes that ignore the setting. This is a notice, since their upgrade waits for `healthy`.
@@ -66,6 +67,6 @@ pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Findin
         some(&nodes)
     );
     let advice = "Upgrade or replace them. To see their addresses";
-    let finding = Finding::new(Healthy, "min_in_sync_not_enforced", detail).about(nodes);
+    let finding = Code::MinInSyncNotEnforced.finding(Healthy, detail).about(nodes);
     Some(finding.remedy(advice, "nodes list -o wide"))
 }

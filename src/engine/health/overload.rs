@@ -4,6 +4,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::Degraded;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 
 /// Returns the finding of an overloaded leader with this name.
 pub(crate) fn finding(leader: &str) -> Finding {
@@ -13,5 +14,5 @@ pub(crate) fn finding(leader: &str) -> Finding {
     );
     let advice = "A burst of changes ends by itself. If this lasts, give the leader's machine more CPU time, or move the \
                   leadership";
-    Finding::new(Degraded, "leader_overloaded", detail).remedy(advice, "leader transfer")
+    Code::LeaderOverloaded.finding(Degraded, detail).remedy(advice, "leader transfer")
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use serde_json::{Map, Value};
 
+use super::code::Code;
 use crate::engine::metadata::Metadata;
 
 const HIDDEN: &str = "[hidden from this token]";
@@ -25,7 +26,7 @@ const ID_LISTS: [&str; 3] = ["damaged_ids", "lost_ids", "differing_ids"];
 /// What precedes a message of a database or a program (`Condition::sentence`). It may have any part of a row.
 const MESSAGE_STARTS: [&str; 2] = ["answer queries ", "read or write its copy "];
 /// The finding that lists such messages after its first colon.
-const COPIES_FAILING: &str = "copies_failing";
+const COPIES_FAILING: &str = Code::CopiesFailing.as_str();
 /// What precedes each list of ids in the findings about rows (`damage::Problem::describe`).
 const IDS_START: &str = " (ids: ";
 
@@ -88,12 +89,14 @@ impl<'a> Redaction<'a> {
 
     fn hide(&self, object: &mut Map<String, Value>) {
         object.retain(|key, _| !ID_LISTS.contains(&key.as_str()));
-        let code = object.get("code").and_then(Value::as_str).unwrap_or_default().to_owned();
+        let code = object.get("code").and_then(Value::as_str).and_then(Code::parse);
         for key in TEXTS {
             let Some(Value::String(text)) = object.get_mut(key) else { continue };
-            match (key, code.as_str()) {
-                ("detail", "rows_lost" | "rows_damaged" | "rows_differ") => *text = self.with_own_ids(text),
-                ("detail", COPIES_FAILING) => cut(text, &[": "]),
+            match (key, code) {
+                ("detail", Some(Code::RowsLost | Code::RowsDamaged | Code::RowsDiffer)) => {
+                    *text = self.with_own_ids(text)
+                }
+                ("detail", Some(Code::CopiesFailing)) => cut(text, &[": "]),
                 _ => cut(text, &MESSAGE_STARTS),
             }
         }

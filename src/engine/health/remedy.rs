@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
+use super::code::Code;
 use super::collections;
 use super::targets::Targets;
 use crate::engine::metadata::Metadata;
@@ -42,8 +43,9 @@ pub(crate) struct Blockers<'a> {
 impl<'a> Blockers<'a> {
     /// `findings` must include the watermark finding, if there is one.
     pub(super) fn new(state: &'a Metadata, targets: &'a Targets, findings: &[Finding]) -> Self {
-        let raised =
-            findings.iter().find(|one| one.code == "disk_watermark" && one.remedy.ends_with(RAISE_WATERMARK));
+        let raised = findings
+            .iter()
+            .find(|one| Code::DiskWatermark.is_of(one) && one.remedy.ends_with(RAISE_WATERMARK));
         Self { state, targets, over_watermark: raised.map(|full| full.nodes.clone()).unwrap_or_default() }
     }
 

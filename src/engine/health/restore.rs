@@ -8,15 +8,15 @@ use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::is_active;
 use super::returns::Returns;
-use super::state::{BACK, MISSING};
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
 use crate::engine::text::{quoted, some};
 
 /// The codes of [`refused`] and [`other_restore`]. The resume waits for the nodes of both findings.
-const REFUSALS: [&str; 2] = ["data_nodes_refused", "other_restore"];
+const REFUSALS: [Code; 2] = [Code::DataNodesRefused, Code::OtherRestore];
 
 /// Returns the leader's findings about a restore. `refusals` are the findings about the data nodes that the leader rejects.
 pub(crate) fn findings(
@@ -42,7 +42,8 @@ pub(crate) fn findings(
 pub(crate) fn refusals(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
     let mut refusals = Vec::new();
     for finding in findings {
-        let is_refusal = REFUSALS.contains(&&*finding.code) || finding.code == "foreign_data_nodes";
+        let is_refusal =
+            REFUSALS.iter().any(|code| code.is_of(&finding)) || Code::ForeignDataNodes.is_of(&finding);
         if is_refusal && !refusals.contains(&finding) {
             refusals.push(finding);
         }
@@ -52,7 +53,7 @@ pub(crate) fn refusals(findings: impl IntoIterator<Item = Finding>) -> Vec<Findi
 
 /// Returns the rejected nodes that the resume waits for.
 pub(crate) fn refused_nodes(findings: &[Finding]) -> BTreeSet<NodeId> {
-    let refusals = findings.iter().filter(|finding| REFUSALS.contains(&&*finding.code));
+    let refusals = findings.iter().filter(|finding| REFUSALS.iter().any(|code| code.is_of(finding)));
     refusals.flat_map(|finding| finding.nodes.iter().cloned()).collect()
 }
 
@@ -68,9 +69,7 @@ pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<
     );
     let advice = "Restart them with their up-to-date disks, which may have the latest writes. Then";
     Some(
-        Finding::new(Unavailable, "wrong_disks", detail)
-            .about(nodes)
-            .remedy(advice, "cluster resume --dry-run"),
+        Code::WrongDisks.finding(Unavailable, detail).about(nodes).remedy(advice, "cluster resume --dry-run"),
     )
 }
 
@@ -78,7 +77,7 @@ pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<
 fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
     if missing.is_empty() {
         let detail = "all known data nodes have reported their copies".to_owned();
-        return Finding::new(Unavailable, BACK, detail).remedy("Resume service", "cluster resume");
+        return Code::DataNodesBack.finding(Unavailable, detail).remedy("Resume service", "cluster resume");
     }
     let mut detail =
         format!("data nodes that have not reported their copies since the restore: {}", some(missing));
@@ -87,7 +86,10 @@ fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
         detail += &format!("; joined after the backup: {}", some(joined));
     }
     let advice = "Start them, with the address of a control node in --coordinators. They may have the latest writes. Then";
-    Finding::new(Unavailable, MISSING, detail).about(missing).remedy(advice, "cluster resume --dry-run")
+    Code::DataNodesMissing
+        .finding(Unavailable, detail)
+        .about(missing)
+        .remedy(advice, "cluster resume --dry-run")
 }
 
 /// Reports data nodes that have a certificate of the cluster's CA, but whose keys are not in the backup.
@@ -97,7 +99,7 @@ pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
         "the keys of these data nodes were signed after the backup, so the nodes are rejected: {}",
         some(nodes)
     );
-    let finding = Finding::new(Unavailable, REFUSALS[0], detail).about(nodes);
+    let finding = Code::DataNodesRefused.finding(Unavailable, detail).about(nodes);
     Some(match nodes.iter().find(|node| state.security().key_of(node).is_some()) {
         Some(node) => finding.remedy(
             &format!("The backup has an older key of {node}. Clear that key"),
@@ -119,7 +121,8 @@ pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
         some(nodes)
     );
     let advice = "If that restore is in use, stop this one. If its control nodes are permanently lost, adopt its data nodes";
-    Finding::new(Unavailable, REFUSALS[1], detail)
+    Code::OtherRestore
+        .finding(Unavailable, detail)
         .about(nodes)
         .remedy(advice, &format!("cluster adopt {}", quoted(cluster_id)))
 }
@@ -138,5 +141,5 @@ fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         some(&shards)
     );
     let advice = "Save a backup and restore it. The restored cluster then starts with higher epochs";
-    Some(Finding::new(Unavailable, "epochs_behind", detail).remedy(advice, "snapshot restore --help"))
+    Some(Code::EpochsBehind.finding(Unavailable, detail).remedy(advice, "snapshot restore --help"))
 }

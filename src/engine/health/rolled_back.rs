@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
+use super::code::Code;
 use super::collections::{is_active, naming};
 use super::{Remedy, newest_copy};
 use crate::engine::leader_view::LeaderView;
@@ -36,7 +37,7 @@ pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> 
         some(copies),
         naming(state, by_node.values().flat_map(BTreeMap::keys).copied())
     );
-    let finding = Finding::new(Unavailable, "copies_set_back", detail).about(by_node.keys().copied());
+    let finding = Code::CopiesSetBack.finding(Unavailable, detail).about(by_node.keys().copied());
     let advice = format!("{}. To see its copies", recovery_advice(state, leader_view, first));
     Some(finding.remedy(&advice, &format!("shards explain {}", first.id)))
 }
@@ -107,6 +108,6 @@ pub(crate) fn nodes_ahead(
     let advice = "Don't force primaries or empty any data node. Restart the control nodes with their \
                   up-to-date disks, if those exist. Otherwise save a backup now and restore it: \
                   `cluster resume` then chooses the newest copies";
-    let finding = Finding::new(status, "nodes_ahead", detail).about(evidence.keys().copied());
+    let finding = Code::NodesAhead.finding(status, detail).about(evidence.keys().copied());
     Some(finding.remedy(advice, "snapshot restore --help"))
 }

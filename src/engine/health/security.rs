@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::{NodeSecurityStatus, SecurityReport, Stage};
 
+use super::code::Code;
 use super::{Remedy, certificates};
 use crate::engine::metadata::view;
 
@@ -34,7 +35,7 @@ pub(crate) fn of_control_node(
     let mut reasons = reasons(&format!("control node {name}"), report, now_ms);
     if !setup.stage.finished {
         let detail = format!("control node {name} still trusts the old CA");
-        reasons.push(notice("rotation_unfinished", detail).remedy(
+        reasons.push(notice(Code::RotationUnfinished, detail).remedy(
             "Once all access files are refreshed, run this in the directory where you ran `security init`, and \
              copy `control` to each control node",
             "security rotate --finish --security-dir control",
@@ -46,7 +47,7 @@ pub(crate) fn of_control_node(
              will reject the CA",
             view::time(setup.ca_valid_from_ms).to_rfc3339_opts(SecondsFormat::Secs, true)
         );
-        reasons.push(notice("ca_not_yet_valid", detail).remedy(
+        reasons.push(notice(Code::CaNotYetValid, detail).remedy(
             "If that clock is right, the CA was created with a wrong clock. Create a new CA in the directory where you ran `security init`",
             "security rotate --security-dir control",
         ));
@@ -54,7 +55,7 @@ pub(crate) fn of_control_node(
     if !setup.is_enforced {
         let detail = "security is not enforced: unauthorized requests are still served".to_owned();
         reasons.push(
-            notice("security_not_enforced", detail)
+            notice(Code::SecurityNotEnforced, detail)
                 .remedy("Once all callers have their access files", "security enforce"),
         );
     }
@@ -117,18 +118,18 @@ fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<Finding> {
                 ),
             };
             notice(
-                "certificate_ends",
+                Code::CertificateEnds,
                 format!("{what} of {node} is valid only until {}", end.expires_at.to_rfc3339()),
             )
             .remedy(advice, arguments)
         });
     let fault = report.fault.iter().map(|fault| {
-        notice("security_files", format!("{node}: {fault}"))
+        notice(Code::SecurityFiles, format!("{node}: {fault}"))
             .remedy("Fix the files. Then check", "security status")
     });
     expiring.chain(fault).collect()
 }
 
-fn notice(code: &str, detail: String) -> Finding {
-    Finding::new(HealthStatus::Healthy, code, detail)
+fn notice(code: Code, detail: String) -> Finding {
+    code.finding(HealthStatus::Healthy, detail)
 }

@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Intent, Phase, ShardStatus};
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::leader_view::{Cause, Condition, LeaderView, Need};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
 use crate::engine::text::some;
@@ -119,7 +120,7 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
     if !waiting.is_empty() {
         let detail =
             format!("shards that no server serves yet ({} in total): {}", waiting.len(), some(&waiting));
-        let finding = Finding::new(Unavailable, "shards_not_served", detail);
+        let finding = Code::ShardsNotServed.finding(Unavailable, detail);
         findings.push(
             finding.remedy("Their servers are in `copies_not_serving`. To wait", "health --wait healthy"),
         );
@@ -129,7 +130,7 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
             format!("{node} {} (shards {})", condition.sentence(), some(shards))
         });
         let detail = format!("assigned copies that don't serve: {}", some(texts));
-        let finding = Finding::new(Degraded, "copies_not_serving", detail).about(by_node.into_keys());
+        let finding = Code::CopiesNotServing.finding(Degraded, detail).about(by_node.into_keys());
         findings.push(finding.remedy(advice, "health --wait healthy"));
     }
     findings
@@ -143,7 +144,7 @@ fn failed_opens(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let command = format!("nodes show {}", nodes.first()?);
     let detail = format!("servers that get shards only if no other can take them: {}", some(texts));
     let advice = "Repair the server, and restart it. This also ends once it opens a shard, or after a while. To see the first";
-    Some(Finding::new(Healthy, "opens_failed", detail).about(nodes).remedy(advice, &command))
+    Some(Code::OpensFailed.finding(Healthy, detail).about(nodes).remedy(advice, &command))
 }
 
 /// This is only a notice, since some networks don't let a machine connect to itself.
@@ -163,9 +164,5 @@ fn wrong_addresses(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let detail = format!("servers that their own sidecar doesn't reach at their address: {}", some(texts));
     let advice = "Clients may not reach them either. Check --advertise, and the address that the server listens on. To see \
                   the addresses";
-    Some(
-        Finding::new(Healthy, "address_unreachable", detail)
-            .about(nodes)
-            .remedy(advice, "nodes list -o wide"),
-    )
+    Some(Code::AddressUnreachable.finding(Healthy, detail).about(nodes).remedy(advice, "nodes list -o wide"))
 }

@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Unavailable}
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CollectionState, ShardCounts, ShardStatus};
 
+use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active};
 use super::remedy::{Blocker, Blockers, RAISE_WATERMARK};
 use super::targets::Targets;
@@ -35,7 +36,7 @@ impl<'a> Affected<'a> {
         self.0.iter().map(|(_, count)| *count as usize).sum()
     }
 
-    fn finding(&self, state: &Metadata, status: HealthStatus, code: &str, what: &str) -> Option<Finding> {
+    fn finding(&self, state: &Metadata, status: HealthStatus, code: Code, what: &str) -> Option<Finding> {
         let count = Some(self.total()).filter(|count| *count > 0)?;
         let have = if count == 1 { "shard has" } else { "shards have" };
         let mut detail = format!("{count} {have} {what}");
@@ -43,7 +44,7 @@ impl<'a> Affected<'a> {
             let each = self.0.iter().map(|(row, count)| format!("{} ({count})", row.name));
             detail += &format!("; affected collections: {}", some(each));
         }
-        Some(Finding::new(status, code, detail))
+        Some(code.finding(status, detail))
     }
 }
 
@@ -60,7 +61,7 @@ pub(super) fn findings(state: &Metadata, targets: &Targets, blockers: &Blockers<
 
 fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
     let finding =
-        affected.finding(state, Unavailable, "shards_unavailable", "no in-sync copy on a live node")?;
+        affected.finding(state, Unavailable, Code::ShardsUnavailable, "no in-sync copy on a live node")?;
     if state.is_suspended() {
         return Some(
             finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
@@ -84,7 +85,8 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
 }
 
 fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> Option<Finding> {
-    let finding = affected.finding(state, Unavailable, "shards_unassigned", "no initialized primary yet")?;
+    let finding =
+        affected.finding(state, Unavailable, Code::ShardsUnassigned, "no initialized primary yet")?;
     if let Some(waiting) = super::brought::waiting(state, &finding) {
         return Some(waiting);
     }
@@ -137,7 +139,7 @@ fn degraded(
     if last > 0 {
         what += &format!("; {last} of them are down to their last copy");
     }
-    let finding = affected.finding(state, Degraded, "shards_degraded", &what)?;
+    let finding = affected.finding(state, Degraded, Code::ShardsDegraded, &what)?;
     let blocked = affected.rows().filter_map(|row| Some((blockers.of_collection(row)?, row)));
     Some(match blocked.max_by_key(|(blocker, _)| *blocker) {
         Some((Blocker::TooFewNodes, row)) => {

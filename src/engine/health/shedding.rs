@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
+use super::code::Code;
 use crate::engine::metadata::Metadata;
 use crate::engine::placement::{Excess, Size};
 use crate::engine::text::{bytes_needed, some};
 
 /// Returns the part of a node's excess that the finding is about, if it is about a watermark.
 fn resource_of(finding: &Finding) -> Option<fn(&Size) -> u64> {
-    match finding.code.as_str() {
-        "memory_watermark" => Some(|excess| excess.memory),
-        "disk_watermark" => Some(|excess| excess.disk.max(excess.stored)),
+    match Code::parse(&finding.code)? {
+        Code::MemoryWatermark => Some(|excess| excess.memory),
+        Code::DiskWatermark => Some(|excess| excess.disk.max(excess.stored)),
         _ => None,
     }
 }
@@ -65,13 +66,16 @@ mod tests {
         ];
         for (code, expected) in [
             (
-                "memory_watermark",
+                Code::MemoryWatermark,
                 "; copies move off a; no move brings b below it: at least 2.0 GiB is missing (no room)",
             ),
-            ("disk_watermark", "; copies move off b; no move brings a below it: at least 1.0 MiB is missing"),
-            ("nodes_down", ""),
+            (
+                Code::DiskWatermark,
+                "; copies move off b; no move brings a below it: at least 1.0 MiB is missing",
+            ),
+            (Code::NodesDown, ""),
         ] {
-            let mut finding = Finding::new(HealthStatus::Healthy, code, String::new());
+            let mut finding = code.finding(HealthStatus::Healthy, String::new());
             finding.nodes = vec![a.clone(), b.clone(), c.clone()];
             add_prospect(&mut finding, &Metadata::new(), &excesses.clone().into());
             assert_eq!(finding.detail, expected);

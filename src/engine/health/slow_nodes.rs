@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::SlowState;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use crate::engine::coordinator::slow_nodes::obstacle;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
@@ -37,5 +38,5 @@ pub(super) fn finding(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let detail = some(nodes.iter().filter_map(|node| state_of(state, view, node)).map(|slow| slow.detail));
     let advice = "Check their CPU, disks and network. A node that is set aside keeps its copies, but they are out of sync \
                   until it returns by itself. Drain a node that stays slow. Then";
-    Some(Finding::new(Degraded, "node_slow", detail).about(nodes).remedy(advice, "health --wait healthy"))
+    Some(Code::NodeSlow.finding(Degraded, detail).about(nodes).remedy(advice, "health --wait healthy"))
 }

@@ -7,15 +7,13 @@ use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use super::collections::{is_active, shard_label};
 use crate::engine::coordinator::splits::{failed_splits, needs_all_nodes, node_without_space, unable_nodes};
 use crate::engine::leader_view::{Divisibility, LeaderView, MAX_FUTILE_CUTS, Now, SplitLimit, SplitLimits};
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::placement::divisible_hot_shards;
 use crate::engine::text::{bytes, some};
-
-/// The code of the notice for splits in progress. `status` and the dashboard list the splits only while health has it.
-pub(crate) const SHARDS_SPLITTING: &str = "shards_splitting";
 
 /// How long failed splits are reported after the next automatic attempt was due.
 const FAILURE_SHOWN_MS: u64 = 3_600_000;
@@ -65,16 +63,17 @@ fn failing(state: &Metadata, now: Now) -> Option<Finding> {
     let detail = format!("splits were cancelled repeatedly: {}", some(texts));
     let serving = keep_serving(state, shards.into_iter());
     let advice = format!("{serving}Fix the named cause; automatic splits are retried. To see when");
-    Some(Finding::new(Healthy, "splits_failing", detail).remedy(&advice, &remedy))
+    Some(Code::SplitsFailing.finding(Healthy, detail).remedy(&advice, &remedy))
 }
 
+/// `status` and the dashboard list the splits only while health has this notice.
 fn in_progress(state: &Metadata) -> Option<Finding> {
     state.active_splits().next()?;
     let detail =
         format!("splits in progress: {}", some(state.active_splits().map(|(id, _)| shard_label(state, id))));
     let serving = keep_serving(state, state.active_splits().map(|(id, _)| id));
     let advice = format!("{serving}To see why each one splits, and what it waits for");
-    Some(Finding::new(Healthy, SHARDS_SPLITTING, detail).remedy(&advice, "shards list --splitting"))
+    Some(Code::ShardsSplitting.finding(Healthy, detail).remedy(&advice, "shards list --splitting"))
 }
 
 /// Ignores the obstacles that pass by themselves or have their own finding, such as a migration or a down node.
@@ -97,7 +96,7 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
             "{}, but not splitting: {ids}; {why}",
             cause(&SplitLimits::new(state, view), shards, hot)
         );
-        Some(Finding::new(Healthy, "splits_blocked", detail).about(nodes).remedy(advice, &remedy))
+        Some(Code::SplitsBlocked.finding(Healthy, detail).about(nodes).remedy(advice, &remedy))
     };
     let why = format!("data nodes that can't split: {}", some(&unable));
     let first = finding(&by_unable, unable, &why, "Upgrade or replace these nodes. For details");
@@ -130,7 +129,7 @@ fn futile(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sha
         some(shards.iter().map(|row| shard_label(state, row.id)))
     );
     let advice = "No partition is large enough to be spread, and their hashes have kept them together. To try once more";
-    Some(Finding::new(Healthy, "splits_blocked", detail).remedy(advice, &remedy))
+    Some(Code::SplitsBlocked.finding(Healthy, detail).remedy(advice, &remedy))
 }
 
 /// Says why `shards` should split. It has the size limit only if they all have the same.

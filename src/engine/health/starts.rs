@@ -5,6 +5,7 @@ use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::code::Code;
 use super::remedy::Blockers;
 use crate::engine::metadata::restarts::{Starting, StuckStart};
 use crate::engine::metadata::{Metadata, NodeRow};
@@ -30,11 +31,11 @@ impl<'a> Starts<'a> {
         state: &Metadata,
         blockers: &Blockers<'_>,
     ) -> impl Iterator<Item = Finding> {
-        let advancing = finding(state, "nodes_starting", "data nodes that are starting", &self.advancing);
+        let advancing = finding(state, Code::NodesStarting, "data nodes that are starting", &self.advancing);
         let advice = "Let them finish, and stop no other node until then. To wait for them";
         let advancing = advancing.map(|finding| finding.remedy(advice, "health --wait healthy"));
         let what = "data nodes whose start no longer delays the rebuilding of their copies";
-        let stalled = finding(state, "start_stalled", what, &self.stalled).map(|finding| {
+        let stalled = finding(state, Code::StartStalled, what, &self.stalled).map(|finding| {
             let advice = "See their logs, memory and disks. `nodes maintenance` keeps their copies while you repair them";
             // A drain can't copy an unavailable shard.
             match state.shard_counts().unavailable {
@@ -56,7 +57,7 @@ impl<'a> Starts<'a> {
     }
 }
 
-fn finding(state: &Metadata, code: &str, what: &str, nodes: &[(&NodeRow, Starting)]) -> Option<Finding> {
+fn finding(state: &Metadata, code: Code, what: &str, nodes: &[(&NodeRow, Starting)]) -> Option<Finding> {
     nodes.first()?;
     let settings = state.restart_settings();
     let each = nodes.iter().map(|(row, start)| {
@@ -73,8 +74,5 @@ fn finding(state: &Metadata, code: &str, what: &str, nodes: &[(&NodeRow, Startin
         format!("{} ({}{cause})", row.id, start_progress(&start.progress))
     });
     let status = if nodes.iter().all(|(row, _)| row.intent == Intent::Drained) { Healthy } else { Degraded };
-    Some(
-        Finding::new(status, code, format!("{what}: {}", some(each)))
-            .about(nodes.iter().map(|(row, _)| &row.id)),
-    )
+    Some(code.finding(status, format!("{what}: {}", some(each))).about(nodes.iter().map(|(row, _)| &row.id)))
 }

@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailab
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{Intent, Member};
 
+use super::code::Code;
 use super::control_links::ControlLinks;
 use super::remedy::Blockers;
 use super::starts::Starts;
@@ -14,10 +15,6 @@ use super::{Remedy, collections, control_nodes, min_in_sync, shards};
 use crate::engine::leader_view::HeardOf;
 use crate::engine::metadata::{ChangedPlace, Metadata, NodeRow, view};
 use crate::engine::text::{MAX_NAMED, quoted, some};
-
-/// The leader of a suspended cluster has a finding with one of these codes.
-pub(crate) const MISSING: &str = "data_nodes_missing";
-pub(crate) const BACK: &str = "data_nodes_back";
 
 /// Assesses health from the state, the control nodes' last contacts and local gossip. `findings` and `targets` come from
 /// the leader. Causes are listed before the shards that they affect. `now_ms` is log time.
@@ -68,7 +65,9 @@ pub(crate) fn assess(
 /// Returns how many data nodes of a suspended cluster have returned, according to the leader's findings. Returns 0 without those
 /// findings.
 fn count_returned(state: &Metadata, findings: &[Finding]) -> u64 {
-    let progress = findings.iter().find(|finding| finding.code == MISSING || finding.code == BACK);
+    let progress = findings
+        .iter()
+        .find(|finding| Code::DataNodesMissing.is_of(finding) || Code::DataNodesBack.is_of(finding));
     let Some(progress) = progress else { return 0 };
     let missing = progress.nodes.iter().filter(|node| state.node(node).is_some()).count();
     state.num_nodes().saturating_sub(missing) as u64
@@ -77,7 +76,7 @@ fn count_returned(state: &Metadata, findings: &[Finding]) -> u64 {
 fn not_serving(state: &Metadata) -> Option<Finding> {
     if state.founded().is_none() {
         return Some(control_nodes::bootstrapping(
-            "not_founded",
+            Code::NotFounded,
             "the cluster is not bootstrapped yet".to_owned(),
         ));
     }
@@ -88,7 +87,7 @@ fn not_serving(state: &Metadata) -> Option<Finding> {
         state.num_nodes()
     );
     let advice = "Check which nodes are missing. When all have returned, run this without --dry-run";
-    Some(Finding::new(Unavailable, "suspended", detail).remedy(advice, "cluster resume --dry-run"))
+    Some(Code::Suspended.finding(Unavailable, detail).remedy(advice, "cluster resume --dry-run"))
 }
 
 fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> Option<Finding> {
@@ -99,7 +98,7 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
     let names = some(down.iter().map(|row| &row.id));
     let are_drained = down.iter().all(|row| row.intent == Intent::Drained);
     let status = if are_drained { Healthy } else { Degraded };
-    let finding = Finding::new(status, "nodes_down", format!("data nodes down: {names}"));
+    let finding = Code::NodesDown.finding(status, format!("data nodes down: {names}"));
     let finding = finding.about(down.iter().map(|row| &row.id));
     let addresses = some(down.iter().map(|row| format!("{} at {}", row.id, row.addr)));
     let start = match state.attached_storage() {
@@ -142,7 +141,7 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_
     );
     let advice =
         "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
-    Some(Finding::new(Degraded, "heard_by_others", detail).about(alive).drain(advice, blockers))
+    Some(Code::HeardByOthers.finding(Degraded, detail).about(alive).drain(advice, blockers))
 }
 
 fn maintenance_queued(state: &Metadata) -> Option<Finding> {
@@ -151,7 +150,7 @@ fn maintenance_queued(state: &Metadata) -> Option<Finding> {
     let command = format!("nodes show {}", queue.first()?);
     let detail = format!("data nodes that wait for their turn in maintenance: {}", some(&queue));
     let advice = "Don't stop them yet. To see what the first one waits for";
-    Some(Finding::new(Healthy, "maintenance_queued", detail).about(queue).remedy(advice, &command))
+    Some(Code::MaintenanceQueued.finding(Healthy, detail).about(queue).remedy(advice, &command))
 }
 
 fn paused(state: &Metadata) -> Option<Finding> {
@@ -163,7 +162,7 @@ fn paused(state: &Metadata) -> Option<Finding> {
             "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
             by.unwrap_or_default()
         );
-        Finding::new(Healthy, "rebalancing_paused", detail)
+        Code::RebalancingPaused.finding(Healthy, detail)
             .remedy("Unless the pause is still needed", "rebalance resume")
     })
 }
@@ -176,12 +175,12 @@ fn without_quorum_unset(state: &Metadata) -> Option<Finding> {
     let detail = "data nodes stop serving when the control cluster loses its quorum, because nobody has set `without_quorum`";
     let advice = "With `serve` they keep serving, but you must stop cut-off nodes yourself before you accept a loss of data, and \
                   such nodes don't learn of revoked tokens. Setting `stop` also ends this notice. To keep serving";
-    let finding = Finding::new(Healthy, "without_quorum_unset", detail.to_owned());
+    let finding = Code::WithoutQuorumUnset.finding(Healthy, detail.to_owned());
     Some(finding.remedy(advice, "settings set without_quorum=serve"))
 }
 
 fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {
-    let finding = Finding::new(Healthy, "place_changed", change.detail()).about([change.node]);
+    let finding = Code::PlaceChanged.finding(Healthy, change.detail()).about([change.node]);
     let back = |field| Some(format!(" --{field}={}", quoted(change.event.change(field)?.0)));
     let back: String = ["zone", "rack"].into_iter().filter_map(back).collect();
     if !change.is_unconfirmed {

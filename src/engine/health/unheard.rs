@@ -10,13 +10,11 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Intent, Member, MemberRole};
 
+use super::code::Code;
 use super::{Remedy, control_nodes};
 use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::{Metadata, NodeRow};
 use crate::engine::text::{duration, some};
-
-pub(super) const DATA_NODES: &str = "nodes_unheard";
-pub(super) const CONTROL_NODES: &str = "control_nodes_unheard";
 
 /// A new leader has judged the reports of unreachable nodes after this many heartbeat intervals: one for them to arrive, two
 /// for them to persist, one for the heartbeat that confirms them, and one for delays.
@@ -37,7 +35,7 @@ pub(super) fn of_data_nodes(state: &Metadata, rows: &[&NodeRow]) -> Option<Findi
         "Stop no other node, and check that these are running. They are declared down after at most {} of silence. To wait",
         duration(state.longest_timeout_ms())
     );
-    Some(Finding::new(status, DATA_NODES, detail).about(names()).remedy(&advice, "health --wait healthy"))
+    Some(Code::NodesUnheard.finding(status, detail).about(names()).remedy(&advice, "health --wait healthy"))
 }
 
 /// Reports the members that `leader` has no contact with, and doesn't count as gone yet. Also reports the voters whose log it
@@ -53,7 +51,12 @@ pub(crate) fn of_control_nodes(leader: &NodeId, members: &[Member]) -> Option<Fi
     let detail =
         format!("control nodes that have not acknowledged the new leader's log yet: {}", some(&names));
     let advice = "Stop no other control node. If this lasts, see their logs. To wait";
-    Some(Finding::new(Degraded, CONTROL_NODES, detail).about(names).remedy(advice, "health --wait healthy"))
+    Some(
+        Code::ControlNodesUnheard
+            .finding(Degraded, detail)
+            .about(names)
+            .remedy(advice, "health --wait healthy"),
+    )
 }
 
 /// Reports the failing links that a leader of this age can't have judged yet. An older leader ignores such reports until they
@@ -68,7 +71,8 @@ pub(crate) fn of_links(state: &Metadata, view: &LeaderView, led_for_ms: u64) -> 
     let links = some(links.map(|(by, of)| format!("{by} cannot reach {of}")));
     let detail = format!("the new leader is still checking reports of failing links: {links}");
     Some(
-        Finding::new(Degraded, "links_broken", detail)
+        Code::LinksBroken
+            .finding(Degraded, detail)
             .remedy("That takes seconds. To wait", "health --wait healthy"),
     )
 }

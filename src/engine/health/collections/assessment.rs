@@ -18,15 +18,16 @@ use ruvector_cluster_protocol::wire::{CollectionHealth, CollectionState, ShardCo
 use super::{argument, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
+use crate::engine::health::code::Code;
 use crate::engine::health::serving::Service;
-use crate::engine::health::{Remedy, damage, data_nodes, remedy, unheard};
+use crate::engine::health::{Remedy, damage, data_nodes, remedy};
 use crate::engine::leader_view::{Cause, Condition, LeaderView};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::text::{counted, some};
 
 /// The findings of a cluster with a leader that concern every collection.
-const CLUSTER_WIDE: [&str; 2] = ["control_quorum_stalled", "nodes_ahead"];
+const CLUSTER_WIDE: [Code; 2] = [Code::ControlQuorumStalled, Code::NodesAhead];
 
 /// The worst problem of a shard. Worse values sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,27 +45,29 @@ enum Problem {
 
 impl Problem {
     /// Returns the status, the code, and a phrase that follows "2 shards of docs".
-    fn describe(self) -> (HealthStatus, &'static str, &'static str) {
+    fn describe(self) -> (HealthStatus, Code, &'static str) {
         match self {
-            Self::Unavailable => (Unavailable, "shards_unavailable", "with no in-sync copy on a live node"),
-            Self::Unassigned => (Unavailable, "shards_unassigned", "with no initialized primary yet"),
+            Self::Unavailable => {
+                (Unavailable, Code::ShardsUnavailable, "with no in-sync copy on a live node")
+            }
+            Self::Unassigned => (Unavailable, Code::ShardsUnassigned, "with no initialized primary yet"),
             Self::EpochBehind => {
-                (Unavailable, "epochs_behind", "whose primary has an epoch from another restore")
+                (Unavailable, Code::EpochsBehind, "whose primary has an epoch from another restore")
             }
             Self::NotServed => {
-                (Unavailable, "shards_not_served", "whose primary can't serve, and is not replaced")
+                (Unavailable, Code::ShardsNotServed, "whose primary can't serve, and is not replaced")
             }
             Self::BelowMinInSync => {
-                (Unavailable, "below_min_in_sync", "with too few in-sync copies to accept writes")
+                (Unavailable, Code::BelowMinInSync, "with too few in-sync copies to accept writes")
             }
-            Self::CopyFailing => (Degraded, "copies_failing", "with a failing copy"),
+            Self::CopyFailing => (Degraded, Code::CopiesFailing, "with a failing copy"),
             Self::Degraded => {
-                (Degraded, "shards_degraded", "with fewer working copies than the replication factor")
+                (Degraded, Code::ShardsDegraded, "with fewer working copies than the replication factor")
             }
             Self::Unheard => {
-                (Degraded, unheard::DATA_NODES, "with a copy on a node that has sent no recent heartbeat")
+                (Degraded, Code::NodesUnheard, "with a copy on a node that has sent no recent heartbeat")
             }
-            Self::SlowDisk => (Degraded, "disks_slow", "with a copy on a very slow disk"),
+            Self::SlowDisk => (Degraded, Code::DisksSlow, "with a copy on a very slow disk"),
         }
     }
 }
@@ -121,19 +124,20 @@ impl<'a> Assessor<'a> {
 
     /// Reports why the collection takes no requests at all.
     fn not_serving(&self, row: &CollectionRow, errors: &Errors<'_>) -> Option<Finding> {
-        let finding =
-            |code: &str, what: &str| Finding::new(Unavailable, code, format!("{} {what}", label(row)));
+        let finding = |code: Code, what: &str| code.finding(Unavailable, format!("{} {what}", label(row)));
         if row.is_dropped {
             let show = format!("collections show {}", argument(row));
             Some(
-                finding("collection_dropped", "serves no requests").remedy("To see when it is purged", &show),
+                finding(Code::CollectionDropped, "serves no requests")
+                    .remedy("To see when it is purged", &show),
             )
         } else if self.state.is_suspended() {
-            let finding = finding("suspended", "serves no requests until the restored cluster is resumed");
+            let finding =
+                finding(Code::Suspended, "serves no requests until the restored cluster is resumed");
             Some(finding.remedy("To see what the resume waits for", "cluster resume --dry-run"))
         } else if is_unused(self.state, row) {
             let finding = finding(
-                "shards_unassigned",
+                Code::ShardsUnassigned,
                 "has no shards, because the data nodes hold only named collections",
             );
             Some(finding.remedy("To see those", "collections list"))
@@ -141,7 +145,7 @@ impl<'a> Assessor<'a> {
             let cause = errors.first_key_value().map(|(node, cause)| format!(" ({node}: {cause})"));
             let what =
                 format!("is being created, and is not ready for requests{}", cause.unwrap_or_default());
-            let finding = finding("collections_creating", &what).about(errors.keys().copied());
+            let finding = finding(Code::CollectionsCreating, &what).about(errors.keys().copied());
             Some(finding.remedy("That usually takes seconds. If not, see the cluster's notices", "health"))
         } else {
             None
@@ -252,7 +256,7 @@ impl<'a> Assessor<'a> {
         }
         let advice =
             "The cluster's health has the remedies for data nodes. To see the copies of the first shard";
-        let finding = Finding::new(status, code, detail).about(obstacles.into_keys());
+        let finding = code.finding(status, detail).about(obstacles.into_keys());
         Some(finding.remedy(advice, &format!("shards explain {}", shards.first()?.id)))
     }
 
@@ -289,7 +293,8 @@ pub(crate) fn narrow(
     let is_known = from_leader.is_some() || !has_health(state, row);
     let own = from_leader.unwrap_or_else(|| Assessor::new(state, &LeaderView::default()).assess(row));
     let mut of_cluster = std::mem::take(&mut report.reasons);
-    of_cluster.retain(|one| CLUSTER_WIDE.contains(&one.code.as_str()) || (!is_known && one.status > Healthy));
+    of_cluster
+        .retain(|one| CLUSTER_WIDE.iter().any(|code| code.is_of(one)) || (!is_known && one.status > Healthy));
     (report.status, report.shards, report.collection) = (Healthy, own.shards, is_known.then_some(row.id));
     report.extend(of_cluster);
     report.extend(own.reasons);

@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::{CollectionState, Intent};
 use super::{argument, in_use, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::health::Remedy;
+use crate::engine::health::code::Code;
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{IDS_PER_GENERATION, Metadata, ShardRow};
 use crate::engine::text::{counted, percent, some};
@@ -63,7 +64,7 @@ fn errors(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
         "Fix the cause on these nodes. A config can't be changed: if it is wrong, drop the collection and create it again. To \
          see its config"
     };
-    let finding = Finding::new(*status, "collection_error", detail).about(all_nodes);
+    let finding = Code::CollectionError.finding(*status, detail).about(all_nodes);
     Some(finding.remedy(advice, &format!("collections show {}", argument(worst))))
 }
 
@@ -100,7 +101,7 @@ fn unsuitable_configs(state: &Metadata, reports: &CollectionReports) -> Option<F
         "A config can't be changed. Create a collection with the advised config, copy the data, switch the clients or their \
          alias to it, and drop the old one. To see the first one's config"
     };
-    let finding = Finding::new(Healthy, "config_unsuitable", detail).about(nodes);
+    let finding = Code::ConfigUnsuitable.finding(Healthy, detail).about(nodes);
     Some(finding.remedy(advice, &format!("collections show {}", argument(&first))))
 }
 
@@ -115,7 +116,8 @@ fn orphans(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
     );
     let nodes: BTreeSet<&NodeId> = orphans.values().flatten().copied().collect();
     Some(
-        Finding::new(Healthy, "collections_orphaned", detail)
+        Code::CollectionsOrphaned
+            .finding(Healthy, detail)
             .about(nodes)
             .remedy(&advice, "snapshot restore --help"),
     )
@@ -158,7 +160,7 @@ fn too_few_nodes(state: &Metadata) -> Option<Finding> {
         ),
         false => String::new(),
     };
-    Some(Finding::new(Healthy, "collection_lacks_nodes", detail).remedy(&(stray + advice), &remedy))
+    Some(Code::CollectionLacksNodes.finding(Healthy, detail).remedy(&(stray + advice), &remedy))
 }
 
 fn misplaced(state: &Metadata) -> Option<Finding> {
@@ -176,7 +178,7 @@ fn misplaced(state: &Metadata) -> Option<Finding> {
     }
     let explain = format!("shards explain {}", first?);
     let detail = format!("copies that violate their collection's placement rules: {}", some(texts));
-    let finding = Finding::new(Healthy, "copies_misplaced", detail).about(nodes);
+    let finding = Code::CopiesMisplaced.finding(Healthy, detail).about(nodes);
     Some(if state.paused() {
         finding.remedy("No copy moves while rebalancing is paused", "rebalance resume")
     } else {
@@ -198,7 +200,7 @@ fn creating(state: &Metadata) -> Option<Finding> {
     let detail =
         format!("collections that are being created, and are not ready for requests: {}", some(texts));
     let advice = "That usually takes seconds. If not, see the other findings, and the first collection";
-    Some(Finding::new(Healthy, "collections_creating", detail).remedy(advice, &remedy))
+    Some(Code::CollectionsCreating.finding(Healthy, detail).remedy(advice, &remedy))
 }
 
 fn dropped_with_missing_copies(state: &Metadata) -> Option<Finding> {
@@ -213,7 +215,7 @@ fn dropped_with_missing_copies(state: &Metadata) -> Option<Finding> {
     let detail = format!("dropped collections that lack copies: {}", some(texts));
     let advice = "This matters for an undrop, and may block a drain. Bring their nodes back, or purge the collections if they \
                   are obsolete. To see the shards";
-    Some(Finding::new(Healthy, "dropped_copies_missing", detail).remedy(advice, &remedy))
+    Some(Code::DroppedCopiesMissing.finding(Healthy, detail).remedy(advice, &remedy))
 }
 
 fn dropped_without_deadline(state: &Metadata) -> Option<Finding> {
@@ -229,10 +231,7 @@ fn dropped_without_deadline(state: &Metadata) -> Option<Finding> {
     let advice = format!(
         "`collections undrop @{first}{rename}` brings the first one back, and `collections drop @{first}` sets a new deadline. To see them"
     );
-    Some(
-        Finding::new(Healthy, "dropped_without_deadline", detail)
-            .remedy(&advice, "collections list --dropped"),
-    )
+    Some(Code::DroppedWithoutDeadline.finding(Healthy, detail).remedy(&advice, "collections list --dropped"))
 }
 
 pub(in crate::engine::health) fn few_shard_ids(unused: u64) -> Option<Finding> {
@@ -245,5 +244,5 @@ pub(in crate::engine::health) fn few_shard_ids(unused: u64) -> Option<Finding> {
         if unused == 1 { "1 is".to_owned() } else { format!("{unused} are") }
     );
     let advice = "Ids are never reused. Save a backup and restore it, which starts a generation with new ids";
-    Some(Finding::new(Healthy, "shard_ids_low", detail).remedy(advice, "snapshot restore --help"))
+    Some(Code::ShardIdsLow.finding(Healthy, detail).remedy(advice, "snapshot restore --help"))
 }
