@@ -21,6 +21,7 @@ use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, TOKEN_VARIABLE};
 use ruvector_cluster_server::raw::BINARY;
+use ruvector_cluster_server::refusal::Refusal;
 
 use crate::UsageError;
 use attempt::collection_id;
@@ -45,6 +46,8 @@ pub enum RequestError {
         status: StatusCode,
         /// The cause, for the user.
         detail: String,
+        /// What the node refused, for the program.
+        refusal: Refusal,
     },
     /// The server is not a node of the cluster in the access file.
     #[error("{0}")]
@@ -52,6 +55,13 @@ pub enum RequestError {
     /// The request may succeed later. It may also have taken effect.
     #[error("{0}")]
     Transient(String),
+}
+
+impl RequestError {
+    /// A rejection that the client itself decides on.
+    pub(crate) fn rejected(status: StatusCode, detail: String) -> Self {
+        Self::Rejected { status, detail, refusal: Refusal::default() }
+    }
 }
 
 /// The body and the headers of a response.

@@ -92,7 +92,7 @@ impl Source {
         let request = self.kind.scroll_request(cursor).to_string().into_bytes();
         let body = match self.client.post(&self.client.path("scroll"), request).await {
             // Only nodes without the raw routes are scrolled. The first request is always valid, unless they lack one of its fields.
-            Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail })
+            Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail, .. })
                 if cursor.is_none() =>
             {
                 bail!(

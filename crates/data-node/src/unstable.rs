@@ -21,7 +21,7 @@ pub use crate::node::collection_metrics::{RequestMeter, add_memory_shares};
 pub use crate::node::handler_node::HandlerNode;
 pub use crate::node::persisting_host::PersistingHost;
 pub use crate::node::raw_rows::{MissingRow, search_options_of, write_missing};
-use crate::node::{DataNode, ShardStore};
+use crate::node::{DataNode, RequestError, ShardStore};
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
 pub use crate::replica::output::{Output, Reply};
@@ -33,6 +33,11 @@ pub use crate::store::row_state::{RowState, digest_of, row_state};
 /// Passes an input to the replica, and returns the outputs in order. `now_ms` must be monotonic.
 pub fn handle(replica: &mut Replica, now_ms: u64, input: Input) -> Vec<Output> {
     replica.handle(now_ms, input)
+}
+
+/// Returns the error's text without its guarantee that nothing was done, or `None` if it gives no such guarantee.
+pub fn refusal_cause(error: &RequestError) -> Option<String> {
+    error.refusal_cause()
 }
 
 /// Whether the replica may get `request` now. `cut_epoch` is the sender's.

@@ -7,4 +7,5 @@ pub mod http;
 pub mod json;
 pub mod process;
 pub mod raw;
+pub mod refusal;
 pub mod startup;

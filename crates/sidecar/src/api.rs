@@ -72,16 +72,16 @@ impl FromRequestParts<Self> for Service {
             .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
         if let Some((name, _)) = parameters.iter().find(|(name, _)| name != "consistency") {
             return Err(ApiError::malformed(format!(
-                "unknown query parameter `{name:.64}`: only `consistency` is supported; nothing was done"
-            )));
+                "unknown query parameter `{name:.64}`: only `consistency` is supported"
+            ))
+            .nothing_was("done"));
         }
         if let Some(name) = [IF_MATCH, IF_NONE_MATCH]
             .iter()
             .find(|name| !head.method.is_safe() && head.headers.contains_key(*name))
         {
-            return Err(ApiError::invalid(format!(
-                "header `{name}` is not supported: rows have no ETag; nothing was done"
-            )));
+            return Err(ApiError::invalid(format!("header `{name}` is not supported: rows have no ETag"))
+                .nothing_was("done"));
         }
         http::requested_options(&head.uri)?;
         let node = http::named_collection(head).unwrap_or_else(|| default.node.clone());
@@ -99,9 +99,9 @@ async fn parse<T: DeserializeOwned, U: Send + 'static>(
     http::check_content_type(headers)?;
     // Serde would read an array as the fields in order.
     if body.trim_ascii_start().starts_with(b"[") {
-        return Err(ApiError::malformed(format!(
-            "the body must be an object with {known}; nothing was done"
-        )));
+        return Err(
+            ApiError::malformed(format!("the body must be an object with {known}")).nothing_was("done")
+        );
     }
     let (taken, unknown) = http::parse_with((), body, take).await?;
     http::reject_unknown(&unknown, known).map(|()| taken)

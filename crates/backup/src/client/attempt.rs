@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::control::CLUSTER_ID;
 use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_security::{SendError, send};
 use ruvector_cluster_server::raw::{BINARY, CAPABILITY, PIECES};
+use ruvector_cluster_server::refusal::Refusal;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::retry::{Failure, Retry, classify};
@@ -126,7 +127,7 @@ impl Client {
             let detail = format!(
                 "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
             );
-            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail }.into());
+            return Err(RequestError::rejected(StatusCode::CONFLICT, detail).into());
         }
         if status == StatusCode::OK {
             Ok((body, headers))
@@ -195,7 +196,10 @@ impl Client {
             (_, Some(detail)) => format!("{summary}: {detail}"),
             (_, None) => format!("{summary}: check that --url is the address of a data node"),
         };
-        Failure { error: RequestError::Rejected { status, detail }, retry }
+        Failure {
+            error: RequestError::Rejected { status, detail, refusal: Refusal::of_response(body) },
+            retry,
+        }
     }
 }
 

@@ -118,7 +118,7 @@ impl Client {
             Ok(body) => {
                 let Listed { coordinators } = serde_json::from_slice(&body).map_err(|_| {
                     let detail = format!("{} is not a node of a cluster: check --url", self.address);
-                    RequestError::Rejected { status: StatusCode::NOT_FOUND, detail }
+                    RequestError::rejected(StatusCode::NOT_FOUND, detail)
                 })?;
                 return Ok(Found { data_nodes: given, named: coordinators, ..Found::default() });
             }

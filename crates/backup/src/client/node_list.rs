@@ -18,10 +18,7 @@ impl NodeList {
         if self.nodes.iter().any(|node| node.attached.is_some()) {
             let detail = "the data nodes are attached servers, whose data the cluster never sees: use their own tools to \
                           back it up, restore, import or export it";
-            return Err(RequestError::Rejected {
-                status: StatusCode::UNPROCESSABLE_ENTITY,
-                detail: detail.to_owned(),
-            });
+            return Err(RequestError::rejected(StatusCode::UNPROCESSABLE_ENTITY, detail.to_owned()));
         }
         Ok(self.nodes.into_iter().map(|details| details.node).collect())
     }

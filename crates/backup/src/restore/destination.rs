@@ -198,7 +198,7 @@ fn may_be_too_old(error: &RequestError) -> bool {
 pub(super) fn is_invalid(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
-        Some(RequestError::Rejected { status, detail }) if status.as_u16() == 422 && detail.contains("nothing was written")
+        Some(RequestError::Rejected { status, detail, .. }) if status.as_u16() == 422 && detail.contains("nothing was written")
     )
 }
 

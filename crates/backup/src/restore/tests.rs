@@ -52,7 +52,7 @@ impl Destination for Memory {
         if rows.iter().any(|row| self.invalid.iter().any(|key| **key == *row.key)) {
             let (status, detail) =
                 (http::StatusCode::UNPROCESSABLE_ENTITY, "empty; nothing was written".to_owned());
-            return Err(RequestError::Rejected { status, detail }.into());
+            return Err(RequestError::rejected(status, detail).into());
         }
         let mut skipped = Vec::new();
         for MissingRow { key, value, lost_at } in rows {

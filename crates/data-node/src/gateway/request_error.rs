@@ -36,13 +36,12 @@ pub struct Misdirected {
 /// Why a request was rejected or failed. Nothing was done, except in the cases of [`RequestError::Failed`] and
 /// [`RequestError::CollectionChanged`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}; nothing was done", self.refusal_cause().unwrap_or_default())]
 #[non_exhaustive]
 pub enum RequestError {
     /// This node, or another that the request needs, is at a limit: 429. The same request may succeed a second later.
-    #[error("too many {0} at once; nothing was done")]
     Overloaded(&'static str),
     /// Part of the request exceeds a fixed size limit: 413.
-    #[error("{what} has {bytes} bytes, more than the limit of {limit_bytes}; nothing was done")]
     #[non_exhaustive]
     TooLarge {
         /// The oversized part, for the error message.
@@ -53,13 +52,10 @@ pub enum RequestError {
         limit_bytes: usize,
     },
     /// The body did not arrive in time: 408.
-    #[error("the body did not arrive within {0} s; nothing was done")]
     TooSlow(u64),
     /// The connection ended before the body did: 400.
-    #[error("the connection closed before the body was complete; nothing was done")]
     BrokenOff,
     /// The body can't be decoded: 400, or 413 if it expands beyond the limit.
-    #[error("{0}; nothing was done")]
     Undecodable(BodyError),
     /// The request is meant for another node or cluster: 421.
     #[error(transparent)]
@@ -76,13 +72,10 @@ pub enum RequestError {
     )]
     Unsupported(NodeId),
     /// No collection has the name, or this node can't serve `default`: 404.
-    #[error("{0}; nothing was done")]
     NoCollection(String),
     /// The collection's config is invalid: 422.
-    #[error("{0}; nothing was done")]
     UnusableCollection(String),
     /// The partition is invalid, or a key has none or another one: 422.
-    #[error("{0}; nothing was done")]
     InvalidPartition(String),
     /// The collection no longer has the name that this variant carries: 409. Writes may have taken effect in that collection.
     /// [`DataNode::follow_name`](crate::node::DataNode::follow_name) finds the name's new collection.
@@ -94,6 +87,28 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// Returns the cause alone, if the error's text ends by guaranteeing that nothing was done. The other variants have their own text.
+    pub(crate) fn refusal_cause(&self) -> Option<String> {
+        Some(match self {
+            Self::Overloaded(what) => format!("too many {what} at once"),
+            Self::TooLarge { what, bytes, limit_bytes } => {
+                format!("{what} has {bytes} bytes, more than the limit of {limit_bytes}")
+            }
+            Self::TooSlow(seconds) => format!("the body did not arrive within {seconds} s"),
+            Self::BrokenOff => "the connection closed before the body was complete".to_owned(),
+            Self::Undecodable(error) => error.to_string(),
+            Self::NoCollection(why) | Self::UnusableCollection(why) | Self::InvalidPartition(why) => {
+                why.clone()
+            }
+            Self::Misdirected(_)
+            | Self::ForeignPage(_)
+            | Self::Denied(_)
+            | Self::Unsupported(_)
+            | Self::CollectionChanged(_)
+            | Self::Failed(_) => return None,
+        })
+    }
+
     /// Returns the HTTP status for the error.
     #[must_use]
     pub fn status(&self) -> StatusCode {

@@ -78,10 +78,8 @@ impl Batch {
         count: usize,
     ) -> Result<Self, ApiError> {
         if count > MAX_ROWS {
-            let detail = format!(
-                "a request may have at most {MAX_ROWS} {field}, but this one has {count}; nothing was {verb}"
-            );
-            return Err(ApiError::invalid(detail));
+            let detail = format!("a request may have at most {MAX_ROWS} {field}, but this one has {count}");
+            return Err(ApiError::invalid(detail).of_items(field, None).nothing_was(verb));
         }
         Ok(Self { field, verb, key_name, keys: Vec::with_capacity(count), writes: BTreeMap::new() })
     }
@@ -148,8 +146,15 @@ impl Batch {
         self.refusal_at(self.keys.iter().rposition(|one| one == key).unwrap_or_default(), key, error)
     }
 
+    /// Turns an error of the rows in combination into that of the batch.
+    #[must_use]
+    pub fn refusal_of_all(&self, error: ApiError) -> ApiError {
+        error.of_items(self.field, None).nothing_was(self.verb)
+    }
+
     fn refusal_at(&self, index: usize, key: &str, error: ApiError) -> ApiError {
-        error.reworded(|why| format!("{}: {why}; nothing was {}", self.row_name(index, key), self.verb))
+        let error = error.of_items(self.field, Some(index)).nothing_was(self.verb);
+        error.reworded(|why| format!("{}: {why}", self.row_name(index, key)))
     }
 
     /// Formats a row as `points[7] (id "a")`.

@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::Need;
 use serde::de::DeserializeOwned;
 use serde_ignored::Path;
-use serde_path_to_error::Track;
+use serde_path_to_error::{Path as ErrorPath, Segment, Track};
 
 use super::{ApiError, collections, metering, parsing, partition};
 use crate::raw::{READ, STATES, WRITE_MISSING};
@@ -52,8 +52,8 @@ pub trait Checks: Send + Sized + 'static {
         Ok(())
     }
 
-    /// Identifies the row at `path`, for the error of a body that failed to parse.
-    fn row_at(_body: &[u8], _path: &str) -> Option<String> {
+    /// Identifies the row at `index` of the list `field`, for the error of a body that failed to parse.
+    fn row_at(_body: &[u8], _field: &str, _index: usize) -> Option<String> {
         None
     }
 }
@@ -143,10 +143,8 @@ pub fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_browser = ["origin", "referer", "sec-fetch-site"].iter().any(|name| headers.contains_key(*name));
     if is_browser && !is_json(headers) {
         let given = headers.get(header::CONTENT_TYPE).map_or("none".to_owned(), |given| format!("{given:?}"));
-        let detail = format!(
-            "a browser's request needs `Content-Type: application/json`, but has {given}; nothing was done"
-        );
-        return Err(ApiError::malformed(detail));
+        let detail = format!("a browser's request needs `Content-Type: application/json`, but has {given}");
+        return Err(ApiError::malformed(detail).nothing_was("done"));
     }
     Ok(())
 }
@@ -187,9 +185,8 @@ pub(super) async fn parse_off_runtime<T: Send + 'static>(
 /// 422.
 pub fn reject_unknown(ignored: &[String], known: &str) -> Result<(), ApiError> {
     let Some(name) = ignored.first() else { return Ok(()) };
-    Err(ApiError::invalid(format!(
-        "unknown field `{name}`: this request takes only {known}; nothing was done"
-    )))
+    Err(ApiError::invalid(format!("unknown field `{name}`: this request takes only {known}"))
+        .nothing_was("done"))
 }
 
 /// Runs `work`, on a blocking thread if it processes many bytes.
@@ -224,19 +221,46 @@ fn parse<T: DeserializeOwned, C: Checks>(body: &[u8], mut checks: C) -> Result<(
     let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
     let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
     let parsed = serde_ignored::deserialize(tracked, name);
-    let request = parsed.and_then(|request| json.end().map(|()| request)).map_err(|error| {
-        let path = track.path().to_string();
-        let id = C::row_at(body, &path).map(|id| format!(" {id}")).unwrap_or_default();
-        let why = match (error.is_data(), path == ".") {
-            (true, true) => "the body does not have the expected structure".to_owned(),
-            (true, false) => format!("field `{path}`{id}"),
-            (false, true) => "the body is not JSON".to_owned(),
-            (false, false) => format!("the body is not JSON, in field `{path}`{id}"),
-        };
-        let hint = if is_at_non_finite(body, &error) { " (JSON has no NaN or Infinity)" } else { "" };
-        ApiError::malformed(format!("{why}: {}{hint}; nothing was done", in_json_terms(&error)))
-    })?;
+    let request = parsed
+        .and_then(|request| json.end().map(|()| request))
+        .map_err(|error| refusal_of::<C>(body, &error, &track.path()))?;
     checks.finish(body).map(|()| (request, ignored))
+}
+
+/// Describes the `error` at `path` of a body that failed to parse.
+fn refusal_of<C: Checks>(body: &[u8], error: &serde_json::Error, path: &ErrorPath) -> ApiError {
+    let hint = if is_at_non_finite(body, error) { " (JSON has no NaN or Infinity)" } else { "" };
+    let why = format!("{}{hint}", in_json_terms(error));
+    let segments: Vec<&Segment> = path.iter().collect();
+    let mut row = None;
+    let mut refusal = ApiError::malformed(why.clone());
+    if let [Segment::Map { key: field }, Segment::Seq { index }, within @ ..] = &segments[..] {
+        row = C::row_at(body, field, *index);
+        if !within.is_empty() {
+            refusal = refusal.reworded(|why| format!("field `{}`: {why}", path_of(within)));
+        }
+        refusal = refusal.of_items(field, Some(*index));
+    }
+    let row = row.map(|row| format!(" {row}")).unwrap_or_default();
+    let place = match (error.is_data(), path.to_string().as_str()) {
+        (true, ".") => "the body does not have the expected structure".to_owned(),
+        (true, path) => format!("field `{path}`{row}"),
+        (false, ".") => "the body is not JSON".to_owned(),
+        (false, path) => format!("the body is not JSON, in field `{path}`{row}"),
+    };
+    refusal.reworded(|_| format!("{place}: {why}")).nothing_was("done")
+}
+
+/// Formats segments as `vector[3]`.
+fn path_of(segments: &[&Segment]) -> String {
+    let mut path = String::new();
+    for segment in segments {
+        if !path.is_empty() && !matches!(segment, Segment::Seq { .. }) {
+            path.push('.');
+        }
+        path += &segment.to_string();
+    }
+    path
 }
 
 /// Whether the error is at `NaN` or `Infinity`, which Python's `json` module writes by default.

@@ -83,8 +83,7 @@ pub(super) async fn in_collection<S: ShardStore>(
         // The client's epoch belongs to a shard of the old collection.
         head.headers.remove(SHARD_EPOCH);
         // Writes may have taken effect in the old collection.
-        let reword = |why: &str| why.trim_end_matches("; nothing was done").to_owned();
-        node = node.follow_name().await.map_err(|error| ApiError::from(error).reworded(reword))?;
+        node = node.follow_name().await.map_err(|error| ApiError::from(error).with_possible_effect())?;
     }
     let why = format!("{name:?} has moved to another collection {MAX_TARGETS} times during the request");
     Err(ApiError::unavailable(why))

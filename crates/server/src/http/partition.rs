@@ -22,9 +22,8 @@ pub(super) fn reject_parameter(uri: &Uri) -> Result<(), ApiError> {
     let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(uri)
         .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
     if parameters.iter().any(|(name, _)| name == "partition") {
-        let why =
-            "query parameter `partition` is not supported here: it belongs in the body; nothing was done";
-        return Err(ApiError::invalid(why.to_owned()));
+        let why = "query parameter `partition` is not supported here: it belongs in the body";
+        return Err(ApiError::invalid(why.to_owned()).nothing_was("done"));
     }
     Ok(())
 }

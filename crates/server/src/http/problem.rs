@@ -6,12 +6,14 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use mutants::{Mutant, is_on};
 use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use ruvector_cluster_data_node::unstable::refusal_cause;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch};
 use ruvector_cluster_protocol::wire::Problem;
 use serde::Serialize;
 
 use super::SHARD_EPOCH;
 use super::batch::Progress;
+use crate::refusal::Refusal;
 
 /// The proxy can't know whether such a request is safe to repeat.
 const NO_RESPONSE: &str = "no_response";
@@ -21,10 +23,23 @@ const NO_RESPONSE: &str = "no_response";
 pub struct ApiError {
     status: StatusCode,
     code: &'static str,
+    /// Without the clause for `undone`, which is added last.
     detail: String,
+    /// If the request had no effect, the participle that completes "nothing was".
+    undone: Option<&'static str>,
+    items: Option<Box<RefusedItems>>,
     epoch: Option<Epoch>,
-    progress: Option<Progress>,
+    progress: Option<Box<Progress>>,
     repeat: Option<Repeat>,
+}
+
+/// The items of a request that caused its refusal.
+#[derive(Debug)]
+struct RefusedItems {
+    field: String,
+    index: Option<usize>,
+    /// The error's text before it named the item.
+    cause: String,
 }
 
 /// Marks the response to a request that may succeed in the collection that its name has moved to.
@@ -36,18 +51,20 @@ pub(super) enum Repeat {
     IfMoved,
 }
 
-/// A problem with the extension members of a failed batch.
+/// A problem with its extension members.
 #[derive(Serialize)]
-struct BatchProblem {
+struct ExtendedProblem {
     #[serde(flatten)]
     problem: Problem,
     #[serde(flatten)]
-    progress: Option<Progress>,
+    refusal: Refusal,
+    #[serde(flatten)]
+    progress: Option<Box<Progress>>,
 }
 
 impl ApiError {
     fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, code, detail, epoch: None, progress: None, repeat: None }
+        Self { status, code, detail, undone: None, items: None, epoch: None, progress: None, repeat: None }
     }
 
     /// The request conflicts with the current state.
@@ -152,7 +169,7 @@ impl ApiError {
         if points == 0 {
             return self;
         }
-        let why = self.detail.trim_end_matches("; nothing was done");
+        let why = &self.detail;
         let advice = match self.status {
             StatusCode::PAYLOAD_TOO_LARGE => "the rest need a request that excludes that point",
             _ if self.is_retryable() => "repeat the request for the rest",
@@ -163,7 +180,42 @@ impl ApiError {
             StatusCode::TOO_MANY_REQUESTS => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
             }
-            _ => Self { detail, ..self },
+            _ => Self { detail, ..self }.with_possible_effect(),
+        }
+    }
+
+    /// Guarantees that the request had no effect. `participle` completes "nothing was", as "written" or "done" do.
+    pub fn nothing_was(self, participle: &'static str) -> Self {
+        Self { undone: Some(participle), ..self }
+    }
+
+    /// Withdraws that guarantee, because an earlier step of the request may have taken effect.
+    pub(super) fn with_possible_effect(self) -> Self {
+        Self { undone: None, ..self }
+    }
+
+    /// Blames the items of the request's list `field`, or the one at `index`. Call it before the text names the item.
+    pub fn of_items(self, field: &str, index: Option<usize>) -> Self {
+        let items = RefusedItems { field: field.to_owned(), index, cause: self.detail.clone() };
+        Self { items: Some(Box::new(items)), ..self }
+    }
+
+    /// Blames the item at `index` of the request's list `field`, and names it in the text as `searches[7]`.
+    pub fn at_item(self, field: &str, index: usize) -> Self {
+        self.of_items(field, Some(index)).reworded(|why| format!("{field}[{index}]: {why}"))
+    }
+
+    fn refusal(&self) -> Refusal {
+        let no_effect = self.undone.is_some();
+        match &self.items {
+            Some(items) => Refusal {
+                no_effect,
+                refused_field: Some(items.field.clone()),
+                refused_index: items.index,
+                cause: items.cause.clone(),
+            },
+            None if no_effect => Refusal { no_effect, cause: self.detail.clone(), ..Refusal::default() },
+            None => Refusal::default(),
         }
     }
 
@@ -179,7 +231,7 @@ impl ApiError {
 
     /// Attaches the progress of a failed batch.
     pub(super) fn with_progress(mut self, progress: Progress) -> Self {
-        self.progress = Some(progress);
+        self.progress = Some(Box::new(progress));
         self
     }
 
@@ -192,7 +244,7 @@ impl ApiError {
 
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
-        let (status, detail) = (error.status(), error.to_string());
+        let status = error.status();
         let code = match status {
             StatusCode::PAYLOAD_TOO_LARGE => "too_large",
             StatusCode::TOO_MANY_REQUESTS => "overloaded",
@@ -212,7 +264,10 @@ impl From<RequestError> for ApiError {
             StatusCode::FORBIDDEN => "foreign_page",
             _ => "malformed",
         };
-        let response = Self::new(status, code, detail);
+        let response = match refusal_cause(&error) {
+            Some(cause) => Self::new(status, code, cause).nothing_was("done"),
+            None => Self::new(status, code, error.to_string()),
+        };
         match error {
             RequestError::Failed(GatewayError::StaleEpoch(epoch)) => response.with_epoch(epoch),
             RequestError::CollectionChanged(_) => Self { repeat: Some(Repeat::Always), ..response },
@@ -231,18 +286,23 @@ impl From<PathRejection> for ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let retryable = self.is_retryable();
+        let refusal = self.refusal();
+        let detail = match self.undone {
+            Some(participle) => format!("{}; nothing was {participle}", self.detail),
+            None => self.detail,
+        };
         let problem = Problem {
             r#type: format!("urn:ruvector-cluster:problem:{}", self.code),
             title: self.code.replace('_', " "),
             status: self.status.as_u16(),
-            detail: self.detail,
+            detail,
             code: self.code.to_owned(),
             retryable,
             leader_url: None,
             request_id: format!("{:016x}", random_id()),
         };
-        let mut response =
-            (self.status, Json(BatchProblem { problem, progress: self.progress })).into_response();
+        let mut response = (self.status, Json(ExtendedProblem { problem, refusal, progress: self.progress }))
+            .into_response();
         if let Some(repeat) = self.repeat {
             response.extensions_mut().insert(repeat);
         }
@@ -280,5 +340,15 @@ mod tests {
             let error = error.after_changing(1, "deleted");
             assert_eq!(error.is_retryable(), error.detail.contains("repeat"), "{status}");
         }
+    }
+
+    #[test]
+    fn request_that_has_changed_points_guarantees_nothing() {
+        let refused = || ApiError::too_large("why".to_owned()).nothing_was("done");
+        assert!(refused().after_changing(0, "updated").refusal().no_effect);
+        assert_eq!(refused().after_changing(1, "updated").refusal(), Refusal::default());
+        let overloaded = ApiError::from(RequestError::Overloaded("writes"));
+        assert!(overloaded.refusal().no_effect);
+        assert_eq!(overloaded.after_changing(1, "deleted").refusal(), Refusal::default());
     }
 }

@@ -99,7 +99,7 @@ fn reject_parameters(uri: &Uri) -> Result<(), ApiError> {
     match uri.query() {
         None | Some("") => Ok(()),
         Some(_) => {
-            Err(ApiError::malformed("this request takes no query parameters; nothing was done".to_owned()))
+            Err(ApiError::malformed("this request takes no query parameters".to_owned()).nothing_was("done"))
         }
     }
 }

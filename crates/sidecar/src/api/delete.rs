@@ -33,8 +33,8 @@ fn keys_field<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<List<
 pub(super) async fn delete(service: Service, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
     let take = |DeleteBody { keys, partition }| {
         if keys.is_none() && partition.is_none() {
-            let why = "the body needs the field `keys` or `partition`; nothing was done";
-            return Err(ApiError::malformed(why.to_owned()));
+            let why = "the body needs the field `keys` or `partition`";
+            return Err(ApiError::malformed(why.to_owned()).nothing_was("done"));
         }
         Ok((keys.map(|keys| Batch::of_keys("keys", KEY, "deleted", keys)).transpose()?, partition))
     };

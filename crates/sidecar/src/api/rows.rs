@@ -99,7 +99,7 @@ pub(super) async fn validated(service: &Service, batch: Batch) -> Result<Batch, 
     if node.partition_separator().is_some()
         && indexes.program.link().is_ok_and(|link| !link.declared.partitions)
     {
-        return Err(ApiError::unsupported(format!("{UNDECLARED}; nothing was written")));
+        return Err(ApiError::unsupported(UNDECLARED.to_owned()).nothing_was("written"));
     }
     // A batch of several partitions counts for one of them.
     let first_key = node.partition_separator().zip(batch.keys().first());
@@ -137,19 +137,20 @@ fn validate(node: &DataNode<Rows>, batch: &Batch) -> Result<(), ApiError> {
             Err(error @ CallError::Unsent(_)) => {
                 let why = describe(&error, node.partition_separator());
                 return Err(ApiError::unavailable(format!(
-                    "this node can't validate values ({why}): try another node; nothing was written"
-                )));
+                    "this node can't validate values ({why}): try another node"
+                ))
+                .nothing_was("written"));
             }
             Err(error @ (CallError::Failed(_) | CallError::Late(_))) => {
                 let why = describe(&error, node.partition_separator());
-                return Err(ApiError::program_failed(format!(
-                    "{why}, during `validate`; nothing was written"
-                )));
+                return Err(
+                    ApiError::program_failed(format!("{why}, during `validate`")).nothing_was("written")
+                );
             }
         }
     }
     // The program may refuse values only in combination.
-    refusal.map_or(Ok(()), |why| Err(ApiError::invalid(format!("{why}; nothing was written"))))
+    refusal.map_or(Ok(()), |why| Err(batch.refusal_of_all(ApiError::invalid(why))))
 }
 
 pub(super) async fn read(
@@ -187,7 +188,7 @@ pub(super) async fn delete_one(
 fn reject_body(body: &[u8]) -> Result<(), ApiError> {
     match body.trim_ascii() {
         b"" | b"{}" => Ok(()),
-        _ => Err(ApiError::invalid("this request takes no body; nothing was done".to_owned())),
+        _ => Err(ApiError::invalid("this request takes no body".to_owned()).nothing_was("done")),
     }
 }
 

@@ -94,8 +94,8 @@ pub(super) fn value_of(
     Ok(value)
 }
 
-/// Formats the id of the point at `path` as `(id "a")`, for a body that failed to parse. Returns `None` if the body is not JSON.
-pub(super) fn id_at(body: &[u8], path: &str) -> Option<String> {
+/// Formats the id of the point at `index` as `(id "a")`, for a body that failed to parse. Returns `None` if the body is not JSON.
+pub(super) fn id_at(body: &[u8], index: usize) -> Option<String> {
     #[derive(Deserialize)]
     struct Points<'a> {
         #[serde(borrow)]
@@ -105,7 +105,6 @@ pub(super) fn id_at(body: &[u8], path: &str) -> Option<String> {
     struct Named {
         id: String,
     }
-    let index: usize = path.strip_prefix("points[")?.split_once(']')?.0.parse().ok()?;
     let point = *serde_json::from_slice::<Points<'_>>(body).ok()?.points.items.get(index)?;
     Some(ID.in_parentheses(&serde_json::from_str::<Named>(point.get()).ok()?.id))
 }

@@ -96,8 +96,8 @@ impl Effect {
     fn and_parameter(self, name: &str, value: &str) -> Result<Self, ApiError> {
         if name == "dry_run" {
             let dry_run = value.to_ascii_lowercase().parse().map_err(|_| {
-                let why = "the query parameter `dry_run` must be `true` or `false`; nothing was done";
-                ApiError::malformed(why.to_owned())
+                let why = "the query parameter `dry_run` must be `true` or `false`";
+                ApiError::malformed(why.to_owned()).nothing_was("done")
             })?;
             return Ok(self.and(Some(dry_run)));
         }
@@ -171,8 +171,8 @@ impl Checks for Narrowing {
         self.refusal.or_else(|| self.has_wrapper.then(|| of_wrapped(self.rule, body))?).map_or(Ok(()), Err)
     }
 
-    fn row_at(body: &[u8], path: &str) -> Option<String> {
-        id_at(body, path)
+    fn row_at(body: &[u8], field: &str, index: usize) -> Option<String> {
+        if field == "points" { id_at(body, index) } else { None }
     }
 }
 
@@ -232,5 +232,5 @@ fn of_wrapped(rule: Rule, body: &[u8]) -> Option<ApiError> {
 pub(super) struct NoFields {}
 
 fn unsupported(what: &str, hint: &str) -> ApiError {
-    ApiError::invalid(format!("{what} is not supported here: {hint}; nothing was done"))
+    ApiError::invalid(format!("{what} is not supported here: {hint}")).nothing_was("done")
 }

@@ -37,7 +37,7 @@ impl<S: Store> Scopes<S> {
         let mut scopes = Vec::new();
         for (partition, positions) in groups {
             let service = service.in_partition(partition).map_err(|error| match positions.first() {
-                Some(at) if partitions.len() > 1 => error.reworded(|why| format!("searches[{at}]: {why}")),
+                Some(at) if partitions.len() > 1 => error.at_item("searches", *at),
                 Some(_) | None => error,
             })?;
             scopes.push(Scope { service, positions });

@@ -151,16 +151,13 @@ impl Searches {
         let batch =
             searches.items.into_iter().enumerate().try_fold(Self::default(), |batch, (at, search)| {
                 if partition.is_some() && search.partition.is_some() && search.partition != partition {
-                    return Err(ApiError::invalid(format!(
-                        "searches[{at}]: `partition` differs from that of the batch"
-                    )));
+                    let why = "`partition` differs from that of the batch";
+                    return Err(ApiError::invalid(why.to_owned()).at_item("searches", at));
                 }
                 // The partition of a whole batch narrows its service instead.
                 let own = search.partition.filter(|_| partition.is_none());
                 let search = SearchBody { partition: own, partial: search.partial.or(partial), ..search };
-                batch
-                    .and(search, options)
-                    .map_err(|error| error.reworded(|why| format!("searches[{at}]: {why}")))
+                batch.and(search, options).map_err(|error| error.at_item("searches", at))
             })?;
         match batch.queries.iter().map(|search| search.k).sum() {
             0..=MAX_RESULTS => Ok(batch),

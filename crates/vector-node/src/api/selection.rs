@@ -45,7 +45,7 @@ impl Selection {
             return Ok(Self::Matching(None));
         }
         let verb = participle.trim_end_matches('d');
-        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was {participle}")));
+        let refuse = |why: &str| Err(ApiError::invalid(why.to_owned()).nothing_was(participle));
         match (ids.flatten(), filter.flatten(), all.flatten() == Some(true)) {
             (Some(ids), None, false) => Batch::of_keys("ids", ID, participle, ids).map(Self::Ids),
             (None, json @ Some(_), false) => match parse_filter(json)? {
@@ -55,9 +55,10 @@ impl Selection {
                 filter => Ok(Self::Matching(filter)),
             },
             (None, None, true) => Ok(Self::Matching(None)),
-            (None, None, false) => Err(ApiError::malformed(
-                "the body needs the field `ids`, `filter` or `all`; nothing was done".to_owned(),
-            )),
+            (None, None, false) => {
+                Err(ApiError::malformed("the body needs the field `ids`, `filter` or `all`".to_owned())
+                    .nothing_was("done"))
+            }
             _ => refuse("the body may have only one of `ids`, `filter` and `all`"),
         }
     }
@@ -67,7 +68,7 @@ impl Selection {
 pub(super) async fn reject_mistaken_filter<S: Store>(
     shards: &mut Shards<'_, S>,
     filter: &Filter,
-    verb: &str,
+    verb: &'static str,
 ) -> Result<(), ApiError> {
     reject_mistaken_paths(shards, filter, verb).await?;
     let node = shards.node;
@@ -80,9 +81,7 @@ pub(super) async fn reject_mistaken_filter<S: Store>(
         if let Some(point) = page.iter().find(|point| short_ids.would_spare(&point.key)) {
             return Err(ApiError::invalid(format!(
                 "the filter selects a point {}, because an id in `$id` lacks the partition: start each id with its \
-                 partition and the separator; nothing was {verb}",
-                ID.in_parentheses(&point.key)
-            )));
+                 partition and the separator", ID.in_parentheses(&point.key))).nothing_was(verb));
         }
         after = last;
         if after.is_none() {
@@ -96,16 +95,16 @@ pub(super) async fn reject_mistaken_filter<S: Store>(
 async fn reject_mistaken_paths<S: Store>(
     shards: &Shards<'_, S>,
     filter: &Filter,
-    verb: &str,
+    verb: &'static str,
 ) -> Result<(), ApiError> {
     for (path, hint) in filter.doubtful_paths() {
         let exists = serde_json::value::to_raw_value(&serde_json::json!({ path: { "$exists": true } }));
         let exists = parse_filter(Some(exists.expect("a JSON value can be serialized")))?;
         if shards.count(exists).await? == 0 && shards.count(None).await? > 0 {
             return Err(ApiError::invalid(format!(
-                "no point has a metadata field `{path}`, so the condition on it holds for every point: {hint}; \
-                 nothing was {verb}"
-            )));
+                "no point has a metadata field `{path}`, so the condition on it holds for every point: {hint}"
+            ))
+            .nothing_was(verb));
         }
     }
     Ok(())

@@ -57,9 +57,8 @@ pub(super) async fn wait_for_indexer<S: Store>(service: &Service<S>, batch: &Bat
         return Ok(());
     }
     let backlog = indexer.backlog();
-    Err(ApiError::overloaded(format!(
-        "{backlog} vectors are waiting to be indexed on this node; nothing was written"
-    )))
+    Err(ApiError::overloaded(format!("{backlog} vectors are waiting to be indexed on this node"))
+        .nothing_was("written"))
 }
 
 pub(super) async fn read_point<S: Store>(

@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use parking_lot::Mutex;
 
 use super::UsageError;
+use super::batch::RefusedPoint;
 use super::point::{BadRow, Location, Points};
 use super::progress::{counted, print_line};
 use super::types::quoted;
@@ -87,5 +88,8 @@ impl BadRows {
 
 /// Formats an error with its causes. The id that a node names stays beside the location, as in `line 4 (id "a"): ...`.
 pub(super) fn describe(error: &anyhow::Error) -> String {
-    format!("{error:#}").replacen(": (id ", " (id ", 1)
+    match error.downcast_ref::<RefusedPoint>() {
+        Some(refused) => format!("{error} {refused}"),
+        None => format!("{error:#}"),
+    }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ruvector_cluster_server::http::KeyName;
+use ruvector_cluster_server::refusal::Refusal;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -52,7 +54,7 @@ pub(super) struct Batch {
     text_bytes: usize,
     /// In the order of the request.
     pub(super) locations: Vec<Location>,
-    ids: BTreeSet<String>,
+    ids: Vec<String>,
 }
 
 impl Batch {
@@ -88,7 +90,7 @@ impl Batch {
         self.text_bytes += point.text.len();
         self.texts.push(point.text);
         self.locations.push(point.location);
-        self.ids.insert(point.id);
+        self.ids.push(point.id);
         Ok(())
     }
 
@@ -97,21 +99,26 @@ impl Batch {
     }
 
     pub(super) fn shares_id_with(&self, other: &Self) -> bool {
-        !self.ids.is_disjoint(&other.ids)
+        let own: BTreeSet<&String> = self.ids.iter().collect();
+        other.ids.iter().any(|id| own.contains(id))
     }
 
-    /// Removes the point that a node's validation error names as `points[7]`. Returns the error as that of a [`BadRow`], or `None`
-    /// if it names no point.
-    pub(super) fn remove_refused(&mut self, detail: &str) -> Option<anyhow::Error> {
-        // That clause is about this request only. Earlier requests have written points.
-        let detail = detail.rsplit_once("; nothing was ").map_or(detail, |(cause, _)| cause);
-        let (before, rest) = detail.split_once("points[")?;
-        let (index, after) = rest.split_once(']')?;
-        let index = index.parse::<usize>().ok().filter(|index| *index < self.points.len())?;
+    /// Removes the point that a node has refused. Returns the error as that of a [`BadRow`], or `None` if no single point is the cause.
+    pub(super) fn remove_refused(&mut self, refusal: Refusal) -> Option<anyhow::Error> {
+        let index = refusal.refused_index.filter(|index| *index < self.points.len())?;
         self.points.remove(index);
         let row = BadRow { location: self.locations.remove(index), text: self.texts.remove(index) };
-        Some(anyhow::anyhow!("{before}{}", after.trim_start_matches(['.', ':', ' '])).context(row))
+        let refused = RefusedPoint { id: self.ids.remove(index), cause: refusal.cause };
+        Some(anyhow::Error::new(refused).context(row))
     }
+}
+
+/// Why a node has refused a point.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {cause}", KeyName("id").in_parentheses(.id))]
+pub(super) struct RefusedPoint {
+    id: String,
+    cause: String,
 }
 
 #[cfg(test)]
@@ -149,16 +156,12 @@ mod tests {
     #[test]
     fn index_in_an_error_becomes_the_line() {
         let batch = || first_batch(&"\n{\"id\":1,\"vector\":[0]}\n".repeat(2), Encoding::Array);
-        let locate = |detail| batch().remove_refused(detail).map(|error| describe(&error));
-        assert_eq!(
-            locate("points[1] (id \"1\"): bad; nothing was written").unwrap(),
-            "line 4 (id \"1\"): bad"
-        );
-        assert_eq!(
-            locate("field `points[0].vector`: bad; nothing was done").unwrap(),
-            "line 2: field `vector`: bad"
-        );
-        assert_eq!(locate("points[2]: bad"), None);
-        assert_eq!(locate("the body is too large"), None);
+        let locate = |refused_index| {
+            let refusal = Refusal { refused_index, cause: "bad".to_owned(), ..Refusal::default() };
+            batch().remove_refused(refusal).map(|error| describe(&error))
+        };
+        assert_eq!(locate(Some(1)).unwrap(), "line 4 (id \"1\"): bad");
+        assert_eq!(locate(Some(2)), None);
+        assert_eq!(locate(None), None);
     }
 }

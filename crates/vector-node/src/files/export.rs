@@ -149,7 +149,7 @@ async fn copy_points(
         (ScrollRequest { limit: PAGE_POINTS, partition, filter, cursor: None }, Vec::new());
     loop {
         let body = match client.post(&client.path("scroll"), serde_json::to_vec(&request)?).await {
-            Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail })
+            Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail, .. })
                 if filter.is_some() && request.cursor.is_none() =>
             {
                 bail!(UsageError(format!("--filter: {detail}")))

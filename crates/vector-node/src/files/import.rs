@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
+use ruvector_cluster_server::refusal::Refusal;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use vector_node::api::WriteResponse;
@@ -189,10 +190,12 @@ impl Import {
         let body = match response.await? {
             Ok(body) => body,
             // The node validates a batch before it writes any point.
-            Err(RequestError::Rejected { status, detail }) if matches!(status.as_u16(), 400 | 413 | 422) => {
+            Err(RequestError::Rejected { status, detail, refusal })
+                if matches!(status.as_u16(), 400 | 413 | 422) =>
+            {
                 let batch = std::mem::take(batch);
                 self.in_flight.pop_front();
-                return self.resend_without_refused(batch, detail);
+                return self.resend_without_refused(batch, refusal, detail);
             }
             Err(error) => return Err(error.into()),
         };
@@ -208,8 +211,13 @@ impl Import {
     }
 
     /// Moves the point that a node has refused to the bad rows. The rest of its batch is the oldest request again.
-    fn resend_without_refused(&mut self, mut batch: Batch, detail: String) -> anyhow::Result<()> {
-        let error = batch.remove_refused(&detail).unwrap_or_else(|| anyhow!(detail));
+    fn resend_without_refused(
+        &mut self,
+        mut batch: Batch,
+        refusal: Refusal,
+        detail: String,
+    ) -> anyhow::Result<()> {
+        let error = batch.remove_refused(refusal).unwrap_or_else(|| anyhow!(detail));
         let Some(bad_rows) = &self.bad_rows else { return Err(error) };
         bad_rows.add(error)?;
         if !batch.locations.is_empty() {
@@ -320,10 +328,18 @@ mod tests {
             let points = body["points"].as_array().unwrap();
             match points.iter().position(|point| point["id"] == "1" || point["id"] == "3") {
                 Some(at) => {
-                    let detail = format!("points[{at}]: odd");
-                    let problem = json!({
-                        "type": "", "title": "", "status": 422, "code": "", "detail": detail, "retryable": false, "request_id": "",
+                    let mut problem = json!({
+                        "type": "", "title": "", "status": 422, "code": "", "detail": "reworded", "retryable": false, "request_id": "",
                     });
+                    // One refusal comes from an older node.
+                    if points[at]["id"] == "1" {
+                        problem["detail"] =
+                            json!(format!("points[{at}] (id \"1\"): odd; nothing was written"));
+                    } else {
+                        problem["refused_field"] = json!("points");
+                        problem["refused_index"] = json!(at);
+                        problem["cause"] = json!("odd");
+                    }
                     Err((StatusCode::UNPROCESSABLE_ENTITY, Json(problem)))
                 }
                 None => Ok(Json(WriteResponse { written: points.len() })),
@@ -340,7 +356,7 @@ mod tests {
         assert_eq!(import.progress.points(), 3);
         let listed = std::fs::read_to_string(file.path()).unwrap();
         let listed: Vec<Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        let row = |id: usize| json!({"line": id + 1, "error": "odd", "text": lines(5).lines().nth(id)});
+        let row = |id: usize| json!({"line": id + 1, "error": format!("(id \"{id}\"): odd"), "text": lines(5).lines().nth(id)});
         assert_eq!(listed, [row(1), row(3)]);
     }
 

@@ -79,6 +79,12 @@ async fn a_bad_point_is_named_and_nothing_of_its_batch_is_written() {
         for part in ["points[1]", "(id \"bad\")", cause, "nothing was"] {
             assert!(problem["detail"].as_str().unwrap().contains(part), "{part}: {problem}");
         }
+        assert_eq!(problem["no_effect"], true, "{problem}");
+        assert_eq!(problem["refused_field"], "points", "{problem}");
+        assert_eq!(problem["refused_index"], 1, "{problem}");
+        let alone = problem["cause"].as_str().unwrap();
+        assert!(alone.contains(cause), "{problem}");
+        assert!(!alone.contains("points[") && !alone.contains("nothing was"), "{problem}");
     }
     assert_eq!(cluster.search("d2", point(0).vector, 1).await, []);
 }
@@ -107,6 +113,7 @@ async fn partly_failed_batch_lists_unwritten_ids() {
         let request = cluster.http.post(cluster.url("d1", path)).header("x-shard-epoch", stale.0);
         let problem: Value = request.json(&body).send().await.unwrap().json().await.unwrap();
         assert_eq!((&problem["not_done"], &problem["unknown"]), (&json!(refused), &json!([])), "{problem}");
+        assert_eq!(problem.get("no_effect"), None, "{problem}");
         let detail = problem["detail"].as_str().unwrap();
         assert!(detail.contains(&format!("{verb}: {} of 40", 40 - refused.len())), "{detail}");
         assert!(detail.contains(&format!("(id {:?})", refused[0])), "{detail}");

@@ -40,7 +40,7 @@ pub async fn write_missing<P: RawService>(
 
 fn validate<P: RawService>(service: &P, body: Bytes) -> Result<(Batch, Conditions), ApiError> {
     let MissingRows { collection_id, rows } = MissingRows::decode(body)
-        .map_err(|error| ApiError::malformed(format!("{error}; nothing was written")))?;
+        .map_err(|error| ApiError::malformed(error.to_string()).nothing_was("written"))?;
     check_collection(service, collection_id)?;
     let (mut batch, mut conditions) = (Batch::new("rows", P::KEY, "written", rows.len())?, Conditions::new());
     for MissingRow { key, value, lost_at } in rows {

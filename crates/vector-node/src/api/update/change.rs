@@ -42,8 +42,9 @@ impl Change {
         let change = match (replace, set.is_some() || unset.is_some()) {
             (None, false) => {
                 return Err(ApiError::malformed(
-                    "the body needs the field `set`, `unset` or `replace`; nothing was done".to_owned(),
-                ));
+                    "the body needs the field `set`, `unset` or `replace`".to_owned(),
+                )
+                .nothing_was("done"));
             }
             (Some(_), true) => Err("`replace` can't be combined with `set` or `unset`".to_owned()),
             (Some(json), false) if json.get() == "null" => Ok(Self::Replace("".into())),
@@ -54,7 +55,7 @@ impl Change {
             0..=MAX_BYTES => Ok(change),
             bytes => Err(too_large(bytes)),
         });
-        checked.map_err(|why| ApiError::invalid(format!("{why}; nothing was updated")))
+        checked.map_err(|why| ApiError::invalid(why).nothing_was("updated"))
     }
 
     /// Returns about how many bytes it can add to a point.
