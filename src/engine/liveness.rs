@@ -420,6 +420,14 @@ impl Liveness {
         self.nodes.get(node).is_some_and(|lease| lease.heard_ms > at_ms)
     }
 
+    /// Returns the latest time at which a heartbeat of another node may arrive, if that node failed together with this one.
+    pub(crate) fn failed_by_ms(&self, node: &NodeId) -> Option<u64> {
+        let lease = self.nodes.get(node)?;
+        // A node that didn't report its stop may have run until its next heartbeat was due.
+        let unnoticed_ms = if lease.has_stopped { 0 } else { self.heartbeat_interval_ms };
+        Some(lease.counted_ms.saturating_add(unnoticed_ms).saturating_add(IN_FLIGHT_MS))
+    }
+
     /// Returns whether this leader has had no contact with the node yet, or none for long. No lease or verdict depends on this.
     pub(crate) fn is_unheard(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(|lease| lease.is_unheard) && !is_on(Mutant::UnheardNodeIsHealthy)

@@ -2,6 +2,9 @@
 //! down, or has given the shard up.
 //!
 //! A takeover copies nothing, and the shard doesn't serve until it happens. So it waits for no pause, grace period or maintenance.
+//!
+//! If all servers fail or restart together, neither the last to go nor the first to return should get all shards. So a server
+//! gets more than two shares only once it has outlived the others, and they have had their time to arrive.
 
 use std::collections::BTreeSet;
 
@@ -93,15 +96,22 @@ fn candidates<'a>(
         u64::try_from(share).unwrap_or(u64::MAX)
     };
     let arriving_ms = ARRIVING_MS.min(metadata.policy().down_grace_ms);
+    let is_failed = |node: &&NodeId| !answering.is_alive(node) && metadata.primaries_of(node) > 0;
+    let failed = metadata.nodes().map(|row| &row.id).filter(is_failed);
+    let last_failure_ms = failed.filter_map(|node| leader_view.liveness.failed_by_ms(node)).max();
+    let has_survived =
+        |node: &NodeId| last_failure_ms.is_none_or(|at_ms| leader_view.liveness.is_heard_after(node, at_ms));
     let candidate = |row: &'a NodeRow| {
         // A node whose server fails to open shards would fail with this one too.
         let ranks =
             [Need::Promote, Need::Receive].map(|to| conditions.check(&row.id, Scope::Node, to).rank());
         let limit = match leader_view.liveness.arrival(&row.id) {
             Some(arrival) if now.boot_ms < arrival.at_ms.saturating_add(arriving_ms) => {
-                arrival.primaries.saturating_add(share(row))
+                // What it has beyond its share, it took over from the servers that are about to return.
+                arrival.primaries.min(share(row)).saturating_add(share(row))
             }
-            Some(_) | None => u64::MAX,
+            Some(_) | None if has_survived(&row.id) => u64::MAX,
+            Some(_) | None => share(row).saturating_mul(2),
         };
         let primaries = metadata.primaries_of(&row.id);
         let condition = ranks[0].max(ranks[1]);

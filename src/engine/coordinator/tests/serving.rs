@@ -279,6 +279,41 @@ fn server_that_stayed_up_takes_everything_at_once_but_a_paused_one_nothing() {
 }
 
 #[test]
+fn last_server_to_fail_takes_one_share_and_no_more_when_it_returns() {
+    for reports_stop in [true, false] {
+        let mut world = World::of_servers(Shared, 12, 1, &["a", "b", "c", "d"]);
+        world.apply(Command::SetPaused { paused: true });
+        world.run_ms(30_000);
+        // The last heartbeat of `a` arrives with the stops of the others, or soon after their last heartbeats.
+        for name in ["b", "c", "d"] {
+            let server = world.nodes.get_mut(&id(name)).unwrap();
+            server.trouble.stopped = reports_stop;
+            server.runs = reports_stop;
+        }
+        world.tick();
+        ["a", "b", "c", "d"].iter().for_each(|name| world.kill(name));
+        world.run_ms(60_000);
+        assert_eq!(world.metadata.primaries_of(&id("a")), 6, "{reports_stop}");
+        world.start_server("a", Shared);
+        world.run_ms(29_000);
+        assert_eq!(world.metadata.primaries_of(&id("a")), 6, "{reports_stop}");
+    }
+}
+
+#[test]
+fn survivor_of_stopped_servers_takes_the_rest_at_its_next_heartbeat() {
+    let mut world = World::of_servers(Shared, 12, 1, &["a", "b", "c", "d"]);
+    world.run_ms(30_000);
+    for name in ["b", "c", "d"] {
+        world.nodes.get_mut(&id(name)).unwrap().trouble.stopped = true;
+    }
+    world.tick();
+    assert_eq!(world.metadata.primaries_of(&id("a")), 6);
+    world.tick();
+    assert_eq!(world.metadata.primaries_of(&id("a")), 12);
+}
+
+#[test]
 fn warming_standby_takes_over_only_if_no_other_server_can() {
     for names in [&["a", "b"][..], &["a", "b", "c"]] {
         let mut world = World::of_servers(Shared, 1, 2, names);
