@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/operating/security.md verbatim, on three network namespaces with an isolated bridge.
+# Runs the commands of docs/operating/deploy.md#without-systemd and docs/operating/security.md verbatim, on three network namespaces.
 # Needs Linux, and root or user namespaces.
 #   scripts/test-security.sh DIR    uses the binaries in DIR
 set -euo pipefail
@@ -18,9 +18,9 @@ if [ "${1-}" != --inside ]; then
         scripts/test-security.sh --inside "$(realpath "$1")"
 fi
 
-page=$PWD/docs/operating/security.md
+pages=("$PWD/docs/operating/deploy.md" "$PWD/docs/operating/security.md")
 export PATH=$2:$PATH PYTHONPATH=$PWD/clients/python/src PYTHONDONTWRITEBYTECODE=1 no_proxy='*'
-export ALL=10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 i
+export ALL=10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000 i
 mount -t tmpfs tmpfs /run
 cd /run
 trap '[ $? = 0 ] || tail -n 20 ./*.log' EXIT
@@ -35,8 +35,8 @@ for i in 1 2 3; do
     ip -n "m$i" link set lo up
 done
 
-# block LANGUAGE N: prints the page's Nth code block in that language.
-block() { awk -v fence="\`\`\`$1" -v n="$2" '/^```/ { on = $0 == fence && ++seen == n; next } on' "$page"; }
+# block LANGUAGE N: prints the Nth code block of the pages in that language.
+block() { awk -v fence="\`\`\`$1" -v n="$2" '/^```/ { on = $0 == fence && ++seen == n; next } on' "${pages[@]}"; }
 # expect PATTERN: checks that the last line of the input matches.
 expect() {
     local output
@@ -48,7 +48,7 @@ expect() {
 while read -r line; do
     if [[ $line == *'&' ]]; then
         for i in 1 2 3; do ip netns exec "m$i" bash -c "$line" >>"m$i.log" 2>&1; done
-        for i in 1 2 3; do until curl -fso /dev/null "http://10.0.0.$i:7001/readyz"; do sleep 0.2; done; done
+        for i in 1 2 3; do until curl -fso /dev/null "http://10.0.0.$i:7000/readyz"; do sleep 0.2; done; done
     else
         bash -c "$line"
     fi
@@ -62,4 +62,4 @@ clients() {
 clients
 bash -ec "$(block sh 3)"
 clients
-curl -s http://10.0.0.2:7101/v1/stats | expect unauthenticated
+curl -s http://10.0.0.2:7100/v1/stats | expect unauthenticated

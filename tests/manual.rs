@@ -2,7 +2,7 @@
 //!
 //! A page becomes a script in which its prose is blank lines, so that bash counts the lines of the page. The nodes have the
 //! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields in the last
-//! `<!-- varying: ... -->` before a block need only have the same structure.
+//! `<!-- varying: ... -->` before a block need only have the same structure. If that list has `...`, the block may omit fields.
 
 mod configuration;
 
@@ -76,9 +76,26 @@ fn missing_response(page: &str, output: &str) -> Option<Value> {
         let mut fields = shown.as_object().unwrap().clone();
         fields.retain(|name, _| !varying.contains(&name.as_str()));
         let has_values = |printed: &Value| fields.iter().all(|(name, value)| &printed[name] == value);
-        let is_printed = printed.any(|printed| has_structure(&printed, &shown) && has_values(&printed));
+        let is_printed = printed.any(|mut printed| {
+            if varying.contains(&"...") {
+                retain_fields(&mut printed, &shown);
+            }
+            has_structure(&printed, &shown) && has_values(&printed)
+        });
         (!is_printed).then_some(shown)
     })
+}
+
+/// Removes the fields of `value` that `shown` lacks, at every depth.
+fn retain_fields(value: &mut Value, shown: &Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, _| shown.get(name).is_some());
+            fields.iter_mut().for_each(|(name, field)| retain_fields(field, &shown[name]));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| retain_fields(item, &shown[0])),
+        _ => {}
+    }
 }
 
 /// Whether both values have the same fields and types at every depth. Null stands for any type.
@@ -246,6 +263,29 @@ async fn guides_run() {
 }
 
 #[tokio::test]
+async fn rolling_restart_guide_runs() {
+    if skip::if_missing(&["jq"]) {
+        return;
+    }
+    run("docs/operating/rolling-restart.md").await;
+}
+
+/// The page on upgrades repeats the commands, so that its reader needs no second page.
+#[test]
+fn upgrades_use_the_commands_of_the_rolling_restart() {
+    let commands = |page: &str| {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operating").join(page);
+        let text = fs::read_to_string(path).unwrap();
+        let blocks = text.split("```").skip(1).step_by(2).filter(|block| block.contains("systemctl restart"));
+        let lines = blocks.take(2).flat_map(|block| block.lines().skip(1));
+        lines.map(|line| line.split('#').next().unwrap().trim().to_owned()).collect::<Vec<_>>()
+    };
+    let restart = commands("rolling-restart.md");
+    assert!(!restart.is_empty());
+    assert_eq!(commands("upgrading.md"), restart);
+}
+
+#[tokio::test]
 async fn backup_guide_runs() {
     run("docs/operating/backups.md").await;
 }
@@ -283,6 +323,13 @@ fn only_varying_fields_may_differ_from_the_page() {
     for wrong in [r#"{"a":2,"b":{"c":2}}"#, r#"{"a":1,"b":{"c":"2"}}"#, r#"{"a":1,"b":{"c":2},"d":0}"#, ""] {
         assert!(missing_response(page, wrong).is_some(), "{wrong}");
     }
+}
+
+#[test]
+fn abridged_block_may_omit_fields_but_not_invent_them() {
+    let page = "<!-- varying: a ... -->\n```json\n{\"a\": [{\"b\": 1}]}\n```";
+    assert_eq!(missing_response(page, r#"{"a":[{"b":2,"c":3}],"d":4}"#), None);
+    assert!(missing_response(page, r#"{"a":[{"c":3}],"d":4}"#).is_some());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-# Daily backups of the metadata and of all collections: docs/operating/deploy.md#backups-in-kubernetes.
+# Daily backups of the metadata and of all collections: docs/operating/kubernetes.md#backups.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -136,7 +136,7 @@ spec:
           secret:
             secretName: ruvector-cluster-control
             defaultMode: 288  # 0440: the node refuses a key that all users can read
-  # Kubernetes rejects changes here. See docs/operating/deploy.md#grow-the-volumes.
+  # Kubernetes rejects changes here. See deploy/README.md#grow-the-volumes.
   volumeClaimTemplates:
     - metadata:
         name: data

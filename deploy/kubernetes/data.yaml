@@ -124,7 +124,7 @@ spec:
             defaultMode: 288  # 0440
         - name: tmp
           emptyDir: {}
-  # Kubernetes rejects changes here. See docs/operating/deploy.md#grow-the-volumes.
+  # Kubernetes rejects changes here. See deploy/README.md#grow-the-volumes.
   volumeClaimTemplates:
     - metadata:
         name: data

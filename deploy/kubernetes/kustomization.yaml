@@ -1,4 +1,4 @@
-# Create the secrets first (docs/operating/deploy.md#kubernetes), then: kubectl apply -k deploy/kubernetes
+# Create the secrets first (docs/operating/kubernetes.md), then: kubectl apply -k deploy/kubernetes
 # Running pods get later changes only from: deploy/kubernetes/roll.sh NAMESPACE
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

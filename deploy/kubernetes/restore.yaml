@@ -1,4 +1,4 @@
-# Restores collections from the backups of backup.yaml: docs/operating/deploy.md#restore-in-kubernetes.
+# Restores collections from the backups of backup.yaml: docs/operating/kubernetes.md#restore-collections.
 # kustomization.yaml omits this file, since a restore must run only on request.
 apiVersion: batch/v1
 kind: Job

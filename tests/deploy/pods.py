@@ -19,7 +19,7 @@ KUSTOMIZATION = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
 MANIFESTS = [each for name in KUSTOMIZATION["resources"] for each in yaml.safe_load_all((FOLDER / name).read_text())]
 RESTORE_JOB = yaml.safe_load((FOLDER / "restore.yaml").read_text())
 NAMESPACE = "vectors"
-# As docs/operating/deploy.md creates them.
+# As docs/operating/kubernetes.md creates them.
 SECRETS = {"ruvector-cluster-control": "sec/control/*", "ruvector-cluster-join": "sec/join.json", "ruvector-cluster-backup": "access.json"}
 
 

@@ -14,6 +14,7 @@ from harness import BIN, CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, Endpoint, ki
 ALERTS = (DEPLOY / "prometheus/alerts.yml").read_text()
 RULES = [rule for group in yaml.safe_load(ALERTS)["groups"] for rule in group["rules"]]
 MANUAL = (ROOT / "docs/operating/monitoring.md").read_text()
+METRICS = (ROOT / "docs/reference/metrics.md").read_text()
 # A metric with its matchers.
 SELECTOR = r"\b(?:ruvector_cluster_\w+|process_\w+|up\b)(?:\{[^}]*\})?"
 # The metrics that only a sidecar has.
@@ -182,7 +183,7 @@ class Live(Case):
         return reader
 
     def check_metrics(self, node):
-        documented = set(re.findall(r"`(\w+)[`{]", MANUAL))
+        documented = set(re.findall(r"`(\w+)[`{]", METRICS))
         # promtool reads no OpenMetrics, which is the default.
         text = node.text("/metrics", headers={"Accept": "text/plain"})
         run("promtool", "check", "metrics", input=text)

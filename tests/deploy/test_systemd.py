@@ -104,7 +104,7 @@ class Units(Case):
 
     def test_the_manual_never_waits_out_the_retry_delay_of_the_backup(self):
         # After a failure, a start job waits for RestartSec. A restart job does not.
-        verbs = re.findall(r"systemctl (\w+) ruvector-cluster-backup(?!\.timer)", (ROOT / "docs/operating/deploy.md").read_text())
+        verbs = re.findall(r"systemctl (\w+) ruvector-cluster-backup(?!\.timer)", (ROOT / "docs/operating/systemd.md").read_text())
         self.assertEqual(set(verbs), {"restart"})
 
     def test_old_unfinished_vectors_are_deleted_before_the_metadata_need_room(self):
@@ -185,7 +185,7 @@ class Units(Case):
         self.assertRaises(ProcessLookupError, os.kill, program, 0)
 
     def test_the_manual_orders_the_sidecar_after_its_server_without_a_cycle(self):
-        manual = (ROOT / "docs/operating/deploy.md").read_text()
+        manual = (ROOT / "docs/operating/systemd.md").read_text()
         drop_in = re.search(r"ruvector-attach.service.d/server.conf <<END\n(.*?)^END", manual, re.M | re.S)[1]
         self.write("ruvector-attach.service.d/server.conf", drop_in)
         server = self.write("my-server.service", "[Unit]\nWants=ruvector-attach.service\n[Service]\nExecStart=/bin/true\n")

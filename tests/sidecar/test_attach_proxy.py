@@ -24,7 +24,7 @@ SAMPLE_S = 0.25
 
 
 class Run:
-    """Restarts each server by docs/operating/operations.md, and then joins one and drains one. Clients and two checks run meanwhile."""
+    """Restarts each server by docs/operating/rolling-restart.md, then joins one and drains one. Clients and two checks run meanwhile."""
 
     def __init__(self, storage: str, copies: int) -> None:
         self.cluster = ProxiedCluster(storage, copies)

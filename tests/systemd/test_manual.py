@@ -15,7 +15,7 @@ SHARDS = 8
 
 def commands(page, containing):
     """Returns the first block of commands on a page of the operator's manual that contains a text."""
-    blocks = re.findall(r"^ *```text\n(.*?)^ *```", (ROOT / "docs/operating" / page).read_text(), re.M | re.S)
+    blocks = re.findall(r"^ *```(?:text|sh)\n(.*?)^ *```", (ROOT / "docs/operating" / page).read_text(), re.M | re.S)
     return next(block for block in blocks if containing in block).replace("sudo ", "")
 
 
@@ -60,6 +60,9 @@ class Manual(Case):
         self.addCleanup(self.writer.stop)
         self.writer.wait_for_all_shards()
         self.set_up_backups()
+        self.restart("ruvector-cluster", "rolling-restart.md")
+        self.restart("vector-node", "rolling-restart.md")
+        self.wait_until_whole()
         if len(PACKAGES) > 1:
             self.upgrade_and_go_back()
         # The second loss leaves no survivor.
@@ -93,47 +96,50 @@ class Manual(Case):
         self.init_security(",".join(f"{machine.address}:7000" for machine in self.machines))
         for machine in self.machines:
             machine.copy_in(PACKAGES[0], self.dir / "sec/control", self.dir / "sec/join.json")
-            edits = {"i=1": f"i={machine.number}", ', "10.0.0.4:7000", "10.0.0.5:7000"': "", "= 64": f"= {SHARDS}"}
+            edits = {"i=1": f"i={machine.number}", "num_shards = 3": f"num_shards = {SHARDS}"}
             machine.run(replaced(commands("deploy.md", "server.toml <<END"), edits))
         for machine in self.machines:
             edits = {"d1": f"d{machine.number}", "10.0.1.1": machine.address, "384": 3}
             machine.run(replaced(commands("deploy.md", "vector-node.env <<END"), edits))
         self.wait_until_whole()
         self.cli("settings", "set", "min_in_sync=2")
+        operator = self.write("operator.json", self.cli("tokens", "create", "patching", "--role", "operator"))
+        for machine in self.machines:
+            machine.copy_in(operator)
 
     def set_up_backups(self):
         first = self.machines[0]
         first.copy_in(self.dir / "sec")
         edit = "sed -i 's/127.0.0.1/10.0.0.1/; s/^#RUVECTOR_CLUSTER_ACCESS/RUVECTOR_CLUSTER_ACCESS/'"
-        first.run(replaced(commands("deploy.md", "backup.timer"), {"install -Dm600 s3.env": "#", "editor": edit}))
+        first.run(replaced(commands("systemd.md", "backup.timer"), {"install -Dm600 s3.env": "#", "editor": edit}))
         self.assertEqual(len(list(first.root.glob("var/lib/ruvector-cluster-backup/*.snapshot"))), 1)
         first.run("vector-node backups verify /var/lib/ruvector-cluster-backup/data; rm -r sec")
 
-    def restart_control_nodes(self):
+    def restart(self, unit, page):
         for machine in self.machines:
-            machine.run(replaced(commands("upgrading.md", "restart ruvector-cluster"), {"10.0.0.1": machine.address}))
-
-    def restart_data_nodes(self):
-        for machine in self.machines:
-            script = replaced(commands("upgrading.md", "restart vector-node"), {"10.0.1.1": machine.address})
-            machine.run(f"export RUVECTOR_CLUSTER_ACCESS=admin.json\n{script}")
+            edits = {"10.0.0.1": machine.address, "10.0.1.1": machine.address, "d1": f"d{machine.number}"}
+            variables = replaced(commands(page, "export RUVECTOR_CLUSTER_ACCESS"), edits)
+            process = machine.run(f"systemctl show --property MainPID {unit}")
+            machine.run(variables + commands(page, f"systemctl restart {unit}"))
+            # The page skips the restart if its wait fails.
+            self.assertNotEqual(machine.run(f"systemctl show --property MainPID {unit}"), process)
 
     def upgrade(self):
         for machine in self.machines:
             machine.run(commands("upgrading.md", 'upgrade = "manual"'))
-        self.restart_control_nodes()
-        self.restart_data_nodes()
+        self.restart("ruvector-cluster", "upgrading.md")
+        self.restart("vector-node", "upgrading.md")
         wait_for("the notice", lambda: "upgrade_pending" in self.cli("health", "--json"))
         self.assert_version(PACKAGES[1])
 
     def upgrade_and_go_back(self):
         for machine in self.machines:
-            machine.copy_in(PACKAGES[1], self.dir / "sec/admin.json")
+            machine.copy_in(PACKAGES[1])
         self.upgrade()
         for machine in self.machines:
             machine.run(commands("upgrading.md", "--allow-downgrades"))
-        self.restart_data_nodes()
-        self.restart_control_nodes()
+        self.restart("vector-node", "upgrading.md")
+        self.restart("ruvector-cluster", "upgrading.md")
         self.assert_version(PACKAGES[0])
         self.upgrade()
         self.cli(*commands("upgrading.md", "cluster upgrade").split()[1:])
