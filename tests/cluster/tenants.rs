@@ -222,6 +222,32 @@ impl World {
         assert_eq!(self.send("delete", whole).await["deleted"], LOCAL_IDS.len() - 1);
     }
 
+    /// A short id with the separator looks like a whole one. It counts as whole only if it spares a point.
+    async fn check_short_ids_that_are_paths(&mut self) {
+        self.write("site", ["guide/1", "guide/2", "site/3"].map(str::to_owned).to_vec()).await;
+        self.write("guide", vec!["1".to_owned()]).await;
+        self.send("update", json!({"partition": "site", "set": {"tenant": "site"}})).await;
+        for fields in [
+            json!({"filter": {"$id": {"$ne": "guide/2"}}}),
+            // These filters would not select the point `guide/1` anyway.
+            json!({"filter": {"tenant": "site", "$id": {"$nin": ["guide/1"]}}}),
+            json!({"filter": {"$id": {"$gte": "site/", "$nin": ["guide/1"]}}}),
+            json!({"partition": "site", "filter": {"$not": {"$id": "site/3"}}}),
+        ] {
+            for (route, body) in [("delete", json!({})), ("update", json!({"set": {"n": 1}}))] {
+                let response = post(&self.nodes[0], "docs", route, merged(body, &fields)).await;
+                assert_eq!(response.status, 422, "{route} {fields}: {response:?}");
+            }
+        }
+        for (filter, deleted) in [
+            (json!({"tenant": "site", "$id": {"$nin": ["site/guide/1", "site/gone"]}}), 2),
+            (json!({"$id": {"$ne": "guide/1"}}), self.points.len() - 1),
+        ] {
+            let response = self.send("delete", json!({"filter": filter, "dry_run": true})).await;
+            assert_eq!(response["deleted"], deleted, "{filter}");
+        }
+    }
+
     async fn check_round_trip(&mut self) {
         self.write("a", LOCAL_IDS.map(str::to_owned).to_vec()).await;
         let (dir, addr) = (tempfile::tempdir().unwrap(), self.nodes[0].addr());
@@ -297,6 +323,7 @@ async fn each_route_covers_exactly_the_points_of_its_partition() {
     }
     world.check_refusals().await;
     world.check_short_ids().await;
+    world.check_short_ids_that_are_paths().await;
     world.check_round_trip().await;
     world.delete(LARGE.0).await;
     let all: Vec<String> = world.points.keys().cloned().collect();

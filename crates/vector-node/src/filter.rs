@@ -21,7 +21,7 @@ use ruvector_cluster_data_node::replica::Key;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-pub(crate) use short_ids::ShortIds;
+pub(crate) use short_ids::{Mistake, ShortIds};
 use terms::Term;
 
 /// A parsed filter. Cloning is cheap.

@@ -1,5 +1,7 @@
 //! Selects the points of a delete or an update: by their ids, by a filter, or all. A partition narrows each of these.
 
+use std::collections::BTreeMap;
+
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_server::http::{ApiError, Batch, List, Scroll};
@@ -9,8 +11,9 @@ use serde_json::value::RawValue;
 use super::batch::ID;
 use super::points::parse_filter;
 use super::shards::{Shards, Store};
-use crate::filter::{Filter, ShortIds};
+use crate::filter::{Filter, Mistake, ShortIds};
 use crate::query::With;
+use crate::value;
 
 /// The number of matching points that are found at a time.
 const PAGE_POINTS: usize = 2_048;
@@ -78,16 +81,45 @@ pub(super) async fn reject_mistaken_filter<S: Store>(
     let mut after = None;
     loop {
         let (page, last) = next_page(shards, after, Some(filter)).await?;
-        if let Some(point) = page.iter().find(|point| short_ids.would_spare(&point.key)) {
+        if let Some(id) = find_meant_to_be_spared(shards, filter, &short_ids, &page).await? {
             return Err(ApiError::invalid(format!(
                 "the filter selects a point {}, because an id in `$id` lacks the partition: start each id with its \
-                 partition and the separator", ID.in_parentheses(&point.key))).nothing_was(verb));
+                 partition and the separator", ID.in_parentheses(id))).nothing_was(verb));
         }
         after = last;
         if after.is_none() {
             return Ok(());
         }
     }
+}
+
+/// Returns a point of `page` that the filter leaves out by its short id.
+async fn find_meant_to_be_spared<'a, S: Store>(
+    shards: &mut Shards<'_, S>,
+    filter: &Filter,
+    short_ids: &ShortIds<'_>,
+    page: &'a [Write],
+) -> Result<Option<&'a Key>, ApiError> {
+    // The selected points, by the operand that is their short id.
+    let mut doubtful = BTreeMap::new();
+    for point in page {
+        match short_ids.mistake_about(&point.key) {
+            Some(Mistake::Certain) => return Ok(Some(&point.key)),
+            Some(Mistake::UnlessWhole(operand)) => {
+                doubtful.insert(Key::from(operand), &point.key);
+            }
+            None => {}
+        }
+    }
+    let with = With { vector: false, metadata: true };
+    for (operand, point) in shards.get(doubtful.keys().cloned().collect(), with).await? {
+        // An operand that spares a point is a whole id. A lost point can't show that.
+        let Some(Ok((_, metadata))) = point.value.as_deref().map(value::parts) else { continue };
+        if filter.matches_if_unlisted(&operand, metadata) {
+            doubtful.remove(&operand);
+        }
+    }
+    Ok(doubtful.into_values().next())
 }
 
 /// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client

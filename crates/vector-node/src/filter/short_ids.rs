@@ -1,6 +1,9 @@
 //! Finds the conditions on `$id` that name points by their *short ids*, which lack the partition: `doc-1` for `acme/doc-1`.
 //! Importers add the partition themselves, so applications often know only those. Such a condition spares none of the points
 //! that it names. This module does no I/O.
+//!
+//! A short id may contain the separator, as the path `guide/a.md` does, and then looks like a whole id. Only the data can tell
+//! them apart: it is whole if it spares a point that exists.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included};
@@ -13,7 +16,16 @@ use super::{Condition, Filter};
 
 type KeyRange = (Bound<Key>, Bound<Key>);
 
-/// The conditions of a filter whose operands are no ids in the request's scope.
+/// Why a point that a filter selects may be meant to be spared.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Mistake<'a> {
+    /// The condition's operand is no id in the request's scope.
+    Certain,
+    /// The filter leaves out the point's short id, which may be the whole id of another point.
+    UnlessWhole(&'a str),
+}
+
+/// The conditions of a filter whose operands may be short ids.
 pub(crate) struct ShortIds<'a> {
     separator: Separator,
     partition: Option<&'a Partition>,
@@ -37,25 +49,19 @@ impl<'a> ShortIds<'a> {
 
     /// `selects` is false inside an odd number of negations.
     fn collect(&mut self, condition: &'a Condition, selects: bool) {
-        let (separator, partition) = (self.separator, self.partition);
         match condition {
             Condition::All(parts) | Condition::Any(parts) => {
                 parts.iter().for_each(|part| self.collect(part, selects));
             }
             Condition::Not(part) => self.collect(part, !selects),
-            Condition::IdIn(ids) if !selects => {
-                let is_whole = |id: &str| {
-                    partition.map_or_else(|| separator.partition_of(id).is_ok(), |own| own.contains(id))
-                };
-                self.spared.extend(ids.iter().map(|id| &**id).filter(|id| !is_whole(id)));
-            }
+            Condition::IdIn(ids) if !selects => self.spared.extend(ids.iter().map(|id| &**id)),
             // Across partitions, any text is a meaningful bound.
             Condition::IdWithin(
                 range @ ((Included(id) | Excluded(id), _) | (_, Included(id) | Excluded(id))),
             ) => {
                 let id: &str = id;
                 let is_outside = |own: &Partition| !own.contains(id) && id != own.name() && id != own.end();
-                if partition.is_some_and(is_outside) {
+                if self.partition.is_some_and(is_outside) {
                     self.ranges.push((range, selects));
                 }
             }
@@ -67,18 +73,35 @@ impl<'a> ShortIds<'a> {
         }
     }
 
-    /// Whether a condition selects the point `id`, but would spare it if it compared its short id.
-    pub(crate) fn would_spare(&self, id: &Key) -> bool {
-        let Some((_, short)) = id.split_once(self.separator.as_char()) else { return false };
-        self.spared.contains(short)
-            || self.ranges.iter().any(|(range, selects)| {
-                range.contains(id) == *selects && range.contains(&Key::from(short)) != *selects
-            })
+    /// Returns a mistake if a condition selects the point `id`, but would spare it if it compared its short id.
+    pub(crate) fn mistake_about(&self, id: &Key) -> Option<Mistake<'a>> {
+        let (_, short) = id.split_once(self.separator.as_char())?;
+        let is_mistaken = |(range, selects): &(&KeyRange, bool)| {
+            range.contains(id) == *selects && range.contains(&Key::from(short)) != *selects
+        };
+        if self.ranges.iter().any(is_mistaken) {
+            return Some(Mistake::Certain);
+        }
+        let operand = *self.spared.get(short)?;
+        let may_be_whole = match self.partition {
+            Some(own) => own.contains(operand),
+            None => self.separator.partition_of(operand).is_ok(),
+        };
+        Some(if may_be_whole { Mistake::UnlessWhole(operand) } else { Mistake::Certain })
+    }
+}
+
+impl Filter {
+    /// Whether the filter would select this point, if none of its lists had the point's id.
+    pub(crate) fn matches_if_unlisted(&self, id: &str, metadata: &[u8]) -> bool {
+        // The id's successor stands in for it, since that lies in the same ranges.
+        self.matches(&format!("{id}\0"), metadata)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Mistake::{Certain, UnlessWhole};
     use super::*;
 
     #[test]
@@ -86,24 +109,32 @@ mod tests {
         let acme = Partition::new("acme", "/".parse().unwrap()).unwrap();
         // The results are those with and without the partition in the request.
         for (json, id, expected) in [
-            (r#"{"$id":{"$nin":["acme/1","doc"]}}"#, "acme/doc", [true, true]),
-            (r#"{"$id":{"$ne":"doc"}}"#, "acme/doc", [true, true]),
-            (r#"{"$not":{"$id":"doc"}}"#, "acme/doc", [true, true]),
-            (r#"{"n":1,"$not":{"$or":[{"n":2},{"$id":{"$in":["doc"]}}]}}"#, "acme/doc", [true, true]),
-            (r#"{"$id":{"$nin":["dir/doc"]}}"#, "acme/dir/doc", [true, false]),
-            (r#"{"$id":{"$lt":"doc-5"}}"#, "acme/doc-7", [true, false]),
-            (r#"{"$not":{"$id":{"$gte":"doc-5"}}}"#, "acme/doc-7", [true, false]),
-            (r#"{"$id":{"$gt":"5"}}"#, "acme/3", [true, false]),
-            (r#"{"$id":{"$lt":"doc-5"}}"#, "acme/doc-3", [false, false]),
-            (r#"{"$id":{"$gte":"acme","$lt":"acme0"}}"#, "acme/doc", [false, false]),
-            (r#"{"$id":{"$nin":["globex/doc","other"]}}"#, "acme/doc", [false, false]),
-            (r#"{"$id":{"$ne":"acme/doc"}}"#, "acme/acme/doc", [false, false]),
-            (r#"{"$not":{"$id":{"$ne":"doc"}}}"#, "acme/doc", [false, false]),
+            (r#"{"$id":{"$nin":["acme/1","doc"]}}"#, "acme/doc", [Some(Certain), Some(Certain)]),
+            (r#"{"$id":{"$ne":"doc"}}"#, "acme/doc", [Some(Certain), Some(Certain)]),
+            (r#"{"$not":{"$id":"doc"}}"#, "acme/doc", [Some(Certain), Some(Certain)]),
+            (
+                r#"{"n":1,"$not":{"$or":[{"n":2},{"$id":{"$in":["doc"]}}]}}"#,
+                "acme/doc",
+                [Some(Certain), Some(Certain)],
+            ),
+            (
+                r#"{"$id":{"$nin":["dir/doc"]}}"#,
+                "acme/dir/doc",
+                [Some(Certain), Some(UnlessWhole("dir/doc"))],
+            ),
+            (r#"{"$id":{"$lt":"doc-5"}}"#, "acme/doc-7", [Some(Certain), None]),
+            (r#"{"$not":{"$id":{"$gte":"doc-5"}}}"#, "acme/doc-7", [Some(Certain), None]),
+            (r#"{"$id":{"$gt":"5"}}"#, "acme/3", [Some(Certain), None]),
+            (r#"{"$id":{"$lt":"doc-5"}}"#, "acme/doc-3", [None, None]),
+            (r#"{"$id":{"$gte":"acme","$lt":"acme0"}}"#, "acme/doc", [None, None]),
+            (r#"{"$id":{"$nin":["globex/doc","other"]}}"#, "acme/doc", [None, None]),
+            (r#"{"$id":{"$ne":"acme/doc"}}"#, "acme/acme/doc", ["acme/doc"; 2].map(UnlessWhole).map(Some)),
+            (r#"{"$not":{"$id":{"$ne":"doc"}}}"#, "acme/doc", [None, None]),
         ] {
             let filter: Filter = serde_json::from_str(json).unwrap();
             let found = [Some(&acme), None].map(|partition| {
                 ShortIds::of(&filter, acme.separator(), partition)
-                    .is_some_and(|ids| ids.would_spare(&id.into()))
+                    .and_then(|ids| ids.mistake_about(&id.into()))
             });
             assert_eq!(found, expected, "{json} for {id}");
         }
