@@ -113,25 +113,26 @@ impl<S: ShardStore> Collections<S> {
     /// Runs `call` on this node's copies, and returns its result unless the collection has lost the name.
     ///
     /// The name is checked again afterwards. A call may wait until this node is promoted, and the record that comes with the
-    /// promotion may lack the name. A write has then taken effect, but is not acknowledged.
+    /// promotion may lack the name. A write has then taken effect, but is not acknowledged. If the collection has left this
+    /// node meanwhile, the record with which it left decides, since no copy has served the call after that.
     pub(crate) async fn fenced<F: Future>(
         &self,
         fence: Option<&NameFence>,
         call: impl FnOnce() -> F,
     ) -> Result<F::Output, RequestError> {
-        let record = || match fence.map(|fence| (fence, self.record(fence.collection))) {
-            Some((fence, Some(record))) if fence.is_refused_by(&record) => Err(fence.changed()),
-            found => Ok(found.and_then(|(_, record)| record)),
+        let Some(fence) = fence else { return Ok(call().await) };
+        let final_record = self.final_record(fence.collection).unwrap_or_default();
+        let check = || {
+            // In this order, since a record that leaves the node becomes the final one.
+            let current = self.record(fence.collection);
+            let mut records = current.iter().chain(final_record.get());
+            if records.any(|record| fence.is_refused_by(record)) { Err(fence.changed()) } else { Ok(()) }
         };
-        let had_record = record()?.is_some();
+        check()?;
         let result = call().await;
-        if is_on(Mutant::NameNotRechecked) {
-            return Ok(result);
+        if !is_on(Mutant::NameNotRechecked) {
+            check()?;
         }
-        match (fence, record()?) {
-            // The collection has left this node meanwhile, so its last record is unknown.
-            (Some(fence), None) if had_record => Err(fence.changed()),
-            _ => Ok(result),
-        }
+        Ok(result)
     }
 }

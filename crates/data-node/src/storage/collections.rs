@@ -17,7 +17,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
@@ -62,7 +62,11 @@ struct Entry<S: ShardStore> {
     has_dir: bool,
     /// Its files are being deleted.
     is_leaving: bool,
+    final_record: FinalRecord,
 }
+
+/// Receives the record with which a collection leaves the node, for the calls that outlast it.
+pub(crate) type FinalRecord = Arc<OnceLock<Arc<CollectionRecord>>>;
 
 impl<S: ShardStore> Entry<S> {
     fn report_dropped(&self) {
@@ -89,7 +93,14 @@ impl<S: ShardStore> Collections<S> {
                 None => Err("its record is damaged".to_owned()),
             };
             state.by_shard.extend(shards.into_iter().map(|shard| (shard, id)));
-            let entry = Entry { saved: record.clone(), record, options, has_dir: true, is_leaving: false };
+            let entry = Entry {
+                saved: record.clone(),
+                record,
+                options,
+                has_dir: true,
+                is_leaving: false,
+                final_record: FinalRecord::default(),
+            };
             entry.report_dropped();
             state.by_id.insert(id, entry);
         }
@@ -184,6 +195,11 @@ impl<S: ShardStore> Collections<S> {
         self.read().by_id.get(&id)?.record.clone()
     }
 
+    /// Returns `None` unless the node has the collection.
+    pub(crate) fn final_record(&self, id: CollectionId) -> Option<FinalRecord> {
+        Some(self.read().by_id.get(&id)?.final_record.clone())
+    }
+
     /// Puts an assigned record into effect, and adds `shards` to its collection. Returns why it is refused, if it is.
     fn accept(&self, record: &Arc<CollectionRecord>, shards: &BTreeSet<ShardId>) -> Result<(), String> {
         let (mut state, id) = (self.write(), record.id);
@@ -205,6 +221,7 @@ impl<S: ShardStore> Collections<S> {
             saved: None,
             has_dir: false,
             is_leaving: false,
+            final_record: FinalRecord::default(),
         });
         if entry.is_leaving {
             return Err("the node is still deleting its earlier files of the collection".to_owned());
@@ -251,7 +268,9 @@ impl<S: ShardStore> Collections<S> {
         let deleted = self.files.delete(id);
         let mut state = self.write();
         if deleted.is_ok() {
-            state.by_id.remove(&id);
+            if let Some(Entry { record: Some(record), final_record, .. }) = state.by_id.remove(&id) {
+                final_record.get_or_init(|| record);
+            }
             state.by_shard.retain(|_, owner| *owner != id);
         } else if let Some(entry) = state.by_id.get_mut(&id) {
             // The directory may be renamed already, so a new assignment must create it again.

@@ -23,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::*;
 use crate::agent::CollectionShards;
 use crate::copies::CopySize;
+use crate::gateway::fence::Scope;
 use crate::node::{DataNode, Kept, NodeConfig, NodeError, RequestError, Row, Stamp, StoreFault, View};
 use crate::peers::name_fence::NameFence;
 use crate::replica::store::ReplicaStore as _;
@@ -389,8 +390,30 @@ async fn name_is_checked_again_after_the_call() {
     };
     let accept = |record| collections.accept(&Arc::new(record), &BTreeSet::new()).unwrap();
     assert!(collections.fenced(Some(&fence), async || accept(record(5, &["live"]))).await.is_ok());
-    assert!(collections.fenced(Some(&fence), async || collections.delete(ID).unwrap()).await.is_err());
     assert!(collections.fenced(Some(&fence), async || accept(record(6, &[]))).await.is_err());
+}
+
+#[tokio::test]
+async fn call_that_outlasts_the_last_copy_is_refused_only_after_a_rename() {
+    let dir = tempfile::tempdir().unwrap();
+    let collections = Collections::<Rows>::open(open_dir(dir.path()), String::new()).unwrap();
+    let scope = Scope::of(&record(5, &["live"]), "live");
+    let accept = |record| collections.accept(&Arc::new(record), &BTreeSet::new()).unwrap();
+    let changed = RequestError::CollectionChanged("live".to_owned());
+    for (last, expected) in [
+        (record(5, &["live"]), Ok("result")),
+        (record(6, &["live"]), Ok("result")),
+        (record(6, &[]), Err(changed)),
+    ] {
+        accept(record(5, &["live"]));
+        let call = async || {
+            accept(last);
+            collections.delete(ID).unwrap();
+            "result"
+        };
+        assert_eq!(collections.fenced(scope.fence(), call).await, expected);
+        assert_eq!(collections.record(ID), None);
+    }
 }
 
 #[tokio::test]
