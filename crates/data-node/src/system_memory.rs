@@ -6,6 +6,9 @@
 //! A container sees only its own cgroup. Version 1 still shows the lowest limit of the cgroups above it, but version 2 doesn't.
 //! An operator can declare such a hidden limit ([`set_memory_limit`]).
 //!
+//! ZFS has a cache of its own, the ARC, which the kernel counts as used although ZFS shrinks it on demand. It counts as available
+//! on the machine. No cgroup is charged for it, so it frees nothing under a cgroup's limit.
+//!
 //! Caveats: cgroups must be mounted under `/sys/fs/cgroup`. Swap never counts as available. The memory that other containers
 //! use under a hidden cgroup is unknown.
 
@@ -131,13 +134,33 @@ fn used_by_process(root: &Path) -> Option<u64> {
 fn measure_machine(root: &Path) -> Option<MemoryReport> {
     let info = read_to_string(root.join("proc/meminfo")).ok()?;
     let bytes = |name| field(&info, name)?.checked_mul(1_024);
-    Some(MemoryReport::new(bytes("MemAvailable:")?, bytes("MemTotal:")?))
+    let total = bytes("MemTotal:")?;
+    let available = bytes("MemAvailable:")?.saturating_add(reclaimable_from_zfs(root, total).unwrap_or(0));
+    Some(MemoryReport::new(available.min(total), total))
+}
+
+/// Returns the bytes by which ZFS's cache can shrink, if that is part of the `total_bytes` in `/proc/meminfo`.
+fn reclaimable_from_zfs(root: &Path, total_bytes: u64) -> Option<u64> {
+    let stats = read_to_string(root.join("proc/spl/kstat/zfs/arcstats")).ok()?;
+    // Each line has a name, a type and a value.
+    let stat = |name| column(&stats, name, 1);
+    // LXCFS shows a container its cgroup's figures in `/proc/meminfo`, but the cache is the host's. The margin of 1% allows for
+    // memory that is plugged or unplugged between the two reads.
+    if stat("memory_all_bytes").is_some_and(|host_bytes| host_bytes / 100 * 99 > total_bytes) {
+        return None;
+    }
+    stat("size")?.checked_sub(stat("c_min")?)
 }
 
 fn field(text: &str, name: &str) -> Option<u64> {
+    column(text, name, 0)
+}
+
+/// Returns a number from the line that starts with `name`. `index` counts the words after the name, from 0.
+fn column(text: &str, name: &str, index: usize) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_whitespace();
-        words.next().filter(|first| *first == name).and(words.next())?.parse().ok()
+        words.next().filter(|first| *first == name).and(words.nth(index))?.parse().ok()
     })
 }
 
@@ -216,6 +239,21 @@ mod tests {
                 ("sys/fs/cgroup/node/memory.max", "4010\n", (10, 4_010)),
             ],
         );
+    }
+
+    #[test]
+    fn cache_of_zfs_is_available_on_the_machine_but_not_under_a_limit() {
+        let arc = "proc/spl/kstat/zfs/arcstats";
+        assert_steps(&[
+            (arc, "name type data\nc_min 4 3000\nsize 4 2000\n", MACHINE),
+            (arc, "c_min 4 3000\nsize 4 99000\n", (102_400, 102_400)),
+            // A container's `/proc/meminfo` on a larger host.
+            (arc, "c_min 4 3000\nsize 4 43000\nmemory_all_bytes 4 409600\n", MACHINE),
+            (arc, "c_min 4 3000\nl2_size 4 7\nsize 4 43000\nmemory_all_bytes 4 102400\n", (91_200, 102_400)),
+            ("proc/self/cgroup", "0::/\n", (91_200, 102_400)),
+            ("sys/fs/cgroup/memory.stat", "anon 9000\n", (91_200, 102_400)),
+            ("sys/fs/cgroup/memory.max", "80000\n", (71_000, 80_000)),
+        ]);
     }
 
     #[test]
