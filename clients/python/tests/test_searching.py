@@ -102,10 +102,12 @@ class Searches(DataNodes):
         self.assertEqual(vectors.search_many([]), ())
 
     def test_errors_name_the_search(self) -> None:
-        refusal = problem(422, "invalid", detail="searches[0]: too long")
-        vectors = self.on(new_node(self.in_turn(Reply(200, {"searches": [FOUND] * 100}), refusal, refusal, Reply(200, {"searches": []}))))
-        self.assertRaisesRegex(Invalid, r"searches\[100\]: too long", vectors.search_many, [Search([1], 1)] * 101)
-        self.assertRaisesRegex(Invalid, "invalid: too long", vectors.search, [1], 1, with_vector=True)
+        typed = problem(422, "invalid", refused_field="searches", refused_index=0, cause="too long")
+        for refusal in (typed, problem(422, "invalid", detail="searches[0]: too long")):
+            replies = [Reply(200, {"searches": [FOUND] * 100}), refusal, refusal, Reply(200, {"searches": []})]
+            vectors = self.on(new_node(self.in_turn(*replies)))
+            self.assertRaisesRegex(Invalid, r"searches\[100\]: too long", vectors.search_many, [Search([1], 1)] * 101)
+            self.assertRaisesRegex(Invalid, "invalid: too long", vectors.search, [1], 1, with_vector=True)
         self.assertRaises(BadAnswer, vectors.search_many, [Search([1], 1)])
         self.assertRaisesRegex(ConfigError, r"searches\[1\]: k is -1", vectors.search_many, [Search([1], 1), Search([1], -1)])
 

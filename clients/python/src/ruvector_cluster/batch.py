@@ -13,7 +13,6 @@ Invariants:
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,6 +21,7 @@ from typing import Any, Callable, Iterable, Iterator, MappingView, NoReturn, Opt
 from . import cancellation
 from .binding import Binding
 from .caller import Success
+from .compat import refusal_of_length
 from .data_caller import DataCall
 from .errors import BatchProgress, ClusterError, CollectionChanged, ConfigError, DataOutcomeUnknown, Refused, Unavailable
 from .ids import id_text
@@ -328,19 +328,15 @@ class Batch:
 
     def _name_refused(self, error: Refused, request: list[int]) -> Optional[int]:
         """Translates the position in a rejection from the request to the whole input. Returns the rejected item's position."""
-        detail, index = re.sub(r"; nothing was \w+$", "", error.detail), None
-        named = re.search(rf"\b{self._operation.field}\[(\d+)\]", detail)
-        # Nodes of version 0.1.0 don't identify the point.
-        length = re.fullmatch(r"a vector has (\d+) components, not (\d+)", detail)
-        if named and int(named[1]) < len(request):
-            index = request[int(named[1])]
-            detail = f"{detail[: named.start(1)]}{index}{detail[named.end(1) :]}"
-        elif length:
-            index = next((index for index in request if self._buffer[index].components == int(length[2])), None)
-            if index is not None:
-                name = self._name(index, self._buffer[index].id)
-                detail = f"{name}: the vector must have {length[1]} components, but has {length[2]}"
-        error.reword(detail)
+        lengths = [self._buffer[index].components for index in request]
+        refusal = refusal_of_length(error.detail, lengths) or error._refusal
+        position = refusal.index_in(self._operation.field, len(request))
+        if position is None:
+            # The batch's summary says what was done.
+            error.reword(refusal.cause)
+            return None
+        index = request[position]
+        error.reword(f"{self._name(index, self._buffer[index].id)}: {refusal.cause}")
         return index
 
     def _name(self, index: int, id: Optional[str]) -> str:

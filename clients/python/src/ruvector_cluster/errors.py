@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Iterable, Mapping, Optional
 
 from .model import Collection
+from .refusal import Refusal
 
 
 @dataclass(frozen=True)
@@ -95,6 +96,7 @@ class Refused(ClusterError):
         #: The id of the request in the node's log.
         self.request_id = request_id
         self.leader_url = leader_url
+        self._refusal = Refusal(detail)
 
     def reword(self, detail: str) -> None:
         """Replaces `detail`, also in the message."""

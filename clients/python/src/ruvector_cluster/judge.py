@@ -9,9 +9,11 @@ from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import Any, Mapping, Optional, Union
 
+from .compat import refusal_of_sentence
 from .errors import REFUSALS, REFUSALS_BY_CODE, Refused
 from .exchange import Answer
 from .origin import Origin
+from .refusal import read_refusal
 
 #: The longest wait that a `Retry-After` can cause, in seconds, so that one bad response can't stall the client.
 MAX_RETRY_AFTER_S = 5.0
@@ -81,7 +83,7 @@ def problem_of(answer: Answer) -> Refused:
         document = {"code": "unknown", "detail": detail, "title": http.client.responses.get(answer.status, "")}
     kind = REFUSALS_BY_CODE.get(document["code"]) or REFUSALS.get(answer.status, Refused)
     leader_url = document.get("leader_url")
-    return kind(
+    error = kind(
         answer.status,
         document["code"],
         str(document.get("detail", "")),
@@ -90,6 +92,8 @@ def problem_of(answer: Answer) -> Refused:
         request_id=str(document.get("request_id", "")),
         leader_url=leader_url if isinstance(leader_url, str) else None,
     )
+    error._refusal = read_refusal(document) or refusal_of_sentence(error.detail)
+    return error
 
 
 def retry_after_s(headers: Mapping[str, str]) -> Optional[float]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import warnings
 from dataclasses import dataclass, replace
 from functools import partial
@@ -69,7 +68,8 @@ class Lookups:
         try:
             return self._search_batch([query], is_partial=is_partial)[0]
         except Refused as error:
-            error.reword(re.sub(r"searches\[0\](: |\.)", "", error.detail, count=1))
+            if error._refusal.index_in("searches", 1) is not None:
+                error.reword(error._refusal.cause)
             raise
 
     def search_many(self, queries: list[Query], *, is_partial: bool) -> tuple[SearchResult, ...]:
@@ -78,7 +78,9 @@ class Lookups:
             try:
                 results += self._search_batch(request, is_partial=is_partial)
             except Refused as error:
-                error.reword(_shifted(error.detail, len(results)))
+                position = error._refusal.index_in("searches", len(request))
+                if position is not None:
+                    error.reword(f"searches[{len(results) + position}]: {error._refusal.cause}")
                 raise
         return tuple(results)
 
@@ -132,11 +134,6 @@ class Lookups:
 
     def _call(self, path: str, members: list[bytes], *, is_slow: bool) -> DataCall:
         return replace(read_call("POST", path, None, object_json(members), self._consistency), needs_search_api=True, is_slow=is_slow)
-
-
-def _shifted(detail: str, start: int) -> str:
-    """Translates the position of a rejected search from its request to the whole call."""
-    return re.sub(r"(?<=searches\[)\d+", lambda index: str(start + int(index[0])), detail, count=1)
 
 
 def _points(response: Success) -> tuple[Point, ...]:
