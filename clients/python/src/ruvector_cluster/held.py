@@ -216,6 +216,11 @@ class HeldMap:
         """Resolves a name, an alias or an `@ID`. Returns None if the map lacks it."""
         return self._names.get(collection)
 
+    def primaries(self, shards: Iterable[int]) -> frozenset[Optional[str]]:
+        """Returns the ids of the shards' primaries, with None for a shard that has none."""
+        with self._lock:
+            return frozenset(self._rows.get(shard, _UNASSIGNED).primary for shard in shards)
+
     def has_named_collections(self) -> bool:
         return len(self._spaces) > 1
 

@@ -24,7 +24,8 @@ from .mirror import Mirror, awaited, paged
 from .watch import AsyncWatch
 from .workers import Workers, run_to_end
 
-#: Maximum number of concurrent calls. Each has a thread and a connection.
+#: Maximum number of concurrent calls to the same shards, or to the control nodes. In all, twice as many may run. Each has a thread and
+#: a connection.
 MAX_CALLS = 64
 #: Maximum number of concurrent watches and long polls. It matches the usual open-file limit.
 MAX_WAITS = 1_024
@@ -70,28 +71,28 @@ class AsyncVectors(Mirror, AdvisesCalls):
     ) -> int:
         """Like `Vectors.put_many`. A plain iterable is consumed on a worker thread, and an async iterable by the calling task."""
         if not isinstance(points, AsyncIterable) or isinstance(points, Iterable):
-            return await self._calls.run(lambda: self._blocking.put_many(points, id_column=id_column, vector_column=vector_column))
+            return await self._run(lambda: self._blocking.put_many(points, id_column=id_column, vector_column=vector_column), points)
         return await self._stream(put_of(Columns(id_column, vector_column)), points)
 
     async def delete_many(self, ids: Union[Iterable[PointId], AsyncIterable[PointId]]) -> int:
         """Like `Vectors.delete_many`, but also accepts an async iterable."""
         if not isinstance(ids, AsyncIterable) or isinstance(ids, Iterable):
-            return await self._calls.run(lambda: self._blocking.delete_many(ids))
+            return await self._run(lambda: self._blocking.delete_many(ids), ids)
         return await self._stream(DELETE, ids)
 
     async def _stream(self, operation: Operation, items: AsyncIterable[Any]) -> int:
-        batch, count = await self._calls.run(lambda: self._blocking._batch(operation)), 0
+        batch, count = await self._run(lambda: self._blocking._batch(operation)), 0
         try:
             async for item in items:
                 count += 1
                 if batch.add(item):
-                    await self._calls.run(batch.send)
+                    await self._run(batch.send)
                 elif count % _ITEMS_PER_TURN == 0:
                     await asyncio.sleep(0)
-            return await self._calls.run(batch.flush)
+            return await self._run(batch.flush)
         except Exception as error:
             if batch.failure is None:
-                await self._calls.run(partial(batch.interrupt, error))
+                await self._run(partial(batch.interrupt, error))
             raise
         finally:
             batch.abandon()

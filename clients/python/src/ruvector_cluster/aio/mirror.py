@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import inspect
 from itertools import islice
 from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Coroutine, Iterator, TypeVar
 
 from ..scalars import plain
+from .lanes import lane_of
 from .workers import Workers
 
 if TYPE_CHECKING:
@@ -16,6 +18,9 @@ if TYPE_CHECKING:
     P = ParamSpec("P")
 
 T = TypeVar("T")
+
+#: The names of a method's first parameter, if that says which shards the call needs.
+_ITEM_PARAMETERS = ("id", "ids", "key", "keys", "points", "rows")
 
 
 class Mirror:
@@ -27,15 +32,26 @@ class Mirror:
         # A separate pool for long polls and watches, so that they can't block other calls.
         self._waits = waits
 
+    async def _run(self, work: Callable[[], T], items: object = None) -> T:
+        """Runs a call in the lane of its `items`, which are an id, ids or points."""
+        return await self._calls.run(work, lambda: lane_of(self._blocking, items))
+
 
 def awaited(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Mirror, P], Coroutine[Any, Any, T]]:
     """Wraps `method` as a coroutine function."""
     default_wait_ms = (getattr(method, "__kwdefaults__", None) or {}).get("wait_ms")
+    first = next(islice(inspect.signature(method).parameters, 1, None), "")
 
     @functools.wraps(method)
     async def call(self: Mirror, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        workers = self._waits if kwargs.get("wait_ms", default_wait_ms) else self._calls
-        return await workers.run(lambda: method(self._blocking, *args, **kwargs))
+        def work() -> T:
+            return method(self._blocking, *args, **kwargs)
+
+        if kwargs.get("wait_ms", default_wait_ms):
+            return await self._waits.run(work)
+        if first not in _ITEM_PARAMETERS:
+            return await self._run(work)
+        return await self._run(work, args[0] if args else kwargs.get(first))
 
     return call
 
@@ -47,14 +63,14 @@ def paged(method: Callable[Concatenate[Any, P], Iterator[T]]) -> Callable[Concat
     def call(self: Mirror, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
         size = plain(kwargs.get("page_size"))
         rows = method(self._blocking, *args, **kwargs)
-        return _pages(self._calls, rows, size if isinstance(size, int) and size > 0 else 1_000)
+        return _pages(self, rows, size if isinstance(size, int) and size > 0 else 1_000)
 
     return call
 
 
-async def _pages(workers: Workers, rows: Iterator[T], page_size: int) -> AsyncIterator[T]:
+async def _pages(mirror: Mirror, rows: Iterator[T], page_size: int) -> AsyncIterator[T]:
     while True:
-        page = await workers.run(lambda: list(islice(rows, page_size)))
+        page = await mirror._run(lambda: list(islice(rows, page_size)))
         for row in page:
             yield row
         if len(page) < page_size:

@@ -7,18 +7,21 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections import deque
 from contextlib import suppress
 from typing import Any, Callable, Generic, Optional, TypeVar
 
 from ..cancellation import Cancellation, Cancelled
 from ..errors import ClientClosed
 from ..forks import notice_fork, register
+from .lanes import CONTROL, UNROUTED, Lane, Lanes
 
 T = TypeVar("T")
 
 #: An idle thread exits after this many seconds.
 _IDLE_S = 10.0
+#: How often a call that waits for its collection's map looks for it, in seconds. The interval doubles from the first to the second.
+_FIRST_LOOK_S = 0.01
+_LAST_LOOK_S = 1.0
 
 
 class Job(Generic[T]):
@@ -78,10 +81,13 @@ def _wake(waiter: asyncio.Future[None]) -> None:
 
 
 class Workers:
-    """Up to `limit` threads, started on demand. Further jobs queue, one per waiting task. Not bound to an event loop."""
+    """Threads that are started on demand: up to `limit` for one lane, and twice as many for all.
+
+    Further jobs queue, one per waiting task. Not bound to an event loop.
+    """
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit
+        self._max_threads = 2 * limit
         self._is_closed = False
         self.after_fork()
         register(self)
@@ -89,14 +95,21 @@ class Workers:
     def after_fork(self) -> None:
         """Discards the parent's threads and jobs."""
         self._changed = threading.Condition()
-        self._queue: deque[Job[Any]] = deque()
+        self._lanes = Lanes[Job[Any]](self._max_threads)
         # Queued or running.
         self._jobs: set[Job[Any]] = set()
         self._threads = 0
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run(self, work: Callable[[], T], find_lane: Callable[[], Lane] = lambda: CONTROL) -> T:
         """Runs `work` on a worker thread. Cancelling the task cancels `work`. Raises ClientClosed, and any error of `work`."""
-        job = self.start(work)
+        lane = find_lane()
+        look_s = _FIRST_LOOK_S
+        # Earlier calls are loading the map. Without it, this call could queue behind those to a dead shard.
+        while lane == UNROUTED and not self._has_room(lane):
+            await asyncio.sleep(look_s)
+            look_s = min(2 * look_s, _LAST_LOOK_S)
+            lane = find_lane()
+        job = self.start(work, lane)
         try:
             await job.ended()
         except BaseException:
@@ -104,18 +117,22 @@ class Workers:
             raise
         return job.outcome()
 
-    def start(self, work: Callable[[], T]) -> Job[T]:
+    def _has_room(self, lane: Lane) -> bool:
+        with self._changed:
+            return self._lanes.has_room(lane)
+
+    def start(self, work: Callable[[], T], lane: Lane = CONTROL) -> Job[T]:
         """Queues `work`. Raises ClientClosed."""
         notice_fork()
         job = Job(work)
         with self._changed:
             if self._is_closed:
                 raise ClientClosed("the client is closed")
-            if self._threads <= len(self._jobs) and self._threads < self._limit:
+            if self._threads <= len(self._jobs) and self._threads < self._max_threads:
                 threading.Thread(target=self._serve, name="ruvector-cluster-call", daemon=True).start()
                 self._threads += 1
             self._jobs.add(job)
-            self._queue.append(job)
+            self._lanes.add(lane, job)
             self._changed.notify()
         return job
 
@@ -125,13 +142,22 @@ class Workers:
 
     def _serve_one(self) -> bool:
         with self._changed:
-            self._changed.wait_for(lambda: self._queue or self._is_closed, _IDLE_S)
-            if not self._queue:
-                self._threads -= 1
-                return False
-            job = self._queue.popleft()
+            is_idle = False
+            while (taken := self._lanes.take()) is None:
+                if (is_idle or self._is_closed) and not self._lanes.has_waiting():
+                    self._threads -= 1
+                    return False
+                is_idle = not self._changed.wait(_IDLE_S)
+            if self._is_closed:
+                # The other threads may have waited for this job to leave the queue.
+                self._changed.notify_all()
+            elif self._lanes.has_waiting():
+                # The end of one job may let several lanes start one.
+                self._changed.notify()
+        lane, job = taken
         job.run()
         with self._changed:
+            self._lanes.release(lane)
             self._jobs.discard(job)
         job.finish()
         return True
