@@ -52,11 +52,13 @@ pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
 /// If the handshake fails, or takes more than 10 s.
 pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<(Stream, Peer)> {
     let address = stream.peer_addr()?.ip().to_canonical();
+    let mut seeks_other_kind = false;
     let accepting = async {
         if !begins_tls(&stream).await? {
             return Ok((Either::Left(stream), Peer::new(credentials, address, None)));
         }
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        seeks_other_kind = names_other_kind(credentials, begun.client_hello().server_name());
         let config =
             server_config(credentials, begun.client_hello().server_name()).map_err(io::Error::other)?;
         let stream = begun.into_stream(config).await?;
@@ -65,14 +67,30 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
     };
     let accepted: io::Result<_> = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await?;
     accepted.inspect_err(|error| {
+        // Commands such as `import` try each address as both kinds of node, and reject the certificate of the wrong one.
+        let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+        let is_discovery = seeks_other_kind && matches!(of_tls, Some(rustls::Error::AlertReceived(_)));
         // Other errors come from probes and from clients that disconnected.
-        if error.kind() == io::ErrorKind::InvalidData {
+        if error.kind() == io::ErrorKind::InvalidData && !is_discovery {
             let why = format!(
                 "{error}: the client needs TLS 1.3, a correct clock, and this cluster's current access file"
             );
             credentials.audit().record(address.to_string(), "a TLS handshake", why, "failed");
         }
     })
+}
+
+/// Whether a client asks a control node for a data node's certificate, or the reverse.
+fn names_other_kind(credentials: &Credentials, name: Option<&str>) -> bool {
+    let state = credentials.state();
+    let trust = &state.roots.trust;
+    let leaf = state.node.as_ref().and_then(|(own, _)| Certificate::parse(own.cert.first()?));
+    let other = match leaf.and_then(|leaf| leaf.holder(trust)) {
+        Some(Identity::Control(_)) => NodeKind::Data,
+        Some(Identity::Node(_)) => NodeKind::Control,
+        Some(Identity::Token(..)) | None => return false,
+    };
+    name == Some(&trust.server_name(other))
 }
 
 fn server_config(credentials: &Credentials, name: Option<&str>) -> Result<Arc<ServerConfig>, rustls::Error> {

@@ -178,6 +178,24 @@ async fn handshake_times_out_and_probes_are_not_audited() {
 }
 
 #[tokio::test]
+async fn client_that_tries_the_other_kind_of_node_is_not_audited() {
+    let (_out, dir) = init();
+    let (_other_out, other_dir) = init();
+    let (server, _) = node(&dir);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri: http::Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+    // The second client belongs to another cluster.
+    for (client_dir, audited) in [(dir, 0), (other_dir, 1)] {
+        let (client, _) = node(&client_dir);
+        let https = Https::new(&client, NodeKind::Control);
+        let accepting = async { accept(listener.accept().await.unwrap().0, &server).await };
+        let (accepted, connected) = tokio::join!(accepting, https.connect(uri.clone()));
+        assert!(accepted.is_err() && connected.is_err());
+        assert_eq!(server.audit().recent().len(), audited);
+    }
+}
+
+#[tokio::test]
 async fn certificate_without_its_key_is_rejected() {
     let (_out, dir) = init();
     let ((server, _), (other, _)) = (node(&dir), node(&dir));
