@@ -22,6 +22,7 @@ use tokio::time::{Duration, sleep, timeout};
 use super::gateways::Gateways;
 use super::retry::{Failure, Retries};
 use super::{CONNECT_TIMEOUT, Client, NodeList, PARALLEL_PROBES, RequestError};
+use crate::progress::print_line;
 
 /// Only a data node has this route, and it responds without asking another node.
 const COORDINATORS: &str = "/v1/coordinators";
@@ -61,7 +62,9 @@ impl Client {
         }
         let control = self.control_client(&found)?;
         if found.data_nodes.is_empty() {
-            return self.use_listed_nodes(control, Vec::new()).await.map(drop);
+            // Data nodes may serve without a quorum, and an outdated list still has their addresses.
+            let nodes = listed_nodes(&control, list_nodes().query("consistency", "stale")).await?;
+            return self.use_nodes(control, Vec::new(), &nodes).await;
         }
         self.gateways = Arc::new(Gateways::new(found.data_nodes, Some(control)));
         let client = self.clone();
@@ -73,7 +76,8 @@ impl Client {
     pub(crate) async fn find_cluster(&mut self) -> anyhow::Result<(ControlClient, Vec<Node>)> {
         let found = self.identify_given().await?;
         let control = self.control_client(&found)?;
-        let nodes = self.use_listed_nodes(control.clone(), found.data_nodes).await?;
+        let nodes = listed_nodes(&control, list_nodes()).await?;
+        self.use_nodes(control.clone(), found.data_nodes, &nodes).await?;
         Ok((control, nodes))
     }
 
@@ -165,16 +169,13 @@ impl Client {
         Ok(control)
     }
 
-    /// Makes the client use `given`, and then the data nodes that are not down. Returns those, once any responds.
-    async fn use_listed_nodes(
+    /// Makes the client use `given`, and then `nodes`. Returns once any responds.
+    async fn use_nodes(
         &mut self,
         control: ControlClient,
         given: Vec<String>,
-    ) -> anyhow::Result<Vec<Node>> {
-        let listed = control.send::<NodeList>(&list_nodes()).await;
-        let mut nodes = listed.context("cannot list the data nodes")?.body.with_rows()?;
-        nodes.retain(|node| node.status != NodeStatus::Down);
-        nodes.sort_by_key(|node| node.status != NodeStatus::Alive);
+        nodes: &[Node],
+    ) -> anyhow::Result<()> {
         let others = nodes.iter().map(|node| &node.addr).filter(|addr| !given.contains(addr));
         let addresses: Vec<String> = given.iter().chain(others).cloned().collect();
         ensure!(
@@ -188,7 +189,7 @@ impl Client {
             self.probe_nodes(Vec::new()).await;
             let first = self.gateways.in_turn().remove(0);
             if !self.gateways.avoids(&first) {
-                return Ok(nodes);
+                return Ok(());
             }
             let why = format!("no response from {first} or any other data node");
             retries.wait(RequestError::Transient(why).into()).await?;
@@ -250,6 +251,25 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns the data nodes that are not down, the alive ones first. Warns if the leader doesn't respond soon, and then sends
+/// `fallback`.
+async fn listed_nodes(control: &ControlClient, fallback: Call) -> anyhow::Result<Vec<Node>> {
+    let listed = match timeout(PROBE_TIMEOUT, control.send::<NodeList>(&list_nodes())).await {
+        Ok(listed) => listed,
+        Err(_) => {
+            print_line(&format!(
+                "warning: no leader has listed the data nodes within {PROBE_TIMEOUT:?}, so the control nodes may lack a \
+                 quorum: see `ruvector-cluster status`"
+            ));
+            control.send::<NodeList>(&fallback).await
+        }
+    };
+    let mut nodes = listed.context("cannot list the data nodes")?.body.with_rows()?;
+    nodes.retain(|node| node.status != NodeStatus::Down);
+    nodes.sort_by_key(|node| node.status != NodeStatus::Alive);
+    Ok(nodes)
 }
 
 fn list_nodes() -> Call {

@@ -159,15 +159,33 @@ fn data_node(id: &'static str, control: String, routes: Router) -> Router {
     routes.route("/v1/coordinators", get(coordinators))
 }
 
-#[tokio::test]
-async fn client_moves_to_a_listed_node_only_in_the_cluster_of_the_given_one() {
+/// Returns a control node's list of data nodes, with a working one.
+async fn list_of_one_node() -> Value {
     let listed = serve(data_node("c", String::new(), responding(&[200]))).await;
     let node = json!({
         "id": "d2", "addr": listed, "store_id": "s", "labels": {}, "capacity": 1.0, "status": "alive", "intent": "schedulable",
         "incarnation": 1, "shards": [], "primaries": 0, "size_bytes": 0, "heard_by_gossip": false, "revision": 3,
         "reads_per_s": 0, "writes_per_s": 0,
     });
-    let cluster = json!({"cluster_id": "c", "nodes": [node]});
+    json!({"cluster_id": "c", "nodes": [node]})
+}
+
+#[tokio::test]
+async fn data_nodes_are_found_without_a_quorum() {
+    let cluster = list_of_one_node().await;
+    let list = async move |uri: http::Uri| match uri.query() {
+        Some(query) if query.contains("consistency=stale") => Ok(([(CLUSTER_ID, "c")], Json(cluster))),
+        _ => Err(problem(503, "no_leader")),
+    };
+    let control = Router::new().route("/v1/cluster", get(list.clone())).route("/v1/nodes", get(list));
+    let mut client = client_of(control, 60_000).await;
+    client.find_data_nodes().await.unwrap();
+    client.get("/").await.unwrap();
+}
+
+#[tokio::test]
+async fn client_moves_to_a_listed_node_only_in_the_cluster_of_the_given_one() {
+    let cluster = list_of_one_node().await;
     let control = serve(Router::new().fallback(async move || ([(CLUSTER_ID, "c")], Json(cluster)))).await;
     for (id, retry_for_ms, moves) in [("c", 60_000, true), ("other", 500, false)] {
         let mut client = client_of(data_node(id, control.clone(), responding(&[502])), retry_for_ms).await;
