@@ -30,7 +30,7 @@ Each flag is also a key of the TOML file in `--config`, and an environment varia
 `RUVECTOR_CLUSTER_` variable is within two edits of a known one. It logs the others.
 
 `--num-shards`, `--replication-factor`, `--failure-timeout` and `--heartbeat-interval` apply only at bootstrap. `server` needs
-`--node-id` and `--data-dir`. For `dev`, they default to `dev` and a temporary directory.
+`--node-id` and `--data-dir`. `dev` has the same flags, but those two default to `dev` and a temporary directory.
 ";
 
 const SETTINGS: &str = "
@@ -62,6 +62,7 @@ const ADMIN: &str = "
 ## Admin commands
 
 These are commands of `ruvector-cluster`. All that connect to a cluster take the flags of `status`.
+`snapshot restore` also takes those of `server`.
 ";
 
 const BACKUP_COMMANDS: [&str; 5] =
@@ -157,14 +158,9 @@ impl Page {
                 None => shared.push((first.clone(), vec![name])),
             }
         }
-        for (first, names) in shared {
-            let is_all =
-                names.len() > 3 && names.len() == self.listed.iter().filter(|(_, of)| *of == first).count();
-            rows.push((
-                if is_all { "all flags".to_owned() } else { names.join(", ") },
-                format!("As for `{first}`."),
-            ));
-        }
+        rows.extend(
+            shared.into_iter().map(|(first, names)| (names.join(", "), format!("As for `{first}`."))),
+        );
         rows
     }
 
@@ -183,19 +179,53 @@ impl Page {
         }
     }
 
-    /// Adds the rows of the commands below `group`, without the flags in `common`.
-    fn add_commands(&mut self, path: &str, group: &clap::Command, common: &[Flag]) {
-        for command in group.get_subcommands().filter(|one| !["server", "dev"].contains(&one.get_name())) {
-            let path = format!("{path} {}", command.get_name()).trim().to_owned();
-            let mut own = flags(&format!("ruvector-cluster {path}"));
-            own.retain(|flag| path == "status" || !common.contains(flag));
-            for (at, (flag, meaning)) in self.rows(&path, &own).into_iter().enumerate() {
-                let name = if at == 0 { format!("`{path}`") } else { String::new() };
-                self.text += &format!("|{name}|{flag}|{meaning}|\n");
+    /// Adds one table of the flags that several admin commands share, and one of the others.
+    fn add_admin_commands(&mut self) {
+        let common = flags("ruvector-cluster status");
+        let server = flags("ruvector-cluster server");
+        let mut takers = Vec::<(Flag, Vec<String>)>::new();
+        for command in admin_commands("", &ruvector_cluster::cli::command()) {
+            let mut own = flags(&format!("ruvector-cluster {command}"));
+            own.retain(|flag| command == "status" || !common.contains(flag));
+            if command == "snapshot restore" {
+                assert!(server.iter().all(|flag| own.contains(flag)));
+                own.retain(|flag| !server.contains(flag));
             }
-            self.add_commands(&path, command, common);
+            for flag in own {
+                match takers.iter_mut().find(|(listed, _)| *listed == flag) {
+                    Some((_, commands)) => commands.push(format!("`{command}`")),
+                    None => takers.push((flag, vec![format!("`{command}`")])),
+                }
+            }
+        }
+        let (shared, single): (Vec<_>, Vec<_>) =
+            takers.into_iter().partition(|(_, commands)| commands.len() > 1);
+        self.text += ADMIN;
+        self.add_admin_table("Flags of one command", &single);
+        self.add_admin_table("Flags of several commands", &shared);
+    }
+
+    fn add_admin_table(&mut self, title: &str, rows: &[(Flag, Vec<String>)]) {
+        self.text += &format!("\n### {title}\n\n|Command|Flag|Meaning|\n|---|---|---|\n");
+        let mut previous = None;
+        for (flag, commands) in rows {
+            let names = if previous == Some(commands) { String::new() } else { commands.join(", ") };
+            let (usage, meaning) = flag.cells();
+            self.text += &format!("|{names}|{usage}|{meaning}|\n");
+            previous = Some(commands);
         }
     }
+}
+
+/// Returns the commands below `group`, such as `nodes drain`, except those that run a control node.
+fn admin_commands(path: &str, group: &clap::Command) -> Vec<String> {
+    let mut commands = Vec::new();
+    for command in group.get_subcommands().filter(|one| !["server", "dev"].contains(&one.get_name())) {
+        let path = format!("{path} {}", command.get_name()).trim().to_owned();
+        commands.push(path.clone());
+        commands.extend(admin_commands(&path, command));
+    }
+    commands
 }
 
 async fn settings_of_a_new_cluster() -> Value {
@@ -214,13 +244,14 @@ async fn configuration_page_is_current() {
     let settings = settings_of_a_new_cluster().await;
     let mut page = Page { text: HEAD.to_owned(), listed: Vec::new() };
     page.add_section("ruvector-cluster server");
-    page.add_section("ruvector-cluster dev");
+    assert_eq!(flags("ruvector-cluster dev"), flags("ruvector-cluster server"));
     page.add_fields(SETTINGS, &schemars::schema_for!(PatchSettingsRequest).to_value(), &settings);
     page.add_fields(
         POLICY,
         &schemars::schema_for!(RebalancePolicy).to_value(),
         &json!(RebalancePolicy::default()),
     );
+    page.add_admin_commands();
     page.text += DATA_NODES;
     for command in [
         "vector-node",
@@ -238,8 +269,6 @@ async fn configuration_page_is_current() {
     for command in BACKUP_COMMANDS {
         assert_eq!(flags(&format!("ruvector-sidecar {command}")), flags(&format!("vector-node {command}")));
     }
-    page.text += &format!("{ADMIN}\n|Command|Flag|Meaning|\n|---|---|---|\n");
-    page.add_commands("", &ruvector_cluster::cli::command(), &flags("ruvector-cluster status"));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
