@@ -9,6 +9,7 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 . "$root/scripts/toolchain.sh"
 . "$root/scripts/local-nodes.sh"
+. "$root/scripts/chaos-kinds.sh"
 
 usage() { sed -n '2,/^set /s/^# //p' "$root/scripts/soak.sh"; }
 minutes="" beside="" built="" seed=$(date +%s)000
@@ -59,11 +60,18 @@ model() {
     done
 }
 
+# The other arguments are runs from the table of kinds. They share the time.
 chaos() {
-    local runs=$((($1 + longest_chaos_s - 1) / longest_chaos_s)) run
-    for ((run = 0; run < runs; run++)); do
-        seed=$((seed + 1))
-        run_program scripts/chaos.sh --built "$built" --seed "$seed" --seconds "$(($1 / runs))" "${@:2}" || return 1
+    local seconds=$(($1 / ($# - 1))) pieces piece run flags
+    if ((seconds == 0)); then seconds=1; fi
+    pieces=$(((seconds + longest_chaos_s - 1) / longest_chaos_s))
+    for run in "${@:2}"; do
+        read -ra flags <<<"$run"
+        for ((piece = 0; piece < pieces; piece++)); do
+            seed=$((seed + 1))
+            run_program scripts/chaos.sh --built "$built" --seed "$seed" --seconds $((seconds / pieces)) "${flags[@]}" \
+                "${older[@]}" || return 1
+        done
     done
 }
 
@@ -88,7 +96,7 @@ part() {
             more = timeouts ? ", changes of the timeout: " timeouts : ""
             if (slowed) more = more ", set aside: " set_aside " of " slowed
             if (stops) more = more ", stops in turn: " stops
-            printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d%s\n", title, seconds, violations, result, units[1], count, units[2], size, more
+            printf "%-30s %7d %10d  %-6s  %s: %d, %s: %d%s\n", title, seconds, violations, result, units[1], count, units[2], size, more
         }' "$log" >>"$work/summary"
 }
 
@@ -97,47 +105,27 @@ whole_part() {
     local started=$SECONDS log=$work/${1//[^a-zA-Z]/-}.log result=passed violations=0
     say "== $1"
     run_program "${@:2}" >"$log" 2>&1 || { result=FAILED violations=1 failed=1 && tail -n 30 "$log"; }
-    printf '%-24s %7d %10d  %-6s  %s\n' "$1" $((SECONDS - started)) $violations $result "$(sed -n '${s/^passed: //;p}' "$log")" \
+    printf '%-30s %7d %10d  %-6s  %s\n' "$1" $((SECONDS - started)) $violations $result "$(sed -n '${s/^passed: //;p}' "$log")" \
         >>"$work/summary"
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) shares=22
-if [ -n "$beside" ]; then shares=24; fi
+failed=0 total_s=$((minutes * 60)) shares=0 older=()
+read_chaos_kinds "$seed"
+for kind in "${chaos_kinds[@]}"; do shares=$((shares + ${chaos_shares[$kind]})); done
+if [ -n "$beside" ]; then shares=$((shares + 2)); fi
 chaos_s=$((total_s * 55 / 100 / shares))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
 part "model checker" model $((total_s * 15 / 100))
-part "chaos, control nodes" chaos $chaos_s
-part "chaos with data" chaos $chaos_s --vector-nodes --nodes 5
-part "chaos with TLS" chaos $chaos_s --vector-nodes --secure
-part "chaos with collections" chaos $chaos_s --vector-nodes --collections
-part "chaos with sidecars" chaos $chaos_s --sidecars --collections
-part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
-part "chaos, stalled disks" chaos $chaos_s --vector-nodes --only disk-hang,disks-slow
-# With `stop`, a primary serves only while it has a lease.
-timeouts=(--vector-nodes --without-quorum stop --only "timeout,timeout,timeout,kill-data,pause-data,kill-leader,pause-leader,move")
-part "chaos, timeouts" chaos $chaos_s "${timeouts[@]}"
-# One slow node takes about a minute. Each run injects at least one fault, however short its share is.
-part "chaos, slow nodes" chaos $((3 * chaos_s)) --vector-nodes --only slow-node
-part "chaos, maintenances" chaos $chaos_s --vector-nodes --only maintenances
-part "chaos, slow starts" chaos $chaos_s --vector-nodes --only slow-start
-part "chaos, index transfers" chaos $chaos_s --vector-nodes --only index-damage
-part "chaos, broken collection" chaos $chaos_s --vector-nodes --broken-collection
-part "chaos, broken index" chaos $chaos_s --sidecars --broken-collection
-part "chaos with tenants" chaos $chaos_s --vector-nodes --partitions
-part "chaos, sidecar tenants" chaos $chaos_s --sidecars --partitions
-# A run injects every fault at least once, which takes over a minute. The seed chooses the storage that gets TLS.
-storages=(shared local read-only)
-secure_storage=${storages[seed / 1000 % 3]}
-for storage in "${storages[@]}"; do
-    if [ "$storage" = "$secure_storage" ]; then secure=(--secure); else secure=(); fi
-    part "attached, $storage${secure[0]+, TLS}" chaos $chaos_s --attached "$storage" "${secure[@]}"
+for kind in "${chaos_kinds[@]}"; do
+    mapfile -t runs <<<"${chaos_runs[$kind]}"
+    if [ "${chaos_shares[$kind]}" != 0 ]; then part "$kind" chaos $((${chaos_shares[$kind]} * chaos_s)) "${runs[@]}"; fi
 done
-part "damaged files" chaos $chaos_s --sweep 324
 if [ -n "$beside" ]; then
-    part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"
-    part "chaos, older data nodes" chaos $chaos_s "${timeouts[@]}" --beside "$beside" --new-control-nodes
+    older=(--beside "$beside")
+    part "chaos with mixed versions" chaos $chaos_s --vector-nodes
+    part "chaos with older data nodes" chaos $chaos_s "${chaos_runs[chaos with timeouts]} --new-control-nodes"
 fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"
 if [ "$minutes" -ge $mutants_from_minutes ]; then
@@ -146,7 +134,7 @@ else
     say "left out: the mutants, which run from --minutes $mutants_from_minutes on" >>"$work/summary"
 fi
 
-printf '\n%-24s %7s %10s  %-6s  %s\n' part seconds violations result checked
+printf '\n%-30s %7s %10s  %-6s  %s\n' part seconds violations result checked
 cat "$work/summary"
 (cd "$work" && grep -H '^  skipped' -- *.log | tr -s ' ' | sort -u) || true
 status=$failed

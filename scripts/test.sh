@@ -11,6 +11,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
+. scripts/chaos-kinds.sh
 
 case "$*" in
     "") tier=quick && use_profile dev ;;
@@ -22,6 +23,7 @@ commit=$(git rev-parse --verify --quiet HEAD 2>/dev/null) || commit=0
 seed=${TEST_SEED:-$((16#${commit:0:10}))}
 [[ $seed =~ ^(0|[1-9][0-9]{0,17})$ ]] || fail "TEST_SEED takes a whole number, not '$seed'"
 built=$(realpath -m "$profile_dir")
+read_chaos_kinds "$seed"
 export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
 
 # The workspace's default members, except the root package.
@@ -156,6 +158,26 @@ cluster_steps() {
     check ruvector scripts/test-sidecar.sh "$built" ruvector
 }
 
+# run_chaos KIND: makes each of the kind's runs, and stops at the first that fails.
+run_chaos() {
+    local runs run flags
+    mapfile -t runs <<<"${chaos_runs[$1]}"
+    for run in "${runs[@]}"; do
+        read -ra flags <<<"$run --seed $(derived_seed "$seed" "$1")"
+        if [ "${chaos_seconds[$1]}" != - ]; then flags+=(--seconds "${chaos_seconds[$1]}"); fi
+        say "scripts/chaos.sh ${flags[*]}"
+        scripts/chaos.sh --built "$built" "${flags[@]}" || return
+    done
+}
+
+# chaos_steps LANE
+chaos_steps() {
+    local kind
+    for kind in "${chaos_kinds[@]}"; do
+        if [ "${chaos_lane[$kind]}" = "$1" ]; then check "$kind" run_chaos "$kind"; fi
+    done
+}
+
 tool_steps() {
     check python scripts/test-python.sh -v
     check "secure set-up" scripts/test-security.sh "$built"
@@ -163,18 +185,7 @@ tool_steps() {
     runs dashboard || check "dashboard's lints" scripts/test-ui.sh --lint
     check dashboard scripts/test-ui.sh "$built"
     check deploy scripts/test-deploy.sh "$built"
-    check chaos scripts/chaos.sh --built "$built" --seed "$seed" --seconds 15
-    check "chaos with data" scripts/chaos.sh --built "$built" --seed "$((seed + 1))" --vector-nodes --nodes 5 --seconds 15
-    check "chaos with TLS" scripts/chaos.sh --built "$built" --seed "$((seed + 2))" --vector-nodes --secure --seconds 15
-    check "chaos with collections" scripts/chaos.sh --built "$built" --seed "$((seed + 5))" --vector-nodes --collections \
-        --seconds 15
-    check "chaos with sidecars" scripts/chaos.sh --built "$built" --seed "$((seed + 6))" --sidecars --seconds 15
-    check "chaos with attached servers" attached_servers
-    check "chaos with tenants" scripts/chaos.sh --built "$built" --seed "$((seed + 9))" --vector-nodes --partitions --seconds 1
-    check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
-        --without-quorum serve --only outage,outage-kill-data --seconds 1
-    check "chaos with maintenances" scripts/chaos.sh --built "$built" --seed "$((seed + 10))" --vector-nodes --only maintenances --seconds 1
-    check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12
+    chaos_steps shared
 }
 
 # The next two lanes use the CPU time that the others leave. As one lane, their last steps would leave a core idle.
@@ -206,25 +217,6 @@ compiling_steps() {
     check packages scripts/package.sh --no-build
 }
 
-# A run of 1 s injects one fault.
-stalled_disks() {
-    scripts/chaos.sh --built "$built" --seed "$((seed + 7))" --vector-nodes --only disk-hang --seconds 1 &&
-        scripts/chaos.sh --built "$built" --seed "$((seed + 8))" --vector-nodes --only disks-slow --seconds 1
-}
-
-# The seed's remainder helps to choose this check, so its quotient chooses the case.
-broken_collections() {
-    scripts/chaos.sh --built "$built" --seed "$((seed / 14))" --vector-nodes --broken-collection --seconds 1 &&
-        scripts/chaos.sh --built "$built" --seed "$((seed / 14))" --sidecars --broken-collection --seconds 1
-}
-
-# The quotient also chooses the storage, and whether to use TLS. A run of 1 s injects every fault once.
-attached_servers() {
-    local storages=(shared local read-only) choice=$((seed / 14)) secure=()
-    if ((choice % 2)); then secure=(--secure); fi
-    scripts/chaos.sh --built "$built" --seed "$choice" --attached "${storages[choice % 3]}" "${secure[@]}" --seconds 1
-}
-
 other_checks() {
     local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
     check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
@@ -233,13 +225,8 @@ other_checks() {
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps compiling_steps
     save_cache
-    # These allow no failed request, so they have the machine to themselves.
-    check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
-        --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
-    check "chaos with a stalled disk" stalled_disks
-    check "chaos with a broken collection" broken_collections
-    # The leader sets a node aside only while all others are fast.
-    check "chaos with a slow node" scripts/chaos.sh --built "$built" --seed "$((seed + 11))" --vector-nodes --only slow-node --seconds 1
+    # The remaining steps have the machine to themselves.
+    chaos_steps alone
     check systemd scripts/test-systemd.sh "$built" "$RELEASES"
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
