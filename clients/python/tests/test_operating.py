@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import atexit
+import json
 import unittest
 from datetime import datetime, timedelta, timezone
+from urllib.request import urlopen
 
 from ruvector_cluster import Client, FieldChange
 from support.cluster import VectorCluster
@@ -69,6 +71,15 @@ class Operating(unittest.TestCase):
     def test_the_failure_timeout_is_a_setting(self) -> None:
         settings = self.client.set_settings(failure_timeout_ms=2_500)
         self.assertEqual((settings.failure_timeout_ms, settings.longest_failure_timeout_ms), (2_500, 2_500))
+
+    def test_every_setting_is_read_and_sent(self) -> None:
+        with urlopen(f"http://{self.cluster.seeds[0]}/v1/settings") as response:
+            served = json.load(response)
+        settings = self.client.settings()
+        self.assertEqual({key: getattr(settings, key) for key in served}, served)
+        for key in served.keys() - {"longest_failure_timeout_ms", "revision"}:
+            # The control node refuses a request without a setting.
+            self.assertEqual(getattr(self.client.set_settings(**{key: served[key]}), key), served[key])
 
     def test_settings_are_changed(self) -> None:
         before = self.client.settings()

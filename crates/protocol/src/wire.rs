@@ -46,7 +46,7 @@ mod resources;
 mod route;
 pub mod security;
 mod serving;
-mod settings;
+pub(crate) mod settings;
 mod shard;
 mod slow;
 mod space;

@@ -6,13 +6,11 @@
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::unstable::SettingValues;
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, RuntimeSettings};
 use serde_json::{Value, json};
 
-use super::{
-    FAILURE_TIMEOUT_MS, KEYS, MIN_IN_SYNC, PATH, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT,
-    SPLIT_INTERVAL_MS, print, setting,
-};
+use super::{PATH, print, setting};
 use crate::admin::collections::catalog::Catalog;
 use crate::admin::connected::Connected;
 use crate::admin::failure::{Exit, Failure};
@@ -22,8 +20,12 @@ use crate::admin::terminal::{Consent, note};
 use crate::admin::{caveats, policy};
 use crate::engine::text::{duration, some};
 
+const REPLICATION_FACTOR: &str = "replication_factor";
+const MIN_IN_SYNC: &str = "min_in_sync";
+const SPLIT_BYTES: &str = "split_bytes";
+
 /// The settings that a collection copies when it is created.
-const INHERITED: [&str; 5] = [REPLICATION_FACTOR, MIN_IN_SYNC, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS];
+const INHERITED: [&str; 5] = [REPLICATION_FACTOR, MIN_IN_SYNC, SPLIT_BYTES, "split_hot", "split_interval_ms"];
 
 #[derive(clap::Args)]
 pub(in crate::admin) struct Change {
@@ -40,7 +42,7 @@ pub(in crate::admin) struct Change {
 impl Change {
     pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let (settings, fields): (Vec<_>, Vec<_>) =
-            self.settings.iter().cloned().partition(|(key, _)| KEYS.contains(&key.as_str()));
+            self.settings.iter().cloned().partition(|(key, _)| SettingValues::KEYS.contains(&key.as_str()));
         let request = Value::from_iter(settings);
         let policy = policy::Change::plan(cluster, fields).await?;
         policy.check()?;
@@ -135,7 +137,7 @@ async fn write(
     }
     print(target, &settings, &policy.new, &[])?;
     let longest_ms = settings["longest_failure_timeout_ms"].as_u64();
-    if let Some((new_ms, old_ms)) = request[FAILURE_TIMEOUT_MS].as_u64().zip(longest_ms)
+    if let Some((new_ms, old_ms)) = request["failure_timeout_ms"].as_u64().zip(longest_ms)
         && new_ms < old_ms
     {
         note(&format!(

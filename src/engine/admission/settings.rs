@@ -1,6 +1,7 @@
 //! Turns a change of the run-time settings into a command.
 
 use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::unstable::SettingValues;
 use ruvector_cluster_protocol::wire::PatchSettingsRequest;
 
 use super::Refusal;
@@ -11,37 +12,38 @@ pub(crate) fn plan_change(
     request: &PatchSettingsRequest,
     if_match: Option<Revision>,
 ) -> Result<SettingsCommand, Refusal> {
-    let PatchSettingsRequest { without_quorum, replication_factor, min_in_sync, memory_watermark, .. } =
-        *request;
-    let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
-    let PatchSettingsRequest { failure_timeout_ms, stop_grace_ms, start_limit_ms, start_stall_ms, .. } =
-        *request;
-    let restarts = RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms };
-    let has_others = replication_factor.is_some()
-        || failure_timeout_ms.is_some()
-        || request.set_aside_slow_nodes.is_some()
-        || !restarts.is_empty()
-        || min_in_sync.is_some()
-        || memory_watermark.is_some()
-        || splits != SplitPolicyChange::default();
+    let values = SettingValues::of(request);
+    let SettingValues {
+        without_quorum,
+        replication_factor,
+        split_bytes,
+        split_hot,
+        split_interval_ms,
+        min_in_sync,
+        memory_watermark,
+        failure_timeout_ms,
+        stop_grace_ms,
+        start_limit_ms,
+        start_stall_ms,
+        set_aside_slow_nodes,
+    } = values;
+    let has_others = values != SettingValues { without_quorum, ..SettingValues::default() };
     match (without_quorum, has_others) {
-        (None, false) => Err(Refusal::invalid(
-            "the request has no setting: set `replication_factor`, `min_in_sync`, `memory_watermark`, \
-             `failure_timeout_ms`, `stop_grace_ms`, `start_limit_ms`, `start_stall_ms`, `set_aside_slow_nodes`, \
-             `split_bytes`, `split_hot` or `split_interval_ms`, or set `without_quorum` to `serve` \
-             or `stop`",
-        )),
+        (None, false) => Err(Refusal::Invalid(format!(
+            "the request has no setting: set one of `{}`; `without_quorum` takes `serve` or `stop`",
+            SettingValues::KEYS.join("`, `")
+        ))),
         // The older command also works during an upgrade.
         (Some(value), false) => Ok(SettingsCommand::SetWithoutQuorum { value, if_match }),
         (_, true) => Ok(SettingsCommand::Set {
             without_quorum,
             failure_timeout_ms,
-            set_aside_slow_nodes: request.set_aside_slow_nodes,
-            restarts,
+            set_aside_slow_nodes,
+            restarts: RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms },
             replication_factor,
             min_in_sync,
             memory_watermark,
-            splits,
+            splits: split_change(split_bytes, split_hot, split_interval_ms)?,
             if_match,
         }),
     }

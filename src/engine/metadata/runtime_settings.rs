@@ -12,6 +12,7 @@
 //! replication factor. Data nodes receive it with their assignments, so no copy serves without knowing it.
 
 use ruvector_cluster_protocol::ids::{Revision, Thousandths};
+use ruvector_cluster_protocol::unstable::SettingValues;
 use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
@@ -136,20 +137,25 @@ impl Metadata {
 
     /// Returns the settings that are in effect, as operators see them.
     pub(crate) fn shown_settings(&self) -> RuntimeSettings {
-        let mut settings = RuntimeSettings::new(self.without_quorum(), self.settings_revision());
-        settings.replication_factor = Some(self.replication_setting());
-        settings.failure_timeout_ms = Some(self.timeout().timeout_ms);
-        settings.longest_failure_timeout_ms = Some(self.longest_timeout_ms());
         let restarts = self.restart_settings();
-        settings.stop_grace_ms = Some(restarts.stop_grace_ms(self.policy()));
-        settings.start_limit_ms = Some(restarts.start_limit_ms());
-        settings.start_stall_ms = Some(restarts.start_stall_ms());
-        settings.min_in_sync = Some(self.min_in_sync());
-        settings.memory_watermark = Some(self.memory_watermark());
-        settings.set_aside_slow_nodes = Some(self.sets_aside_slow_nodes());
         let splits = self.split_policy();
-        (settings.split_bytes, settings.split_hot, settings.split_interval_ms) =
-            (splits.bytes, splits.hot, Some(splits.interval_ms));
+        let values = SettingValues {
+            without_quorum: Some(self.without_quorum()),
+            replication_factor: Some(self.replication_setting()),
+            split_bytes: Some(splits.bytes),
+            split_hot: Some(splits.hot),
+            split_interval_ms: Some(splits.interval_ms),
+            min_in_sync: Some(self.min_in_sync()),
+            memory_watermark: Some(self.memory_watermark()),
+            failure_timeout_ms: Some(self.timeout().timeout_ms),
+            stop_grace_ms: Some(restarts.stop_grace_ms(self.policy())),
+            start_limit_ms: Some(restarts.start_limit_ms()),
+            start_stall_ms: Some(restarts.start_stall_ms()),
+            set_aside_slow_nodes: Some(self.sets_aside_slow_nodes()),
+        };
+        let mut settings = RuntimeSettings::new(self.without_quorum(), self.settings_revision());
+        values.overlay(&mut settings);
+        settings.longest_failure_timeout_ms = Some(self.longest_timeout_ms());
         settings
     }
 

@@ -24,11 +24,11 @@ use super::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
 use super::members::RECORDS_MEMBERS;
 use super::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
 use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
-use super::restarts::{KNOWS_RESTARTS, RecordStart};
+use super::restarts::{KNOWS_RESTARTS, RecordStart, RestartSettings};
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use super::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
-use super::splits::{KNOWS_SPLITS, SplitCommand};
+use super::splits::{KNOWS_SPLITS, SplitCommand, SplitPolicyChange};
 use super::stops::{CoordinateStops, RECORDS_STOPS};
 use super::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
@@ -59,11 +59,11 @@ impl Op {
                 without_quorum: _,
                 failure_timeout_ms: None,
                 set_aside_slow_nodes: None,
-                restarts: _,
+                restarts: RestartSettings { stop_grace_ms: _, start_limit_ms: _, start_stall_ms: _ },
                 replication_factor: _,
                 min_in_sync,
                 memory_watermark,
-                splits: _,
+                splits: SplitPolicyChange { bytes: _, hot: _, interval_ms: _ },
                 if_match: _,
             }) => {
                 if min_in_sync.is_some() || memory_watermark.is_some() {

@@ -1,5 +1,7 @@
 //! The cluster settings that an operator can change at run time.
 
+pub(crate) mod values;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

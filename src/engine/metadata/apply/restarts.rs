@@ -141,10 +141,11 @@ impl Tx<'_> {
 }
 
 pub(super) fn check_restart_settings(change: RestartSettings) -> Result<(), Rejection> {
+    let RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms } = change;
     for (name, value_ms, min_ms) in [
-        ("stop_grace_ms", change.stop_grace_ms, 0),
-        ("start_limit_ms", change.start_limit_ms, 0),
-        ("start_stall_ms", change.start_stall_ms, MIN_START_STALL_MS),
+        ("stop_grace_ms", stop_grace_ms, 0),
+        ("start_limit_ms", start_limit_ms, 0),
+        ("start_stall_ms", start_stall_ms, MIN_START_STALL_MS),
     ] {
         if let Some(value_ms) = value_ms.filter(|ms| !(min_ms..=MAX_SETTING_MS).contains(ms)) {
             return Err(Reason::DurationOutOfRange {

@@ -1,0 +1,240 @@
+//! Describes each cluster setting for the command line: how its value is written, its help, and what its current value means.
+
+use ruvector_cluster_process::arguments::{duration_ms, ratio_thousandths, size_bytes, switch};
+use ruvector_cluster_protocol::ids::Thousandths;
+use ruvector_cluster_protocol::unstable::SettingValues;
+use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
+use serde_json::{Value, json};
+
+use crate::admin::output::word;
+use crate::engine::text::{bytes, duration, share};
+
+pub(super) struct Setting {
+    pub(super) key: &'static str,
+    pub(super) kind: Kind,
+    /// The value that the help shows.
+    pub(super) example: &'static str,
+    /// What the example does.
+    pub(super) help: &'static str,
+    /// Explains the current value. Returns `None` if an older control node lacks the setting.
+    pub(super) meaning: fn(&RuntimeSettings) -> Option<String>,
+}
+
+/// In the order of `settings show`. The length makes the compiler ask for the row of a new setting.
+pub(super) const SETTINGS: [Setting; SettingValues::KEYS.len()] = [
+    Setting {
+        key: "without_quorum",
+        kind: Kind::ServeOrStop,
+        example: "serve|stop",
+        help: "what data nodes do while the control cluster has no quorum",
+        meaning: explain_without_quorum,
+    },
+    Setting {
+        key: "replication_factor",
+        kind: Kind::Copies,
+        example: "3",
+        help: "add or remove copies until each shard has this many (1 to 7)",
+        meaning: |settings| {
+            settings.replication_factor?;
+            Some(
+                "copies of each shard; after a change, `status` shows the migrations that add or remove them"
+                    .into(),
+            )
+        },
+    },
+    Setting {
+        key: "min_in_sync",
+        kind: Kind::Copies,
+        example: "2",
+        help: "refuse writes to shards with fewer in-sync copies (1 to replication_factor)",
+        meaning: explain_min_in_sync,
+    },
+    Setting {
+        key: "memory_watermark",
+        kind: Kind::Share,
+        example: "90%",
+        help: "data nodes that use this much of their memory take no new copies",
+        meaning: |settings| {
+            settings.memory_watermark?;
+            Some("a data node that uses this much of its memory takes no new copies".into())
+        },
+    },
+    Setting {
+        key: "split_bytes",
+        kind: Kind::SizeOrOff,
+        example: "1GiB|off",
+        help: "split the shards that are larger; a split can't be undone",
+        meaning: |settings| {
+            // Only the interval shows whether a control node can split.
+            settings.split_interval_ms?;
+            Some(match settings.split_bytes {
+                Some(limit) => format!("shards larger than {} split", bytes(limit)),
+                None => "no shard splits because of its size".into(),
+            })
+        },
+    },
+    Setting {
+        key: "split_hot",
+        kind: Kind::Switch,
+        example: "on|off",
+        help: "split the shards that have more load than any node's share",
+        meaning: |settings| {
+            settings.split_interval_ms?;
+            Some("whether shards with more load than any node's share split".into())
+        },
+    },
+    Setting {
+        key: "split_interval_ms",
+        kind: Kind::Duration,
+        example: "10m",
+        help: "wait this long before splitting a shard again automatically",
+        meaning: |settings| timed("a shard splits automatically at most once in", settings.split_interval_ms),
+    },
+    Setting {
+        key: "failure_timeout_ms",
+        kind: Kind::Duration,
+        example: "5s",
+        help: "declare a data node down after this long without a heartbeat",
+        meaning: explain_failure_timeout,
+    },
+    Setting {
+        key: "stop_grace_ms",
+        kind: Kind::Duration,
+        example: "5m",
+        help: "wait this long for a data node that has stopped gracefully",
+        meaning: |settings| {
+            timed("a gracefully stopped data node keeps its copies for", settings.stop_grace_ms)
+        },
+    },
+    Setting {
+        key: "start_limit_ms",
+        kind: Kind::Duration,
+        example: "1h",
+        help: "wait at most this long for a starting data node before rebuilding its copies",
+        meaning: |settings| {
+            timed("a starting data node keeps its copies for at most", settings.start_limit_ms)
+        },
+    },
+    Setting {
+        key: "start_stall_ms",
+        kind: Kind::Duration,
+        example: "2m",
+        help: "stop waiting for a start that makes no progress for this long",
+        meaning: |settings| timed("a start has stalled if it makes no progress for", settings.start_stall_ms),
+    },
+    Setting {
+        key: "set_aside_slow_nodes",
+        kind: Kind::Switch,
+        example: "off",
+        help: "only report a slow data node, and keep it in service",
+        meaning: |settings| {
+            settings.set_aside_slow_nodes?;
+            Some("whether a slow data node loses its primaries and leaves the in-sync sets".into())
+        },
+    },
+];
+
+/// Ends `sentence` with the duration, if there is one.
+fn timed(sentence: &str, value_ms: Option<u64>) -> Option<String> {
+    Some(format!("{sentence} {}", duration(value_ms?)))
+}
+
+fn explain_without_quorum(settings: &RuntimeSettings) -> Option<String> {
+    let meaning = if settings.without_quorum == WithoutQuorum::Serve {
+        "data nodes keep serving while the control cluster has no quorum; older builds stop"
+    } else {
+        "data nodes stop serving while the control cluster has no quorum"
+    };
+    Some(meaning.into())
+}
+
+fn explain_min_in_sync(settings: &RuntimeSettings) -> Option<String> {
+    let minimum = settings.min_in_sync?;
+    let meaning = if minimum > 1 && settings.replication_factor == Some(minimum) {
+        "every copy must be in sync: a shard refuses writes while any of its nodes is stopped"
+    } else {
+        "a shard with fewer in-sync copies refuses writes"
+    };
+    Some(meaning.into())
+}
+
+fn explain_failure_timeout(settings: &RuntimeSettings) -> Option<String> {
+    let timeout_ms = settings.failure_timeout_ms?;
+    let mut meaning = format!("a silent data node is declared down after {}", duration(timeout_ms));
+    if let Some(longest_ms) = settings.longest_failure_timeout_ms.filter(|ms| *ms > timeout_ms) {
+        meaning += &format!("; still {} for some, whose leases may be that long", duration(longest_ms));
+    }
+    Some(meaning)
+}
+
+/// How an operator writes a setting's value.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    ServeOrStop,
+    Copies,
+    Share,
+    SizeOrOff,
+    Switch,
+    Duration,
+}
+
+impl Kind {
+    /// Converts lower-case text to the API's value.
+    pub(super) fn parse(self, text: &str) -> Result<Value, String> {
+        Ok(match self {
+            Self::ServeOrStop => {
+                let parsed = serde_json::from_value::<WithoutQuorum>(text.into());
+                json!(parsed.map_err(|_| format!("{text:?} is neither serve nor stop"))?)
+            }
+            Self::Copies => {
+                text.parse::<u32>().map_err(|_| format!("{text:?} is not a number of copies"))?.into()
+            }
+            Self::Share => json!(Thousandths(ratio_thousandths(text)?)),
+            Self::SizeOrOff if matches!(text, "off" | "none" | "null" | "never") => Value::Null,
+            Self::SizeOrOff if size_bytes(text) == Ok(0) => return Err("must be above 0, or off".to_owned()),
+            Self::SizeOrOff => size_bytes(text).map_err(|why| format!("{why}, or off"))?.into(),
+            Self::Switch => switch(text)?.into(),
+            Self::Duration => text.parse::<u64>().or_else(|_| duration_ms(text))?.into(),
+        })
+    }
+
+    /// Converts the API's value to text.
+    pub(super) fn format(self, value: &Value) -> String {
+        match self {
+            Self::Share => match serde_json::from_value(value.clone()) {
+                Ok(Thousandths(thousandths)) => share(thousandths),
+                Err(_) => word(value),
+            },
+            Self::SizeOrOff if value.is_null() => "off".to_owned(),
+            _ => word(value),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ruvector_cluster_protocol::ids::Revision;
+
+    use super::*;
+
+    /// The compiler only counts the rows. This checks each row's key, its kind, and which field its meaning reads.
+    #[test]
+    fn each_setting_shows_the_value_that_its_example_sets() {
+        for key in SettingValues::KEYS {
+            let setting = SETTINGS.iter().find(|setting| setting.key == *key).expect(key);
+            for example in setting.example.to_lowercase().split('|') {
+                let value = setting.kind.parse(example).unwrap();
+                let request = serde_json::from_value(json!({ *key: value })).unwrap();
+                let mut settings = RuntimeSettings::new(WithoutQuorum::Stop, Revision(1));
+                if matches!(*key, "split_bytes" | "split_hot") {
+                    settings.split_interval_ms = Some(1);
+                }
+                SettingValues::of(&request).overlay(&mut settings);
+
+                let shown = setting.kind.format(&json!(settings)[key]);
+                assert_eq!(setting.kind.parse(&shown), Ok(value), "{key}={example}");
+                assert!((setting.meaning)(&settings).is_some(), "{key}={example}");
+            }
+        }
+    }
+}
