@@ -29,16 +29,16 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-built="" revision="" packages=(-p ruvector-cluster) data=() binaries=(ruvector-cluster vector-node chaos) others=()
+built="" revision="" packages=(ruvector-cluster) data=() binaries=(ruvector-cluster vector-node chaos) others=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --help) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; exit 0 ;;
         --built) built=$2; shift 2 ;;
         --release) use_profile release; shift ;;
         --beside) revision=$2; shift 2 ;;
-        --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
-        --sidecars | --attached | --attached=*) packages+=(-p ruvector-sidecar); binaries+=(ruvector-sidecar); others+=("$1"); shift ;;
-        --sweep | --sweep=*) packages+=(-p vector-node); others+=("$1"); shift ;;
+        --vector-nodes) packages+=(vector-node); data=(--vector-nodes); shift ;;
+        --sidecars | --attached | --attached=*) packages+=(ruvector-sidecar); binaries+=(ruvector-sidecar); others+=("$1"); shift ;;
+        --sweep | --sweep=*) packages+=(vector-node); others+=("$1"); shift ;;
         --mutant) export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
         --) break ;;
         *) others+=("$1"); shift ;;
@@ -53,7 +53,7 @@ if [ -z "$built" ] && [ "$profile" != release ]; then
 elif [ -z "$built" ]; then
     need_toolchain
     built=$profile_dir
-    cargo build --quiet --locked --release "${packages[@]}" -p ruvector-cluster-chaos || fail "the build failed"
+    cargo build --quiet --locked --release "${packages[@]/#/--package=}" -p ruvector-cluster-chaos || fail "the build failed"
 fi
 
 begin_work chaos
@@ -69,16 +69,8 @@ if [ -d "$revision" ] && [ ! -e "$revision/ruvector-cluster" ]; then
 elif [ -d "$revision" ]; then
     beside=(--beside "$revision/ruvector-cluster")
 elif [ -n "$revision" ]; then
-    need_toolchain
-    # A persistent target directory caches the dependencies for the next run.
-    other="$PWD/target/beside"
-    mkdir "$work/source"
-    git archive "$revision" | tar -x -C "$work/source" || fail "there is no revision $revision"
-    # Up to 0.1.12, the optimized profile is `dev`.
-    grep -qF "[profile.$profile]" "$work/source/Cargo.toml" || use_profile dev
-    (cd "$work/source" && CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$other" --profile "$profile" "${packages[@]}") ||
-        fail "revision $revision does not build"
-    beside=(--beside "$other/${profile_dir##*/}/ruvector-cluster")
+    build_revision "$revision" "${packages[@]}"
+    beside=(--beside "$revision_dir/ruvector-cluster")
 fi
 ended=0
 run_program "$built/chaos" ${beside[@]+"${beside[@]}"} ${data[@]+"${data[@]}"} --bin-dir "$built" --work-dir "$work" "$@" || ended=$?

@@ -41,7 +41,7 @@ if [ "$releases" = none ]; then
     say "left out: systemd: the upgrade, since RELEASES=none"
 else
     # The release's binaries, with this checkout's units.
-    newest=$(sed -n '/^const RELEASES/,/^$/p' tests/upgrade.rs | grep -oE '[0-9a-f]{7,}' | tail -n 1)
+    newest=$(released_commits | tail -n 1)
     for program in ruvector-cluster vector-node ruvector-sidecar; do
         xz -dc "$releases/$newest/$program.xz" >"$work/$program"
         chmod +x "$work/$program"

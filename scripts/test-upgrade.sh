@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Tests upgrades from each release: its stored data must open, and no request may fail or stall during a rolling upgrade.
+# Runs each release's binaries and clients beside this build. No request may fail or stall during a rolling upgrade.
 #   scripts/test-upgrade.sh [--sample SEED] RELEASES [TEST...]
-# RELEASES has a directory for each release, with its binaries and stored*.tar.xz (CONTRIBUTING.md, "Release").
+# RELEASES has a directory for each release, with its binaries. `scripts/released-binaries.sh RELEASES` builds them.
 # Each is named after its commit, from which the release's clients are built.
-# --sample opens the stored data of all releases too, but runs the binaries and clients of only two: the newest, and an
-# older one that the number SEED chooses.
+# --sample runs only two releases: the newest, and an older one that the number SEED chooses.
 # The test limits request latency, so run it on an idle machine.
 set -euo pipefail
 seed=""
@@ -18,10 +17,9 @@ need_toolchain
 need_python
 command -v xz >/dev/null || apt_install xz-utils
 
-# Oldest first.
-mapfile -t commits < <(sed -n '/^const RELEASES/,/^$/p' tests/upgrade.rs | grep -oE '[0-9a-f]{7,}')
+mapfile -t commits < <(released_commits)
 for commit in "${commits[@]}"; do
-    [ -d "$releases/$commit" ] || fail "$releases lacks the release $commit"
+    [ -d "$releases/$commit" ] || fail "$releases lacks the release $commit: run scripts/released-binaries.sh $releases"
 done
 if [ -n "$seed" ]; then
     older=("${commits[@]:0:${#commits[@]}-1}")
@@ -34,16 +32,8 @@ fi
 export RUVECTOR_CLUSTER_TEST_SAMPLE="${commits[*]}"
 
 begin_work upgrade
-for release in "$releases"/*/; do
-    unpacked=$work/$(basename "$release")
-    mkdir "$unpacked"
-    for archive in "$release"/stored*.tar.xz; do
-        stored=$unpacked/$(basename "$archive" .tar.xz)
-        mkdir "$stored"
-        tar -xJf "$archive" -C "$stored"
-    done
-done
 for commit in "${commits[@]}"; do
+    mkdir "$work/$commit"
     for file in "$releases/$commit"/{ruvector-*,vector-node}.xz; do
         binary=$work/$commit/$(basename "$file" .xz)
         xz -dc "$file" >"$binary"
@@ -61,9 +51,9 @@ fi
 
 build_programs vector-node ruvector-sidecar
 upgrade_tests() {
-    # The rolling restart involves no release. scripts/test.sh runs it.
+    # The rolling restart and the stored data need no release's binaries. scripts/test.sh runs them.
     run_program cargo test --locked --profile "$profile" --test exclusive -- \
-        --skip overload:: --skip rolling_restart "$@"
+        --skip overload:: --skip rolling_restart --skip upgrade::stored "$@"
 }
 if [ $# -gt 1 ]; then
     upgrade_tests --test-threads 1 --nocapture "${@:2}"

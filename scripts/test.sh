@@ -7,7 +7,8 @@
 #   TEST_SEED=N               the seed of property tests, simulation, chaos and that share; derived from the commit by default
 #   TEST_BASE=COMMIT          with --ci: that share follows the changes since this commit; by default the last 20 commits
 #   TEST_SAVE_CACHE=DIR       saves the compiled dependencies there after each build (.ci/cache)
-#   RELEASES=DIR              with --ci or --full: the releases to upgrade from (scripts/test-upgrade.sh), or `none`
+#   RELEASES=DIR|none         the binaries of the releases to upgrade from; by default target/releases. --full builds those that DIR
+#                             lacks. --ci builds none, and without a directory it opens only the releases' stored data
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -51,6 +52,13 @@ slow_tests=(
 )
 if [ "$tier" != quick ]; then slow_tests=(); fi
 
+releases=${RELEASES:-${CARGO_TARGET_DIR:-target}/releases}
+if [ "$tier" = full ] && [ "$releases" = none ]; then fail "--full upgrades from every release, so it refuses RELEASES=none"; fi
+if [ "$tier" = ci ] && [ "$releases" != none ] && [ ! -d "$releases" ]; then
+    [ -z "${RELEASES-}" ] || fail "RELEASES names no directory: $RELEASES"
+    releases=none
+fi
+
 declare -A left_out=()
 choose_long_checks() {
     local changed names name
@@ -61,7 +69,7 @@ choose_long_checks() {
     names=$(scripts/long-checks.sh "${fewest[@]}" "$seed" <<<"$changed")
     while read -r name; do left_out[$name]=yes; done <<<"$names"
     # A rolling upgrade covers the same steps.
-    if [ "${RELEASES-}" != none ]; then left_out["rolling restart"]=yes; fi
+    if [ "$releases" != none ]; then left_out["rolling restart"]=yes; fi
     # The check of the exports runs the same lints on the released crates.
     left_out["documentation of unreleased crates"]=yes
 }
@@ -221,17 +229,19 @@ other_checks() {
     local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
     check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
     save_cache
+    if [ "$tier" = full ]; then check "build of the releases" scripts/released-binaries.sh "$releases"; fi
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps compiling_steps
     save_cache
     # The remaining steps have the machine to themselves.
     chaos_steps alone
-    check systemd scripts/test-systemd.sh "$built" "$RELEASES"
+    check "stored data" cargo_test --test exclusive -- --test-threads 3 upgrade::stored
+    check systemd scripts/test-systemd.sh "$built" "$releases"
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi
-    if [ "$RELEASES" != none ]; then check upgrades scripts/test-upgrade.sh "${sample[@]}" "$RELEASES"; fi
+    if [ "$releases" != none ]; then check upgrades scripts/test-upgrade.sh "${sample[@]}" "$releases"; fi
     save_cache
 }
 
@@ -250,16 +260,17 @@ summarize() {
     fi
     [ ! -e "$logs/failed" ] || print_failures
     [ "$tier" = quick ] || [ ${#skipped[@]} = 0 ] || fail "--$tier allows no skipped test"
-    if [ "$tier" != quick ] && [ "$RELEASES" = none ]; then say "upgrades were NOT tested, since RELEASES=none"; fi
+    if [ "$tier" = ci ] && [ "$releases" = none ]; then
+        say "rolling upgrades were NOT tested: they need the releases' binaries, which scripts/test.sh --full builds"
+    fi
     say "passed in $SECONDS s"
 }
 
 if [ "$tier" != quick ]; then
-    [ -d "${RELEASES:-}" ] || [ "${RELEASES:-}" = none ] ||
-        fail "set RELEASES to the directory of the releases (CONTRIBUTING.md, \"Release\"), or to none to leave out the upgrade tests"
     need_toolchain fmt clippy
     need_python 11
     for tool in curl openssl; do command -v $tool >/dev/null || apt_install $tool; done
+    command -v xz >/dev/null || apt_install xz-utils
 fi
 logs=$(mktemp -d)
 declare -A lanes

@@ -50,6 +50,30 @@ build_programs() {
     built=$(realpath -m "$profile_dir")
 }
 
+# build_revision REVISION PACKAGE...: builds the packages' binaries from the git history, and sets $revision_dir to their directory.
+build_revision() {
+    local source target code=0 its_profile=$profile
+    need_toolchain
+    git cat-file -e "$1^{commit}" 2>/dev/null || fail "there is no revision $1"
+    # All revisions share this directory, and so their compiled dependencies.
+    target=$(realpath -m "${CARGO_TARGET_DIR:-target}/revisions")
+    source=$(mktemp -d)
+    # With the commit's times, Cargo would take the last revision's build of a package for this one's.
+    git archive "$1" | tar -x --touch -C "$source"
+    # Up to 0.1.12, there is no profile `optimized`.
+    grep -qF "[profile.$profile]" "$source/Cargo.toml" || its_profile=dev
+    shift
+    (use_profile "$its_profile" && cd "$source" &&
+        CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$target" --profile "$profile" "${@/#/--package=}") || code=$?
+    rm -rf "$source"
+    [ $code = 0 ] || fail "the revision does not build"
+    # shellcheck disable=SC2034
+    revision_dir=$target/${its_profile/#dev/debug}
+}
+
+# released_commits: prints the commit of each release, oldest first.
+released_commits() { sed -n '/^const RELEASES/,/^$/p' tests/upgrade.rs | grep -oE '[0-9a-f]{7,}'; }
+
 # need_python [MINOR]: Python 3.MINOR or newer, by default 3.9, that can create virtual environments.
 # shellcheck disable=SC2120
 need_python() {

@@ -1,7 +1,8 @@
 //! Tests upgrades from each release. All data that the release stored is readable, and no request fails or stalls during a
 //! rolling upgrade under load. Released clients work across splits, and data nodes that can't split are kept out of them.
 //!
-//! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
+//! The modules `stored*` need only the archives in tests/golden/releases/. The others need the releases' binaries:
+//! scripts/test-upgrade.sh unpacks those and runs the tests alone, since some bound the time of writes.
 
 mod attached;
 mod backups;
@@ -17,28 +18,33 @@ mod stored;
 mod stored_attached;
 mod stored_collections;
 mod stored_partitions;
+mod stored_sidecar;
 mod traffic;
 
 use std::path::{Path, PathBuf};
 
 use ruvector_cluster_local::skip;
 
-/// Each release's commit and its command version, oldest first. scripts/test-upgrade.sh reads the commits from here.
+/// Each release's commit and its command version, oldest first. scripts/toolchain.sh reads the commits from here.
 const RELEASES: [(&str, u32); 6] =
     [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9), ("12ee7d1", 10), ("4d09a5e", 11)];
 
-/// Returns a directory for each release, with `ruvector-cluster`, `vector-node`, and in `stored` what they wrote. Without
-/// them, reports the test as skipped and returns none.
+/// Has a directory for each release, named after its commit.
+const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/releases");
+
+/// Returns the directory of each release's archives, which hold what it stored.
+fn stored_releases() -> impl Iterator<Item = PathBuf> {
+    assert_eq!(std::fs::read_dir(ARCHIVES).unwrap().count(), RELEASES.len(), "expected {RELEASES:?}");
+    RELEASES.iter().map(|(commit, _)| Path::new(ARCHIVES).join(commit))
+}
+
+/// Returns the directory of each release's binaries. Without them, reports the test as skipped and returns none.
 fn releases() -> Vec<PathBuf> {
     let Some(dir) = std::env::var_os("RUVECTOR_CLUSTER_TEST_RELEASES") else {
         skip::for_lack_of("the releases: run scripts/test-upgrade.sh");
         return Vec::new();
     };
-    let mut releases: Vec<PathBuf> =
-        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    releases.sort_by_key(|release| command_version(release));
-    assert_eq!(releases.len(), RELEASES.len(), "expected {RELEASES:?}, found {releases:?}");
-    releases
+    RELEASES.iter().map(|(commit, _)| Path::new(&dir).join(commit)).collect()
 }
 
 /// Returns the releases whose binaries and clients run: all, unless `scripts/test-upgrade.sh --sample` has chosen some.

@@ -1,7 +1,4 @@
-//! This build's sidecar opens a release's rows, runs its program, and serves beside the released sidecar.
-//!
-//! The folder `sidecar` of the archive `stored-collections` has `control` (node c1), `data` (node d1) and the program
-//! `sums.py`, which responds to a query with the sum of a shard's values. The row `kN` has the value N.
+//! This build's sidecar serves beside the released sidecar. Both run the release's `sums.py` (`stored_sidecar.rs`).
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,11 +9,9 @@ use crate::support::ports::PortPair;
 use crate::support::process::{Process, program};
 use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
 use crate::upgrade::splits::split;
-use crate::upgrade::stored_collections::archives;
+use crate::upgrade::stored::Stored;
 
-const STORED_ROWS: u64 = 500;
-
-fn spawn_sidecar(binary: &Path, flags: &str, dir: &Path, sums: &Path) -> Process {
+pub(super) fn spawn_sidecar(binary: &Path, flags: &str, dir: &Path, sums: &Path) -> Process {
     let last = ["--data-dir", dir.to_str().unwrap(), "--", "python3", sums.to_str().unwrap()];
     let arguments = ["store", "--layout", "sums"].into_iter().chain(flags.split(' ')).chain(last);
     Process::spawn(
@@ -28,39 +23,23 @@ fn spawn_sidecar(binary: &Path, flags: &str, dir: &Path, sums: &Path) -> Process
 }
 
 /// Repeats a request until it succeeds, since the node may still be starting.
-async fn post(node: &PortPair, path: &str, body: Value) -> Value {
+pub(super) async fn post(node: &PortPair, path: &str, body: Value) -> Value {
     wait_for(path, DEADLINE, async || Api::new(&node.addr()).post_as(path, &body).await).await
 }
 
 /// Returns the rows in key order.
-fn rows(numbers: Range<u64>) -> Value {
+pub(super) fn rows(numbers: Range<u64>) -> Value {
     let mut numbers = Vec::from_iter(numbers);
     numbers.sort_by_key(u64::to_string);
     numbers.into_iter().map(|n| json!({"key": format!("k{n}"), "value": n})).collect()
 }
 
 /// Requires both the sidecar and its program to have exactly the first `count` rows.
-async fn assert_rows(node: &PortPair, count: u64) {
+pub(super) async fn assert_rows(node: &PortPair, count: u64) {
     assert_eq!(post(node, "/v1/scroll", json!({"limit": 1_000})).await["rows"], rows(0..count));
     let response = post(node, "/v1/query", json!({"query": {}})).await;
     let sums = response["results"].as_array().unwrap().iter().map(|sum| sum.as_u64().unwrap());
     assert_eq!(sums.sum::<u64>(), (0..count).sum::<u64>());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sidecar_directories_of_each_release_open_with_their_program() {
-    for stored in archives() {
-        assert_eq!(stored.expected["sidecar_sum"], (0..STORED_ROWS).sum::<u64>());
-        let _control = stored.spawn_control_node("sidecar/control");
-        let (dir, sums) = (stored.path("sidecar/data"), stored.path("sidecar/sums.py"));
-        let mut sidecar = spawn_sidecar(&program("ruvector-sidecar"), &stored.data_flags(), &dir, &sums);
-        assert_rows(&stored.data, STORED_ROWS).await;
-
-        split(&Api::new(&stored.control.addr()), 0).await;
-        post(&stored.data, "/v1/rows", json!({"rows": rows(STORED_ROWS..STORED_ROWS + 20)})).await;
-        assert_rows(&stored.data, STORED_ROWS + 20).await;
-        sidecar.stop(DEADLINE).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,8 +48,9 @@ async fn released_and_current_sidecars_replicate_split_and_replace_each_other() 
         let options = Options { count: 1, ..Options::default() }.shards(2);
         let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
         let (released, current) = (release.join("ruvector-sidecar"), program("ruvector-sidecar"));
-        let (ports, sums) =
-            ([PortPair::reserve(), PortPair::reserve()], release.join("stored-collections/sidecar/sums.py"));
+        let ports = [PortPair::reserve(), PortPair::reserve()];
+        let stored = Stored::unpack(&release, "stored-collections");
+        let sums = stored.path("sidecar/sums.py");
         let spawn = |node: usize, binary: &Path| {
             let flags = format!(
                 "--node-id d{node} --listen {} --coordinators {}",

@@ -23,10 +23,13 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    pub(super) fn copy_of(archive: &Path) -> Self {
+    /// Unpacks one of the archives of `release`, which is a directory that is named after its commit.
+    pub(super) fn unpack(release: &Path, name: &str) -> Self {
+        let archive =
+            Path::new(super::ARCHIVES).join(release.file_name().unwrap()).join(format!("{name}.tar.xz"));
         let folder = tempfile::tempdir().unwrap();
-        let copied = Command::new("cp").arg("-R").arg(archive.join(".")).arg(folder.path()).status();
-        assert!(copied.unwrap().success());
+        let unpacked = Command::new("tar").arg("-xJf").arg(&archive).arg("-C").arg(folder.path()).status();
+        assert!(unpacked.unwrap().success(), "cannot unpack {}", archive.display());
         let expected = serde_json::from_slice(&std::fs::read(folder.path().join("expected.json")).unwrap());
         Self { folder, control: PortPair::reserve(), data: PortPair::reserve(), expected: expected.unwrap() }
     }
@@ -159,8 +162,8 @@ impl Stored {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_of_each_release_open_with_all_data() {
-    for release in super::releases() {
-        let stored = Stored::copy_of(&release.join("stored"));
+    for release in super::stored_releases() {
+        let stored = Stored::unpack(&release, "stored");
         let _control = stored.spawn_control_node("control");
         // The new leader may already have declared the absent nodes down.
         stored.assert_fields("/v1/map", "map", &["revision", "nodes"]).await;
@@ -177,8 +180,8 @@ async fn directories_of_each_release_open_with_all_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_directories_of_each_release_are_indexed_and_filtered() {
-    for release in super::releases() {
-        let stored = Stored::copy_of(&release.join("stored"));
+    for release in super::stored_releases() {
+        let stored = Stored::unpack(&release, "stored");
         let _control = stored.spawn_control_node("control");
         let _data = stored.spawn_data_node("--index hnsw --index-threshold 1");
         let count = stored.expected["vectors"].as_array().unwrap().len();
@@ -195,8 +198,8 @@ async fn the_directories_of_each_release_are_indexed_and_filtered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_stored_by_each_release_can_split() {
-    for release in super::releases() {
-        let stored = Stored::copy_of(&release.join("stored"));
+    for release in super::stored_releases() {
+        let stored = Stored::unpack(&release, "stored");
         let _control = stored.spawn_control_node("control");
         let (api, index) = (Api::new(&stored.control.addr()), "--index hnsw --index-threshold 1");
         let data = stored.spawn_data_node(index);
@@ -218,8 +221,8 @@ async fn shards_stored_by_each_release_can_split() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_each_release_is_restored_with_all_data() {
-    for release in super::releases() {
-        let stored = Stored::copy_of(&release.join("stored"));
+    for release in super::stored_releases() {
+        let stored = Stored::unpack(&release, "stored");
         let (backup, flags) = (stored.path("backup.snapshot"), stored.control_flags());
         let restore = format!("snapshot restore {} {flags}", backup.display());
         assert!(stored.spawn("ruvector-cluster", &restore, "restored").exit_status(DEADLINE).await.success());
@@ -237,8 +240,8 @@ async fn backup_of_each_release_is_restored_with_all_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn split_directories_of_each_release_open_and_split_again() {
-    for release in super::releases().into_iter().filter(|release| super::can_split(release)) {
-        let stored = Stored::copy_of(&release.join("stored-split"));
+    for release in super::stored_releases().filter(|release| super::can_split(release)) {
+        let stored = Stored::unpack(&release, "stored-split");
         let _control = stored.spawn_control_node("control");
         let _data = stored.spawn_data_node("");
         stored.assert_points().await;

@@ -11,8 +11,8 @@ use crate::upgrade::stored::Stored;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn attached_servers_of_each_release_keep_their_shards_with_higher_tokens() {
-    for release in super::releases().into_iter().filter(|release| super::can_attach(release)) {
-        let stored = Stored::copy_of(&release.join("stored-attached"));
+    for release in super::stored_releases().filter(|release| super::can_attach(release)) {
+        let stored = Stored::unpack(&release, "stored-attached");
         let addr = stored.control.addr();
         let api = Api::new(&addr);
         let mut tokens: Tokens = serde_json::from_value(stored.expected["tokens"].clone()).unwrap();

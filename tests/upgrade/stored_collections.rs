@@ -3,7 +3,7 @@
 //! The archive `stored-collections` has `control` (node c1) and `data` (node d1, with the label `disk=nvme`) after a
 //! SIGKILL. They hold a collection for each quantization. The one with the alias `docs` has split, and requires the
 //! label. `backup` is their `vector-node backup`. `expected.json` has a search, and for each name the points and the
-//! hits. `sidecar.rs` describes the rest.
+//! hits. `stored_sidecar.rs` describes the rest.
 
 use serde_json::{Value, json};
 
@@ -15,8 +15,8 @@ use crate::upgrade::stored::Stored;
 
 /// Returns a copy of each release's archive.
 pub(super) fn archives() -> impl Iterator<Item = Stored> {
-    let releases = super::releases().into_iter().filter(|release| super::has_collections(release));
-    releases.map(|release| Stored::copy_of(&release.join("stored-collections")))
+    let releases = super::stored_releases().filter(|release| super::has_collections(release));
+    releases.map(|release| Stored::unpack(&release, "stored-collections"))
 }
 
 fn spawn_data_node(stored: &Stored, dir: &str) -> Process {

@@ -13,8 +13,8 @@ use crate::upgrade::splits::split;
 use crate::upgrade::stored::Stored;
 
 fn archives() -> impl Iterator<Item = Stored> {
-    let releases = super::releases().into_iter().filter(|release| super::has_partitions(release));
-    releases.map(|release| Stored::copy_of(&release.join("stored-partitions")))
+    let releases = super::stored_releases().filter(|release| super::has_partitions(release));
+    releases.map(|release| Stored::unpack(&release, "stored-partitions"))
 }
 
 fn spawn_data_node(stored: &Stored, dir: &str) -> Process {
