@@ -20,9 +20,13 @@ pub(super) struct Starts<'a> {
 impl<'a> Starts<'a> {
     /// Removes the starting nodes from `down`. `now_ms` is log time.
     pub(super) fn take_from(down: &mut Vec<&'a NodeRow>, state: &Metadata, now_ms: u64) -> Self {
-        let all = down.iter().filter_map(|row| Some((*row, state.starting(row, now_ms)?)));
+        // A drained node that can't start is only down. Another drain would change nothing.
+        let start_of = |row: &NodeRow| {
+            state.starting(row, now_ms).filter(|start| start.stall.is_none() || row.intent != Intent::Drained)
+        };
+        let all = down.iter().filter_map(|row| Some((*row, start_of(row)?)));
         let (advancing, stalled) = all.partition(|(_, start)| start.stall.is_none());
-        down.retain(|row| state.starting(row, now_ms).is_none());
+        down.retain(|row| start_of(row).is_none());
         Self { advancing, stalled }
     }
 
