@@ -46,7 +46,7 @@ pub(super) const CURRENT: &[(&str, &str)] = &[
         "{} is drained or being drained, and would take copies again after a maintenance: a drained node can be away \
          without one, or end the drain first (DELETE /v1/nodes/{}/drain)",
         "{} is drained or being drained, and would become schedulable again when the maintenance ends: a drained node can \
-         be stopped without maintenance; otherwise end the drain first (DELETE /v1/nodes/{}/drain)",
+         be stopped without maintenance; otherwise end the drain first with `nodes undrain {}`",
     ),
     (
         "{} has part in migration {}, which waits for the primary",
