@@ -7,6 +7,7 @@ mod clients;
 mod clocks;
 mod embedded;
 mod limited_tokens;
+mod remedies;
 mod restored;
 mod roles;
 mod rotation;

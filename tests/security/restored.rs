@@ -70,7 +70,9 @@ async fn restore_keeps_later_revocations_and_waits_for_a_refused_node() {
     .await;
     world.run("cluster resume --security-dir control").await.fails(1, &["d2", "--role join"]);
     let remedy = refusal.lines().find_map(|line| line.strip_prefix("  ruvector-cluster ")).unwrap();
+    assert!(world.finding("data_nodes_refused", true).await.unwrap().remedy.contains("--role join"));
     std::fs::write(world.file("later.json"), world.run(remedy).await.ok()).unwrap();
+    world.finding("data_nodes_refused", false).await;
     world.run_until_ok("cluster resume --security-dir control").await;
     wait_for_status(&world.control(0, &leaked), "/v1/map", 401).await;
     wait_for_status(&world.data(0, &leaked), "/v1/stats", 401).await;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ruvector_cluster_local::flags;
 use ruvector_cluster_protocol::wire::{ClusterView, Health, ShardMap};
@@ -213,6 +214,17 @@ impl ControlCluster {
     /// The process of control node `node`.
     pub fn process(&mut self, node: usize) -> &mut Process {
         self.nodes[node].process.as_mut().expect("the node is running")
+    }
+
+    /// Lets the node run for only a quarter of the time, in pauses of 400 ms.
+    pub async fn starve(&self, node: usize) -> std::convert::Infallible {
+        let process = self.nodes[node].process.as_ref().expect("the node is running");
+        loop {
+            process.pause();
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            process.resume();
+            tokio::time::sleep(Duration::from_millis(130)).await;
+        }
     }
 
     /// Kills a control node with SIGKILL.

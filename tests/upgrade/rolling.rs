@@ -113,7 +113,8 @@ async fn upgrade_from(old: &Path) -> Value {
 
 async fn assert_upgrade_is_pending(cluster: &ControlCluster, version: u32) {
     let health: Value = cluster.any().get_as("/v1/health").await.unwrap();
-    assert!(health.to_string().contains("upgrade_pending"), "{health}");
+    let notice = health["reasons"].as_array().unwrap().iter().find(|one| one["code"] == "upgrade_pending");
+    assert_eq!(notice.unwrap()["remedy"], "ruvector-cluster cluster upgrade");
     assert_eq!(cluster.any().get_as::<Value>("/v1/cluster").await.unwrap()["command_version"], version);
 }
 
@@ -180,6 +181,7 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
         COMMAND_VERSION
     );
     assert_eq!(health["status"], "healthy");
+    assert!(!health.to_string().contains("upgrade_pending"), "{health}");
     assert!(cluster.process(0).terminate(DEADLINE).await.success());
     cluster.forget(0);
     cluster.spawn_program(&old.join("ruvector-cluster"), 0, &[]);

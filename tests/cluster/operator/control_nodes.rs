@@ -22,6 +22,45 @@ async fn dead_former_leader_is_listed_and_replaced_by_one_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn printed_commands_replace_and_remove_dead_voters() {
+    let mut world = World::start(3, 3).await;
+    let spare = world.cluster.add();
+    world.cluster.spawn_with(spare, &["--learner-only"]);
+    world.until("members list", 0, &["n4"]).await;
+    world.cluster.kill(spare);
+    world.until("health", 3, &["members remove n4"]).await;
+    world.run_remedy("control_nodes_gone").await;
+    world.reason("control_nodes_gone", false).await;
+
+    world.cluster.kill(2);
+    let spare = world.cluster.add();
+    world.cluster.spawn(spare);
+    world.until("health", 3, &["members add n5 --replaces n3"]).await;
+    world.run_remedy("control_nodes_gone").await;
+    world.reason("control_nodes_gone", false).await;
+
+    world.cluster.kill(1);
+    world.until("health", 3, &["members remove n2"]).await;
+    world.run_remedy("control_nodes_gone").await;
+    world.reason("control_nodes_gone", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn printed_command_moves_the_leadership_off_a_starved_machine() {
+    let world = World::start_with(Options::default().flags(&["--election-timeout", "3s"]), 3).await;
+    let leader = world.cluster.wait_for_leader().await;
+    let follow = async {
+        world.run_remedy("leader_overloaded").await;
+        world.reason("leader_overloaded", false).await;
+        assert_ne!(world.cluster.wait_for_leader().await, leader);
+    };
+    tokio::select! {
+        () = follow => {}
+        never = world.cluster.starve(leader) => match never {},
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
     let mut world = World::start(3, 3).await;
     wait_for("a write", DEADLINE, async || world.nodes[0].write("a", [1.0; 4]).await).await;
@@ -49,6 +88,7 @@ async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
     let flags = world.cluster.server_flags(0).join(" ");
     world.run(&format!("snapshot restore survivor.snapshot {flags}"), 0, &["cluster resume"]).await;
     world.cluster.spawn(0);
+    world.reason("no_leader", false).await;
     world.run_remedy("suspended").await;
     world.run("cluster resume --without d1", 2, &["will be lost: d1", "--yes"]).await;
     world.until("cluster resume", 0, &["The cluster is serving"]).await;

@@ -65,7 +65,7 @@ impl World {
         }));
     }
 
-    pub(super) fn drop_collection(&mut self, name: &str, grace_ms: u64) {
+    pub(crate) fn drop_collection(&mut self, name: &str, grace_ms: u64) {
         self.apply(Op::Collection(CollectionCommand::Drop {
             collection: name.to_owned(),
             grace_ms,

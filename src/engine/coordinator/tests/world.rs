@@ -44,6 +44,8 @@ pub(crate) struct DataNode {
     pub(crate) integrity: Option<IntegrityReport>,
     /// If set, its heartbeats also list the shards' epochs, and an opening primary has not begun.
     pub(crate) serving: Option<ServingReport>,
+    /// Changes each of its heartbeats last.
+    pub(crate) edit: fn(&mut FullHeartbeat),
 }
 
 pub(crate) struct World {
@@ -60,6 +62,10 @@ pub(crate) struct World {
     /// The reads and writes at each shard's primary, in thousandths per second.
     pub(crate) load: BTreeMap<ShardId, (u64, u64)>,
     index: u64,
+    /// Who proposes the commands.
+    pub(crate) actor: String,
+    /// Whether commands have the current version, rather than the lowest that knows them.
+    pub(crate) upgrades: bool,
     /// The changes that the leader decided, in order.
     pub(crate) decided: Vec<Change>,
     /// The rejected changes. There should be none, since `decide` and `apply` should agree.
@@ -95,6 +101,10 @@ pub(crate) fn deliver(
 
 impl World {
     pub(crate) fn founded(num_shards: u32, replication_factor: u32) -> Self {
+        Self::bootstrapped(num_shards, replication_factor, true)
+    }
+
+    pub(crate) fn bootstrapped(num_shards: u32, replication_factor: u32, upgrades: bool) -> Self {
         let mut world = Self {
             metadata: Metadata::new(),
             leader_view: LeaderView::default(),
@@ -105,6 +115,8 @@ impl World {
             holds_proposals: false,
             load: BTreeMap::new(),
             index: 0,
+            actor: "test".to_owned(),
+            upgrades,
             decided: Vec::new(),
             refused: Vec::new(),
             vectors: 0,
@@ -144,7 +156,9 @@ impl World {
 
     fn outcome(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
         self.index += 1;
-        let entry = LogEntry::upgrading("test", op);
+        let actor = self.actor.as_str();
+        let entry =
+            if self.upgrades { LogEntry::upgrading(actor, op) } else { LogEntry::new(actor, None, op) };
         apply_log_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result
     }
 
@@ -189,7 +203,7 @@ impl World {
         });
     }
 
-    pub(super) fn register(&mut self, name: &str, rack: &str, op: impl FnOnce(Register) -> Op) {
+    pub(crate) fn register(&mut self, name: &str, rack: &str, op: impl FnOnce(Register) -> Op) {
         let node = id(name);
         let answer = self.apply(op(Register {
             node: node.clone(),
@@ -218,6 +232,7 @@ impl World {
             collections: None,
             integrity: None,
             serving: None,
+            edit: |_| {},
         };
         let known = self.nodes.entry(node).or_insert(data);
         known.incarnation = row.incarnation;
@@ -370,6 +385,7 @@ impl World {
         request.trouble = data.trouble.clone();
         request.serving.clone_from(&data.serving);
         (request.collections, request.integrity) = (data.collections.clone(), data.integrity.clone());
+        (data.edit)(&mut request);
         let now = self.now();
         let HeartbeatOutcome { response, grant, .. } =
             deliver(&self.metadata, &mut self.leader_view, node, request, now);

@@ -60,6 +60,34 @@ async fn any_backup_is_restored_any_number_of_times() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn printed_command_adopts_the_data_nodes_of_a_later_restore() {
+    let mut world = World::start(1, 3).await;
+    world.write_and_read(0).await;
+    world.run("snapshot save old", 0, &[]).await;
+    world.nodes.iter_mut().for_each(DataNode::kill);
+    world.lose_and_restore("old").await;
+    world.reason("suspended", true).await;
+    world.cluster.kill(0);
+    let (disk, earlier) = (world.cluster.data_dir(0), world.cluster.folder().join("earlier"));
+    assert!(std::process::Command::new("cp").arg("-a").args([&disk, &earlier]).status().unwrap().success());
+    world.cluster.spawn(0);
+
+    world.lose_and_restore("old").await;
+    world.nodes.iter_mut().for_each(DataNode::spawn);
+    world.until("cluster resume", 0, &["The cluster is serving"]).await;
+    world.write_and_read(1).await;
+
+    world.cluster.kill(0);
+    std::fs::remove_dir_all(&disk).unwrap();
+    std::fs::rename(&earlier, &disk).unwrap();
+    world.cluster.spawn(0);
+    world.run_remedy("other_restore").await;
+    world.reason("other_restore", false).await;
+    world.until("cluster resume", 0, &["The cluster is serving"]).await;
+    world.write_and_read(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn resume_waits_for_a_stopped_node_that_joined_after_the_backup() {
     let mut world = World::start(1, 3).await;
     world.run("snapshot save old", 0, &[]).await;
