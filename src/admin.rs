@@ -8,6 +8,7 @@ mod aliases;
 mod caveats;
 mod cluster;
 mod collections;
+mod compat;
 mod connected;
 mod debug;
 mod drain;

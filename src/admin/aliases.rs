@@ -125,8 +125,7 @@ async fn owner(cluster: &Connected, alias: &str) -> Result<Option<Collection>, F
 async fn send(cluster: &Connected, change: AliasChange) -> Result<(Value, Vec<CollectionId>), Failure> {
     let alias = &change.alias;
     if change.from.is_none() && change.to.is_none() {
-        let removal = format!("the alias {alias} was removed");
-        if !repeated::has_event(cluster, "collection_alias_changed", |detail| detail == removal).await? {
+        if !repeated::Named::Alias(alias).was_removed(cluster).await? {
             return Err(Failure::failed(format!("there is no alias {alias}")));
         }
         return already_done(cluster).await;

@@ -9,8 +9,6 @@ pub(super) const EXIT_CODES: &str = "\
 Exit codes: 0 success; 1 rejected or failed; 2 usage error; 3 unhealthy or not finished; 4 cluster unreachable or
 no leader; 5 TLS or permission error; 6 outcome unknown (the error shows the command to retry).";
 
-const OLDER: &str = "the control node is older than this command";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
     Failed = 1,
@@ -28,6 +26,7 @@ pub struct Failure {
     pub(super) exit: Exit,
     /// The error code, if the cluster rejected the request.
     pub(super) code: Option<String>,
+    is_unsupported: bool,
     text: String,
 }
 
@@ -36,6 +35,7 @@ impl Failure {
         Self {
             exit,
             code: None,
+            is_unsupported: false,
             text: text.to_string().lines().map(printable).collect::<Vec<_>>().join("\n  "),
         }
     }
@@ -51,7 +51,7 @@ impl Failure {
 
     /// Whether the control node's build lacks the request's path, or one of its parameters.
     pub(super) fn is_unsupported(&self) -> bool {
-        self.text.starts_with(OLDER)
+        self.is_unsupported
     }
 
     /// Returns the process's exit code.
@@ -77,11 +77,10 @@ impl From<ControlError> for Failure {
             ControlError::Refused(problem) if matches!(problem.status, 401 | 403) => {
                 Self::new(Exit::Denied, problem.detail)
             }
-            ControlError::Refused(problem)
-                if problem.detail == "there is no such path"
-                    || problem.detail.starts_with("unknown query parameter") =>
-            {
-                Self::failed(format!("{OLDER}: upgrade it ({})", problem.detail))
+            ControlError::Refused(problem) if Self::is_of_older_build(&problem) => {
+                let text =
+                    format!("the control node is older than this command: upgrade it ({})", problem.detail);
+                Self { is_unsupported: true, ..Self::failed(text) }
             }
             ControlError::Refused(problem) => {
                 Self { code: Some(problem.code), ..Self::failed(problem.detail) }

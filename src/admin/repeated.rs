@@ -31,19 +31,13 @@ impl Removal<'_> {
         if failure.code.as_deref() != Some("not_found") {
             return Ok(false);
         }
-        let kind = match self {
-            Self::ControlNode(_) => "member_removed",
-            Self::DataNode(_) => "node_deleted",
-            Self::Key(_) => "key_cleared",
-            Self::Token(_) => "token_revoked",
+        let (kind, id) = match self {
+            Self::ControlNode(id) => ("member_removed", id),
+            Self::DataNode(id) => ("node_deleted", id),
+            Self::Key(id) => ("key_cleared", id),
+            Self::Token(name) => return Named::Token(name).was_removed(cluster).await,
         };
-        let (_, events) =
-            cluster.list::<EventDetails>("events", &Call::get("/v1/events").query("kind", kind)).await?;
-        Ok(events.iter().any(|EventDetails { event, .. }| match self {
-            Self::ControlNode(id) | Self::DataNode(id) | Self::Key(id) => event.node.as_ref() == Some(id),
-            // The event has the name only in its detail: "token NAME was revoked".
-            Self::Token(name) => event.detail.split(' ').nth(1) == Some(name),
-        }))
+        Ok(events(cluster, kind).await?.iter().any(|details| details.event.node.as_ref() == Some(id)))
     }
 
     /// Sends the removal request. Returns `{"already_done": true}` if the object was removed earlier.
@@ -61,15 +55,34 @@ impl Removal<'_> {
     }
 }
 
-/// Returns whether the event log has an event of this kind whose detail satisfies `matches`.
-pub(super) async fn has_event(
-    cluster: &Connected,
-    kind: &str,
-    matches: impl Fn(&str) -> bool,
-) -> Result<bool, Failure> {
-    let (_, events) =
-        cluster.list::<EventDetails>("events", &Call::get("/v1/events").query("kind", kind)).await?;
-    Ok(events.iter().any(|details| matches(&details.event.detail)))
+/// Something that events know by its name.
+#[derive(Clone, Copy)]
+pub(super) enum Named<'a> {
+    Token(&'a str),
+    Alias(&'a str),
+    /// By its name or `@id`. It is removed when it is purged.
+    Collection(&'a str),
+}
+
+impl Named<'_> {
+    /// Returns whether an event shows that it was removed.
+    pub(super) async fn was_removed(self, cluster: &Connected) -> Result<bool, Failure> {
+        let (kind, name) = match self {
+            Self::Token(name) => ("token_revoked", name),
+            Self::Alias(name) => ("collection_alias_changed", name),
+            Self::Collection(name) => ("collection_purged", name),
+        };
+        let names_it = |details: &EventDetails| match details.removed.is_empty() {
+            true => self.is_removed_in(&details.event.detail),
+            false => details.removed.iter().any(|removed| removed == name),
+        };
+        Ok(events(cluster, kind).await?.iter().any(names_it))
+    }
+}
+
+async fn events(cluster: &Connected, kind: &str) -> Result<Vec<EventDetails>, Failure> {
+    let (_, events) = cluster.list("events", &Call::get("/v1/events").query("kind", kind)).await?;
+    Ok(events)
 }
 
 /// Starts a migration, or returns an identical active one. Returns `None` if the copy is already where `request` wants it.

@@ -1,5 +1,7 @@
 //! The errors of an embedded `Cluster`. Errors that the caller would handle in the same way share one variant.
 
+mod compat;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -83,15 +85,6 @@ pub enum ClusterError {
     /// No control node responded in time. The request may have taken effect.
     #[error("no response from the control nodes")]
     NoAnswer(#[source] ControlError),
-}
-
-impl ClusterError {
-    /// Wraps a rejected registration. Replaces the advice to set a field that [`ClusterConfig`](super::ClusterConfig) does not
-    /// have.
-    pub(super) fn registration(why: &str) -> Self {
-        let remedy = "start with another node_id and data_dir, and accept the loss of those shards with `ruvector-cluster shards force-primary`";
-        Self::Registration(why.replace("set accept_data_loss", remedy))
-    }
 }
 
 impl std::fmt::Debug for ClusterError {

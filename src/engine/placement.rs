@@ -37,6 +37,7 @@ mod candidates;
 mod caps;
 mod chain;
 mod change;
+mod compat;
 mod count_limits;
 mod describe;
 mod drain_trial;

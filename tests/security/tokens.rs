@@ -36,6 +36,7 @@ async fn watches_and_long_polls_end_with_their_token() {
     world.run("tokens revoke revoked").await.ok();
     assert_eq!(world.control(follower, &revoked).get("/v1/map").await.unwrap().status, 401);
     assert_eq!(poll.await.unwrap().unwrap().status, 401);
+    world.wait_for_page("/v1/events?kind=token_revoked", &[r#""removed":["revoked"]"#]).await;
     for stream in streams {
         tokio::time::timeout(DEADLINE, stream.bytes()).await.unwrap().unwrap();
     }

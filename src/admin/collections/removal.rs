@@ -115,12 +115,8 @@ impl Removal {
             let json = self.settlement.wait(cluster, &[record.id]).await?.pop();
             return print_dropped(target, &json.unwrap_or_else(|| json!({ "already_done": true })), record);
         }
-        let (named, numbered) = (format!("{name} ("), CollectionId::from_reference(name));
-        let is_purged = |detail: &str| {
-            detail.starts_with(&named)
-                || detail.split([' ', '(', ')']).any(|word| numbered.is_some() && word == name)
-        };
-        let was_purged = repeated::has_event(cluster, "collection_purged", is_purged).await?;
+        let numbered = CollectionId::from_reference(name);
+        let was_purged = repeated::Named::Collection(name).was_removed(cluster).await?;
         let json = if was_purged && !(numbered.is_some() && is_orphan(cluster, name).await?) {
             json!({ "already_done": true })
         } else if caveats::is_suspended(cluster).await {

@@ -5,6 +5,8 @@
 //! [`MAX_EVENTS_PER_KIND`] of each kind. So a wave of migrations or a crash-looping node can't evict the last events of other
 //! kinds.
 
+mod compat;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -81,6 +83,18 @@ struct EventFields<R, C, M> {
     changes: Option<C>,
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<M>,
+}
+
+impl StoredEvent {
+    /// Returns the names of the token, alias or collection that the event has removed.
+    pub(super) fn removed(&self) -> Vec<String> {
+        match &self.message {
+            Some(Message::ExpiredTokenRemoved { name }) => vec![name.clone()],
+            Some(Message::Collection(message)) => message.removed(),
+            Some(_) => Vec::new(),
+            None => Vec::from_iter(self.revoked_token().map(str::to_owned)),
+        }
+    }
 }
 
 impl Serialize for StoredEvent {

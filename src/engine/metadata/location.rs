@@ -131,9 +131,6 @@ pub(crate) struct ChangedPlace<'a> {
 
 impl ChangedPlace<'_> {
     pub(crate) fn detail(&self) -> String {
-        let detail = &self.event.row.detail;
-        // Cut off the event's copy counts, which are outdated.
-        let places = detail.rsplit_once(": of its ").map_or(detail.as_str(), |(places, _)| places);
-        format!("{places}; copies still to move: {}", self.crowded)
+        format!("{}; copies still to move: {}", self.event.locations(), self.crowded)
     }
 }

@@ -1,5 +1,7 @@
 //! The record of a migration in the replicated state (docs/concepts/migration.md, "The phases").
 
+mod compat;
+
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 use serde::{Deserialize, Serialize};
@@ -59,30 +61,7 @@ pub struct MigrationRow {
 /// source's copy remains if the target is declared down during the hand-over. Otherwise the target's copy remains.
 pub(super) const AWAITS_PRIMARY_REPORT: u32 = 2;
 
-/// The error of a transfer that only balanced, and was cancelled for a repair. The row has no other field for that, so this
-/// sentence is a stored format.
-const YIELDED: &str = "cancelled, so that a repair can start";
-/// The error of a migration that an operator has cancelled. It is a stored format too.
-pub(super) const CANCELLED: &str = "cancelled";
-
-impl Step {
-    /// Returns the step that cancels a migration for a repair.
-    pub(crate) fn yielding() -> Self {
-        Self::Abort { error: YIELDED.to_owned() }
-    }
-}
-
 impl MigrationRow {
-    /// Returns whether it was cancelled for a repair. That is no failure of its shard or its target.
-    pub(crate) fn has_yielded(&self) -> bool {
-        self.phase == Phase::Aborted && self.error.as_deref() == Some(YIELDED)
-    }
-
-    /// Returns whether it was aborted, and neither an operator nor a repair has cancelled it.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.phase == Phase::Aborted && !self.has_yielded() && self.error.as_deref() != Some(CANCELLED)
-    }
-
     /// Returns whether the migration appears in data nodes' assignments. It does while it runs, except after the cut-over, when
     /// only the control nodes wait for its end.
     pub fn is_told(&self, shard: &ShardRow) -> bool {

@@ -155,11 +155,10 @@ pub fn event_in(state: &Metadata, row: &EventRow) -> Event {
 }
 
 /// Like `event_in`, with the actor's address and the field changes. Appends the changes to `detail` unless it already has them.
-pub(crate) fn event_details(
-    state: &Metadata,
-    StoredEvent { row, changes, .. }: &StoredEvent,
-) -> EventDetails {
+pub(crate) fn event_details(state: &Metadata, stored: &StoredEvent) -> EventDetails {
+    let StoredEvent { row, changes, .. } = stored;
     let mut details = EventDetails::from(event_in(state, row));
+    details.removed = stored.removed();
     details.address = row.actor.split_once(ACTOR_FROM).map(|(_, address)| address.to_owned());
     details.changes =
         changes.iter().cloned().map(|Edit(field, old, new)| FieldChange { field, old, new }).collect();

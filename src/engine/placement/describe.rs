@@ -149,7 +149,11 @@ impl<'a> Describer<'a> {
             Crowd::Zone => (self.zone(node), layout.caps(shard).zone),
         };
         let copies = counted(most as u64, "copy", "copies");
-        let is_at_its = if place.starts_with("the nodes ") { "are at their" } else { "is at its" };
+        let is_unnamed = match crowd {
+            Crowd::Rack => self.row(node).is_some_and(|row| row.rack.is_none()),
+            Crowd::Zone => self.row(node).is_none_or(|row| row.zone.is_none()),
+        };
+        let is_at_its = if is_unnamed { "are at their" } else { "is at its" };
         format!("{place} {is_at_its} limit of {copies}, on {}", self.names(&there))
     }
 

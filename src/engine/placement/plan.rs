@@ -13,7 +13,7 @@ use super::hashed::Orders;
 use super::layout::Layout;
 use super::loads::{LoadUnit, recent};
 use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective};
-use super::problem::{Action, Problem, Step, Tolerance, Why};
+use super::problem::{Action, Problem, Step, Tolerance};
 use super::solve::{Balancing, Solution, solve_by_orders, solve_for};
 use super::space::Machine;
 use crate::engine::leader_view::LeaderView;
@@ -361,45 +361,5 @@ impl Built {
             Action::Remove { from } => (MigrationKind::Remove, name(from), None, 0),
         };
         Move { shard: self.shards[step.shard], kind, from, to, bytes, reason: step.why.sentence().to_owned() }
-    }
-}
-
-impl Why {
-    /// Returns the value of a migration's reason, if a plan has made it to balance copies or resources. Its row has only the
-    /// sentence, so these sentences are a stored format.
-    pub(super) fn of_balancing(reason: &str) -> Option<Self> {
-        let all = [
-            Self::Balance,
-            Self::ShedMemory,
-            Self::ShedDisk,
-            Self::BalanceMemory,
-            Self::BalanceBytes,
-            Self::BalanceLoad,
-        ];
-        all.into_iter().find(|why| why.sentence() == reason)
-    }
-
-    /// Returns a human-readable reason.
-    pub(super) fn sentence(self) -> &'static str {
-        match self {
-            Self::Drain => "its node is being drained",
-            Self::Excluded => "its node is not eligible for its collection",
-            Self::Maintenance => "its node is entering maintenance",
-            Self::Replace => "its node has been down for longer than the grace period",
-            Self::CutOff => "other data nodes can't reach its node",
-            Self::Stalled => "its node's disk has been stalled for longer than the grace period",
-            Self::Urgent => "its node is restarting, and the shard has too few in-sync copies to wait",
-            Self::Missing => "copies are missing",
-            Self::Readmit => "a stale copy on this node must be refilled",
-            Self::Spread => "copies share a zone or rack although another is available",
-            Self::Surplus => "there are more copies than wanted",
-            Self::Balance => "copies are unbalanced",
-            Self::BalancePrimaries => "primaries are unbalanced",
-            Self::ShedMemory => "its node has reached the memory watermark",
-            Self::ShedDisk => "its node has reached the disk watermark",
-            Self::BalanceMemory => "memory is unbalanced",
-            Self::BalanceBytes => "stored bytes are unbalanced",
-            Self::BalanceLoad => "load is unbalanced",
-        }
     }
 }

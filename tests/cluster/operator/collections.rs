@@ -95,6 +95,8 @@ async fn collection_is_created_changed_dropped_and_purged() {
             ("health", 0, "0 shards"),
         ])
         .await;
+    let purges: Value = world.cluster.any().get_as("/v1/events?kind=collection_purged").await.unwrap();
+    assert_eq!(purges["events"][0]["removed"], serde_json::json!(["papers", "@4"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

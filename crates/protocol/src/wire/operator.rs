@@ -360,11 +360,14 @@ pub struct EventDetails {
     /// The fields that the event changed. It includes up to 8 of a node's labels, with values cut to 64 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<FieldChange>,
+    /// The name of the token, alias or collection that the event removed. A collection is also named by its `@id`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<String>,
 }
 
 impl From<Event> for EventDetails {
     fn from(event: Event) -> Self {
-        Self { event, address: None, changes: Vec::new() }
+        Self { event, address: None, changes: Vec::new(), removed: Vec::new() }
     }
 }
 

@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 use super::reject;
 use super::tx::{About, Tx, cut};
 use crate::engine::metadata::command::{NewMigration, Step};
-use crate::engine::metadata::migration::{CANCELLED, MigrationRow};
+use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
 use crate::engine::metadata::shard::ShardRow;
 
@@ -280,7 +280,7 @@ impl Tx<'_> {
         match migration.phase {
             Phase::Queued | Phase::Preparing | Phase::Copying | Phase::Admitting => {
                 let mut shard = self.shard(migration.shard)?;
-                self.abort(&mut shard, migration, CANCELLED);
+                self.abort(&mut shard, migration, MigrationRow::CANCELLED);
                 self.put_shard(shard);
                 Ok(())
             }

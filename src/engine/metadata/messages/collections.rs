@@ -33,6 +33,16 @@ pub(in crate::engine::metadata) enum CollectionMessage {
 }
 
 impl CollectionMessage {
+    /// Returns the names of the alias or the collection that the event has removed.
+    pub(in crate::engine::metadata) fn removed(&self) -> Vec<String> {
+        match self {
+            Self::AliasChanged { alias, to: None, .. } => vec![alias.clone()],
+            Self::Purged { name, id } => vec![name.clone(), format!("@{id}")],
+            Self::OrphanPurged { id } => vec![format!("@{id}")],
+            _ => Vec::new(),
+        }
+    }
+
     pub(super) fn render(&self) -> (&'static str, String) {
         match self {
             Self::Created { name, id, shards } => (

@@ -125,6 +125,8 @@ class Event:
     changes: tuple[FieldChange, ...] = ()
     #: Where the request came from.
     address: Optional[str] = None
+    #: The name of the token, alias or collection that the event removed. A collection is also named by its `@id`.
+    removed: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
