@@ -29,6 +29,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use ruvector_cluster_data_node::node::{Damage, Row, Stamp, StoreFault};
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_data_node::unstable::IoFault;
 use ruvector_cluster_data_node::unstable::disk::{self, File, Mode, Sectors};
 use ruvector_cluster_protocol::ids::Position;
 
@@ -41,8 +42,6 @@ use window::Window;
 
 /// The bytes of one system call of a large write, and of one step of a verification.
 const PART_BYTES: usize = 1 << 20;
-
-const UNREADABLE_NOW: &str = "input/output error while reading the rows";
 
 /// An open file of rows. Reads run concurrently with each other and with a write.
 pub struct RowFile {
@@ -242,7 +241,7 @@ impl RowFile {
             };
             // The row was readable when the file was opened. An error of the system makes the caller open it again.
             return Err(if window.sectors == Sectors::Unreadable {
-                UNREADABLE_NOW.into()
+                IoFault("cannot read the rows".to_owned()).into()
             } else {
                 damage.into()
             });
@@ -304,7 +303,8 @@ impl RowFile {
     /// Returns the file, unless what is written to it could be lost.
     fn writable(&self, writer: &Writer) -> Result<Committed, StoreFault> {
         if writer.has_failed {
-            return Err("an earlier write hit an I/O error, so the file has to be opened again".into());
+            let why = "an earlier write has failed, so the file has to be opened again";
+            return Err(IoFault(why.to_owned()).into());
         }
         let committed = self.state.read().committed.clone();
         match disk::metadata(&self.path)? {

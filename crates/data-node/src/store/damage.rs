@@ -3,6 +3,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ruvector_cluster_protocol::wire::CopyFault;
+
 use crate::copies::Failing;
 use crate::replica::{Key, Value};
 use crate::store::ShardStore;
@@ -52,12 +54,21 @@ impl Damage {
     }
 }
 
+/// A database failed because of the system, and has no error of the system to pass on. Return this as a [`StoreFault`]. The node then
+/// opens the database again, instead of taking it for damaged, whatever the message says.
+#[derive(Debug, thiserror::Error)]
+#[error("input/output error: {0}")]
+pub struct IoFault(pub String);
+
 /// Lower-case phrases by which databases report a damaged file, often as an I/O error.
 const DAMAGE_WORDS: [&str; 5] =
     ["invalid data", "unexpected end of file", "failed to fill whole buffer", "corrupt", "malformed"];
 
 /// Whether a database's error says that its data is damaged.
 pub(crate) fn is_damage(error: &StoreFault) -> bool {
+    if error.is::<IoFault>() {
+        return false;
+    }
     let text = error.to_string().to_lowercase();
     // An error number is more reliable than a word, which may be part of a path.
     error.is::<Damage>()
@@ -66,6 +77,9 @@ pub(crate) fn is_damage(error: &StoreFault) -> bool {
 
 /// Returns the error of the system behind a database's error, if any.
 pub(crate) fn system_fault(error: &StoreFault) -> Option<Failing> {
+    if error.is::<IoFault>() {
+        return Some(Failing::new(CopyFault::Store, error.to_string()));
+    }
     if is_damage(error) { None } else { Failing::told_by(&error.to_string()) }
 }
 
@@ -103,3 +117,15 @@ pub(crate) trait Guarded: ShardStore {
 }
 
 impl<S: ShardStore> Guarded for S {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn type_of_an_io_fault_decides_and_not_its_words() {
+        let error = IoFault("unexpected end of file".to_owned()).into();
+        assert!(!is_damage(&error));
+        assert_eq!(system_fault(&error).map(|failing| failing.cause()), Some(CopyFault::Store));
+    }
+}

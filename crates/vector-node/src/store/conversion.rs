@@ -22,8 +22,8 @@ use std::sync::LazyLock;
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::node::{Damage, Row, StoreFault};
 use ruvector_cluster_data_node::replica::Key;
-use ruvector_cluster_data_node::unstable::READ_ERRORS_PASS_MS;
 use ruvector_cluster_data_node::unstable::disk::{self, File, Mode};
+use ruvector_cluster_data_node::unstable::{IoFault, READ_ERRORS_PASS_MS};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::Position;
 
@@ -82,7 +82,7 @@ fn wait_for_read_errors(pages: &Pages) -> Result<(), StoreFault> {
     static FIRST_MS: LazyLock<u64> = LazyLock::new(|| SystemClock.boot_ms());
     match pages.check_readable() {
         Err(error) if SystemClock.boot_ms() < *FIRST_MS + READ_ERRORS_PASS_MS => {
-            Err(format!("input/output error: {error}").into())
+            Err(IoFault(error.to_string()).into())
         }
         Ok(()) | Err(_) => Ok(()),
     }

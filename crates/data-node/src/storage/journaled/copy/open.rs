@@ -5,6 +5,7 @@
 //! Otherwise the copy is salvaged, unless read errors may be the cause. A salvage can't be undone, but those may pass.
 
 use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_protocol::wire::CopyFault;
 
 use super::manifest::Label;
 use super::*;
@@ -48,7 +49,7 @@ impl OpenError {
         match self {
             Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
             Self::Database(_, error) => system_fault(error),
-            Self::Unreadable(_) => Failing::told_by(&self.to_string()),
+            Self::Unreadable(_) => Some(Failing::new(CopyFault::Store, self.to_string())),
             Self::Journal(JournalError::Damaged { .. } | JournalError::Unreadable(_))
             | Self::File(..)
             | Self::RowsMissing { .. } => None,
