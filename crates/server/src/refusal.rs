@@ -18,8 +18,8 @@ pub struct Refusal {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_index: Option<usize>,
     /// `detail` without what the other members say, for a client that words its own message. Empty if they say nothing.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub cause: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub cause: Box<str>,
 }
 
 impl Refusal {
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn members_take_precedence_over_the_sentence() {
         let body = br#"{"status": 422, "detail": "points[3]: bad; nothing was written", "no_effect": true, "cause": "bad"}"#;
-        let expected = Refusal { no_effect: true, cause: "bad".to_owned(), ..Refusal::default() };
+        let expected = Refusal { no_effect: true, cause: "bad".into(), ..Refusal::default() };
         assert_eq!(Refusal::of_response(body), expected);
         assert_eq!(Refusal::of_response(b"<html>points[3]: bad"), Refusal::default());
     }

@@ -212,9 +212,11 @@ impl ApiError {
                 no_effect,
                 refused_field: Some(items.field.clone()),
                 refused_index: items.index,
-                cause: items.cause.clone(),
+                cause: items.cause.as_str().into(),
             },
-            None if no_effect => Refusal { no_effect, cause: self.detail.clone(), ..Refusal::default() },
+            None if no_effect => {
+                Refusal { no_effect, cause: self.detail.as_str().into(), ..Refusal::default() }
+            }
             None => Refusal::default(),
         }
     }

@@ -9,7 +9,7 @@ impl Refusal {
             return Self::default();
         }
         let (cause, verb) = detail.rsplit_once("; nothing was ").unwrap_or((detail, ""));
-        let refusal = Self { no_effect: !verb.is_empty(), cause: cause.to_owned(), ..Self::default() };
+        let refusal = Self { no_effect: !verb.is_empty(), cause: cause.into(), ..Self::default() };
         if let Some(named) = refusal.with_named_item() {
             return named;
         }
@@ -37,7 +37,7 @@ impl Refusal {
             no_effect: true,
             refused_field: Some(field.to_owned()),
             refused_index: Some(index.parse().ok()?),
-            cause,
+            cause: cause.into(),
         })
     }
 }
@@ -62,7 +62,7 @@ mod tests {
             let refusal = Refusal::of_sentence(422, detail);
             assert!(refusal.is_of_items(), "{detail}");
             assert_eq!(refusal.refused_index, index, "{detail}");
-            assert_eq!(refusal.cause, cause);
+            assert_eq!(&*refusal.cause, cause);
         }
     }
 

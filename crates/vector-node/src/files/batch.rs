@@ -118,7 +118,7 @@ impl Batch {
 #[error("{}: {cause}", KeyName("id").in_parentheses(.id))]
 pub(super) struct RefusedPoint {
     id: String,
-    cause: String,
+    cause: Box<str>,
 }
 
 #[cfg(test)]
@@ -157,7 +157,7 @@ mod tests {
     fn index_in_an_error_becomes_the_line() {
         let batch = || first_batch(&"\n{\"id\":1,\"vector\":[0]}\n".repeat(2), Encoding::Array);
         let locate = |refused_index| {
-            let refusal = Refusal { refused_index, cause: "bad".to_owned(), ..Refusal::default() };
+            let refusal = Refusal { refused_index, cause: "bad".into(), ..Refusal::default() };
             batch().remove_refused(refusal).map(|error| describe(&error))
         };
         assert_eq!(locate(Some(1)).unwrap(), "line 4 (id \"1\"): bad");
