@@ -142,7 +142,7 @@ class Manual(Case):
         self.restart("ruvector-cluster", "upgrading.md")
         self.assert_version(PACKAGES[0])
         self.upgrade()
-        self.cli(*commands("upgrading.md", "cluster upgrade").split()[1:])
+        self.cli(*replaced(commands("upgrading.md", "cluster upgrade"), {"sec/": f"{self.dir}/sec/"}).split()[1:])
         self.assertNotIn("upgrade_pending", self.cli("health", "--json"))
 
     def assert_version(self, package):
