@@ -70,7 +70,8 @@ fn seeds_reach_every_check_and_each_name_is_a_step() {
     );
     for check in runs.iter().flatten() {
         assert!(runs.iter().any(|left_out| !left_out.contains(check)), "{check} never runs");
-        let is_step = steps.contains(&format!("check {check} ")) || steps.contains(&format!("check \"{check}\" "));
+        let is_step =
+            steps.contains(&format!("check {check} ")) || steps.contains(&format!("check \"{check}\" "));
         assert!(is_step || in_lanes.contains(check), "{check} is no step of scripts/test.sh");
     }
 }
