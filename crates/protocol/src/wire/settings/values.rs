@@ -6,6 +6,7 @@
 use super::{PatchSettingsRequest, RuntimeSettings, WithoutQuorum};
 use crate::ids::Thousandths;
 
+// If the compiler says that a pattern here "requires `..`", a wire type has a field that the list below lacks.
 macro_rules! setting_values {
     ($($key:ident: $type:ty,)*) => {
         /// An optional value for each cluster setting. Build it and take it apart without `..`, so that the compiler asks for a
