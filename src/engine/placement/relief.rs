@@ -45,6 +45,10 @@ const MAX_CLOSED: usize = MAX_STEPS;
 const DETOURS_PER_NODE: usize = MAX_TARGETS;
 const MAX_DETOURS: usize = 4 * MAX_STEPS;
 
+/// Caps `hot_factor`, in thousandths, so that its product with the total load fits an `i128`. No shard has more than the mean load
+/// times the number of shards, so the cap of about 10^9 times the mean changes no decision.
+const MAX_HOT_FACTOR: u64 = 1 << 40;
+
 /// What a search may change, and why.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Search<'s> {
@@ -94,7 +98,7 @@ impl<'l, 'a> Relief<'l, 'a> {
                 copies.iter().for_each(|copy| held[copy.node].shards.push(shard));
             }
         }
-        let hot_factor = i128::from(goal.hot_factor.min(1 << 40));
+        let hot_factor = i128::from(goal.hot_factor.min(MAX_HOT_FACTOR));
         Some(Self {
             limits: CountLimits::of(layout, goal),
             are_transfers_costly: layout.puts_resources_first(goal),
