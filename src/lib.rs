@@ -122,6 +122,8 @@ pub mod security;
 pub mod server;
 #[doc(hidden)]
 pub mod state_machine;
+#[cfg(test)]
+mod tests;
 #[doc(hidden)]
 pub mod unstable;
 

@@ -92,6 +92,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cluster", &["engine", "config", "security", "server"]),
     ("compat", &["engine", "driver", "state_machine"]),
     ("unstable", &["engine", "config", "proposer", "restore", "security", "server"]),
+    ("tests", &["engine", "cli"]),
 ];
 
 /// The modules of the engine that each part of the shell may name.

@@ -7,7 +7,6 @@ mod drain_causes;
 mod fencing;
 mod indexes;
 mod links;
-mod remedies;
 mod slow_nodes;
 mod time_left;
 mod unheard;

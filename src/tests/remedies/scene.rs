@@ -15,7 +15,6 @@ use crate::engine::coordinator::tests::world::{DataNode, TICK_MS, World, id};
 use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::engine::health::code::Code;
 use crate::engine::health::returns::Returns;
-use crate::engine::health::tests::voter;
 use crate::engine::health::time_left::Outlook;
 use crate::engine::health::{drains, restore};
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
@@ -188,7 +187,7 @@ impl Scene {
         report.findings.extend(restore::findings(state, view, &self.returns(), &[]));
         let control = ControlCluster {
             leader: Ok(id("n1")),
-            members: &[voter("n1", None)],
+            members: &[],
             links: &Default::default(),
             tls: &BTreeMap::new(),
             findings: &[],

@@ -1,0 +1,3 @@
+//! Tests that span the layers, and need private items.
+
+mod remedies;
