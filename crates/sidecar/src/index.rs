@@ -229,7 +229,7 @@ impl Index {
             let is_open = self.backlog.lock().is_open();
             match self.fault() {
                 // The view may have the delete of a row that the program refuses.
-                Some(SearchFault::Failed(_)) if is_open => {}
+                Some(SearchFault::Failed(_) | SearchFault::FailedRow { .. }) if is_open => {}
                 // Another copy may serve sooner.
                 Some(fault) => return Err(fault.into()),
                 None => {}

@@ -167,7 +167,7 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     fn trouble(&self) -> Trouble {
         let mut trouble = self.copies.trouble();
-        search_fault::add_failing(&self.copies, &mut trouble.failing);
+        search_fault::add_failing(&self.copies, &mut trouble);
         for copy in trouble.failing.iter_mut().filter(|copy| self.copies.partitioning(copy.shard).is_some()) {
             conceal_in_error(&mut copy.detail);
         }

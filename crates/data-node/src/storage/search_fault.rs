@@ -3,8 +3,9 @@
 //! Such a fault reaches only heartbeats, so that the leader moves the primary role. The copy's replica never learns of it. It
 //! would leave the in-sync set, and a row that breaks every copy's index could then not be deleted.
 
+use ruvector_cluster_protocol::hashing::hash_of_key;
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, IndexBacklog, Role};
+use ruvector_cluster_protocol::wire::{CopyFault, IndexBacklog, Role, Trouble};
 
 use crate::copies::{CopyStore as _, Failing};
 use crate::storage::node_store::NodeCopies;
@@ -17,20 +18,26 @@ pub(crate) fn of<S: ShardStore>(copies: &NodeCopies<S>, shard: ShardId) -> Optio
     copies.store(shard)?.inner().with_database(S::index_fault)?
 }
 
-/// Adds the assigned copies with a search fault to `failing`, unless they have a storage error too.
-pub(crate) fn add_failing<S: ShardStore>(copies: &NodeCopies<S>, failing: &mut Vec<FailingCopy>) {
-    let with_storage_error = failing.len();
+/// Adds the assigned copies with a search fault to `trouble`, unless they have a storage error too.
+pub(crate) fn add_failing<S: ShardStore>(copies: &NodeCopies<S>, trouble: &mut Trouble) {
+    let with_storage_error = trouble.failing.len();
     for (shard, status) in copies.statuses() {
-        let detail = match (status.role, of(copies, shard)) {
-            (Some(Role::Primary | Role::Replica | Role::Learner), Some(SearchFault::Failed(why)))
-            | (Some(Role::Primary | Role::Replica), Some(SearchFault::Behind(why))) => why,
-            _ => continue,
+        let Some(fault) = of(copies, shard) else { continue };
+        let is_reported = match status.role {
+            Some(Role::Primary | Role::Replica) => true,
+            Some(Role::Learner) => !matches!(fault, SearchFault::Behind(_)),
+            _ => false,
         };
-        if failing[..with_storage_error].binary_search_by_key(&shard, |copy| copy.shard).is_err() {
-            failing.push(Failing::new(CopyFault::Index, detail).of(shard));
+        let known = trouble.failing[..with_storage_error].binary_search_by_key(&shard, |copy| copy.shard);
+        if !is_reported || known.is_ok() {
+            continue;
         }
+        if let SearchFault::FailedRow { key, .. } = &fault {
+            trouble.failing_rows.push((shard, hash_of_key(key)));
+        }
+        trouble.failing.push(Failing::new(CopyFault::Index, fault.to_string()).of(shard));
     }
-    failing.sort_by_key(|copy| copy.shard);
+    trouble.failing.sort_by_key(|copy| copy.shard);
 }
 
 /// Lists the full copies whose index is not ready. Returns `None` if no copy has an index.

@@ -12,4 +12,12 @@ pub enum SearchFault {
     /// The index is catching up. That is expected of a new copy, so it is reported only for primaries and replicas.
     #[error("{0}")]
     Behind(String),
+    /// The index fails on one row. Health compares the copies' rows, to tell a bad row from a faulty node.
+    #[error("{why}")]
+    FailedRow {
+        /// The row's key. Heartbeats carry only its hash.
+        key: String,
+        /// The whole description.
+        why: String,
+    },
 }

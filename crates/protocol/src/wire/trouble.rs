@@ -231,6 +231,10 @@ pub struct Trouble {
     /// The node's copies that can't be written or read, sorted by shard id.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub failing: Vec<FailingCopy>,
+    /// For each copy in `failing` whose index fails on one row: the shard, and a hash of that row's key. Health suggests
+    /// deleting a row only if all in-sync copies report the same hash.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub failing_rows: Vec<(ShardId, u64)>,
     /// Of the compactions that lack disk space, the one that needs the least. It frees space for the next.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub blocked_compaction: Option<super::BlockedCompaction>,

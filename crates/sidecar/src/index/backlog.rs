@@ -45,7 +45,7 @@ pub(super) struct Backlog {
     /// Whether the index has ever received all keys of a comparison.
     was_filled: bool,
     /// Why the index can't be opened, or can't take a row.
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<SearchFault>,
     /// Describes the late call that the index is still working on.
     pub(super) late_call: Option<String>,
 }
@@ -197,8 +197,8 @@ impl Backlog {
         if let Some(why) = &self.late_call {
             return Some(SearchFault::Behind(why.clone()));
         }
-        if let Some(why) = &self.failure {
-            return Some(SearchFault::Failed(why.clone()));
+        if self.failure.is_some() {
+            return self.failure.clone();
         }
         self.late_since_ms.filter(|since_ms| now_ms >= since_ms + BEHIND_AFTER_MS)?;
         // The text has no count, since each change of a fault wakes the leader.
@@ -246,7 +246,7 @@ mod tests {
         assert!(Backlog::new(Duration::from_secs(5), 0).is_in_first_fill());
         let mut backlog = slow(1);
         backlog.end_batch();
-        backlog.failure = Some(String::new());
+        backlog.failure = Some(SearchFault::Failed(String::new()));
         assert!(!backlog.is_in_first_fill());
         backlog.failure = None;
         backlog.pop();
@@ -300,7 +300,7 @@ mod tests {
         assert!(!backlog.throttles());
         backlog.mark(keys(30_000..30_001), 30_001, 0);
         assert!(backlog.throttles());
-        backlog.failure = Some(String::new());
+        backlog.failure = Some(SearchFault::Failed(String::new()));
         assert!(!backlog.throttles());
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::executor::block_on;
-use ruvector_cluster_data_node::node::Stamp;
+use ruvector_cluster_data_node::node::{SearchFault, Stamp};
 use ruvector_cluster_server::http::MAX_KEY_BYTES;
 use tokio::sync::SemaphorePermit;
 
@@ -70,7 +70,7 @@ impl Index {
         let must_wait = attempts.was_empty && crashes.retry_at_ms > now_ms();
         if must_wait {
             attempts.retry_at_ms = crashes.retry_at_ms;
-            self.backlog.lock().failure = Some(crashes.why.clone());
+            self.backlog.lock().failure = Some(SearchFault::Failed(crashes.why.clone()));
         }
         must_wait
     }
@@ -158,7 +158,7 @@ impl Index {
         if self.is_wanted() && (is_crash || self.errors.came(now_ms()).is_some()) {
             tracing::error!(dir = %self.dir.display(), why = error.to_string(), retry_in_ms, "cannot open an index");
         }
-        self.backlog.lock().failure = Some(why);
+        self.backlog.lock().failure = Some(SearchFault::Failed(why));
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ruvector_cluster_data_node::node::SearchFault;
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_protocol::ids::Position;
 
@@ -84,11 +85,12 @@ impl Suspects {
 
     /// Describes the first row that has failed on its own, and for which `matters` holds. It gives no advice: only health
     /// knows whether other copies have indexed the row.
-    pub(super) fn describe_first(&self, matters: impl Fn(&Key, &Suspect) -> bool) -> Option<String> {
+    pub(super) fn describe_first(&self, matters: impl Fn(&Key, &Suspect) -> bool) -> Option<SearchFault> {
         self.0.iter().find_map(|(key, suspect)| {
             let why = suspect.why.as_ref().filter(|_| matters(key, suspect))?;
-            let key = &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)];
-            Some(format!("the row {key:?} can't be indexed: {why}"))
+            let shown = &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)];
+            let why = format!("the row {shown:?} can't be indexed: {why}");
+            Some(SearchFault::FailedRow { key: key.to_string(), why })
         })
     }
 }
@@ -117,7 +119,11 @@ mod tests {
         suspects.clear(&a, at);
         suspects.blame(&[(&b, at)], Harm::Crash, "alone", 5);
         suspects.clear(&b, None);
-        assert_eq!(suspects.describe_first(|_, _| true).unwrap(), r#"the row "b" can't be indexed: alone"#);
+        let why = r#"the row "b" can't be indexed: alone"#.to_owned();
+        assert_eq!(
+            suspects.describe_first(|_, _| true),
+            Some(SearchFault::FailedRow { key: "b".to_owned(), why })
+        );
         assert_eq!(suspects.get(&b, at).unwrap().retry_at_ms, 1_005);
         assert!(suspects.get(&a, at).is_none() && suspects.get(&b, None).is_none());
     }

@@ -50,12 +50,12 @@ impl Index {
     /// Whether the copy still has a row that crashes the program, and its retry is not due. The index then stays closed. It
     /// couldn't answer anyway, and each further row of that kind would cost the node's other indexes another crash.
     fn is_quarantined(&self, suspects: &Suspects) -> bool {
-        let why = suspects.describe_first(|key, suspect| {
+        let fault = suspects.describe_first(|key, suspect| {
             suspect.harm != Harm::Error
                 && suspect.retry_at_ms > now_ms()
                 && self.rows.position(key) == suspect.position
         });
-        why.map(|why| self.backlog.lock().failure = Some(why)).is_some()
+        fault.map(|fault| self.backlog.lock().failure = Some(fault)).is_some()
     }
 
     /// Sends changes until the index has to be closed.
