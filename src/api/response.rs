@@ -13,6 +13,8 @@ use serde::Serialize;
 
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::parameters::Params;
+use crate::engine::health::issue::Issue;
+use crate::engine::health::redaction::Rendered;
 
 /// The header with the published revision that a response was built from.
 pub(crate) const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
@@ -32,6 +34,12 @@ pub(crate) type HandlerResult = Result<Response, HttpError>;
 /// 500 if `body` can't be serialized, which is a bug.
 pub(crate) fn ok(revision: Revision, body: &impl Serialize) -> HandlerResult {
     json(StatusCode::OK, revision, body)
+}
+
+/// Attaches the values of the findings at `pointer` in the response's JSON, so that they can be rendered for a limited token.
+pub(crate) fn with_issues(mut response: Response, pointer: &'static str, issues: Vec<Issue>) -> Response {
+    response.extensions_mut().insert(Rendered { pointer, issues });
+    response
 }
 
 /// Builds a JSON response.

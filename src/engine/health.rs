@@ -2,10 +2,12 @@
 //! finish, and whether a data node is safe to stop. Counts the vectors for the cluster's status. The module is pure.
 //!
 //! Each problem is reported as a *finding*: a code, a description, the health status that the problem causes, and a remedy. The
-//! API, command line, dashboard and alerts all use these findings.
+//! API, command line, dashboard and alerts all use these findings. Inside health, a finding is an [`issue::Issue`], which is
+//! rendered last.
 //!
 //! Invariants:
 //! - Each finding has a remedy, and no remedy discards data.
+//! - Only `compat.rs` reads a sentence or a command.
 //! - No remedy says to start a node that is running. A node that doesn't respond may be running behind a broken link.
 //! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
 //!   scripts that wait for a healthy cluster.
@@ -13,11 +15,13 @@
 //! - The findings cover all collections. The shards of a collection that is `creating` or `dropped` cause only notices.
 
 pub(crate) mod backups;
+mod blockers;
 mod brought;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod code;
 pub(crate) mod collections;
+mod compat;
 pub(crate) mod control_faults;
 pub(crate) mod control_links;
 pub(crate) mod control_nodes;
@@ -29,7 +33,9 @@ pub(crate) mod drains;
 mod failed_migrations;
 pub(crate) mod foreign_nodes;
 mod indexes;
+pub(crate) mod issue;
 mod memory;
+mod message;
 mod min_in_sync;
 pub(crate) mod must_stop;
 pub(crate) mod newest_copy;

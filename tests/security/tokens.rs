@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::security::world::{World, api, wait_for_status};
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, wait_for};
 
 async fn open(world: &World, node: usize, who: &Credentials, path: &str) -> reqwest::Response {
     let request = world.cluster.any().http().get(format!("https://{}{path}", world.cluster.addr(node)));
@@ -220,6 +220,32 @@ async fn scoped_token_reaches_only_the_data_of_its_collections() {
             422,
             "{request}"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scoped_token_sees_no_error_of_another_collection_in_health() {
+    let world = World::start(2, 1).await;
+    let request = json!({"name": "staff", "num_shards": 1, "replication_factor": 1, "config": {"dimensions": 4, "metric": "secret"}});
+    let admin = world.control(0, &world.holder("admin"));
+    assert_eq!(admin.send("POST", "/v1/collections", &[], Some(&request)).await.unwrap().status, 202);
+    let own = world.create("own", "reader --collections staff").await;
+    let other = world.create("other", "reader --collections shop").await;
+    for node in 0..2 {
+        for path in ["/v1/health", "/v1/status"] {
+            let report = async |who: &Credentials| {
+                let api = world.control(node, who);
+                wait_for("the collection's error", DEADLINE, async || {
+                    let body = api.get(path).await?.body.to_string();
+                    if body.contains("collection_error") { Ok(body) } else { Err(body) }
+                })
+                .await
+            };
+            let seen = report(&own).await;
+            assert!(seen.contains("secret"), "{seen}");
+            let seen = report(&other).await;
+            assert!(seen.contains(": [hidden from this token])") && !seen.contains("secret"), "{seen}");
+        }
     }
 }
 

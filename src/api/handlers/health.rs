@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport, Moving};
+use ruvector_cluster_protocol::wire::operator::{HealthReport, Moving};
 use ruvector_cluster_protocol::wire::{HealthStatus, Member};
 use ruvector_cluster_raft::{Phase, REMOVED};
 use tokio::time::Instant;
@@ -29,6 +29,7 @@ use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::engine::health::code::Code;
 use crate::engine::health::collections::assessment;
 use crate::engine::health::control_links::ControlLinks;
+use crate::engine::health::issue::{Assessment, Issue};
 use crate::engine::health::{control_nodes, unheard};
 use crate::engine::metadata::Metadata;
 
@@ -54,19 +55,25 @@ pub(crate) async fn health(State(app): State<Arc<App>>, params: Params) -> Handl
     let _permit = app.limits.stream_permit()?;
     let deadline = Instant::now() + wait;
     loop {
-        let (revision, mut health) = match consistency {
+        let (revision, assessment) = match consistency {
             Consistency::Stale => assess_locally(&app).await,
             Consistency::Linearizable => {
                 let checked = check(&app).await;
                 (checked.state.revision(), checked.health)
             }
         };
+        let mut health = assessment.render();
         if let Some(name) = params.text("collection") {
             health = of_collection(&app, name, health, consistency).await?;
         }
         let met = wanted.is_none_or(|wanted| health.status <= wanted);
         if met || Instant::now() >= deadline || app.shutdown.is_cancelled() {
-            return response::ok(revision, &health);
+            let response = response::ok(revision, &health)?;
+            if params.text("collection").is_some() {
+                // A collection's findings come from the leader as sentences.
+                return Ok(response);
+            }
+            return Ok(response::with_issues(response, "/reasons", assessment.issues));
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
@@ -93,7 +100,7 @@ async fn of_collection(
 pub(crate) struct HealthCheck {
     pub(crate) state: Arc<Metadata>,
     /// Names a leader only if a quorum has confirmed it.
-    pub(crate) health: HealthReport,
+    pub(crate) health: Assessment,
     pub(crate) members: Vec<Member>,
     /// One entry per member. `None` if the member didn't respond.
     pub(crate) reports: Vec<Option<SelfReport>>,
@@ -150,7 +157,7 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
 }
 
 /// Assesses health from local state only, without contacting other nodes.
-pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, HealthReport) {
+pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, Assessment) {
     new_leader::wait_for_contact(app).await;
     let state = app.published();
     let from_leader = leader_report::local(app, &state).await.unwrap_or_default();
@@ -174,17 +181,17 @@ fn assess(
     control: ControlCluster<'_>,
     from_leader: LeaderReport,
     replacement: Option<control_nodes::Replacement>,
-) -> HealthReport {
+) -> Assessment {
     let (members, in_raft) = (control.members, app.node.members());
     let mut health =
         cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms());
     let is_spare = |one: &Member| in_raft.iter().any(|it| it.info.raft_id == one.raft_id && !it.learner_only);
-    control_nodes::offer_spare(&mut health, members, is_spare, replacement);
+    control_nodes::offer_spare(&mut health.issues, members, is_spare, replacement);
     health
 }
 
 /// Returns the finding for a control node that has no leader.
-pub(crate) fn leaderless(app: &App, why: &str, links: &ControlLinks) -> Finding {
+pub(crate) fn leaderless(app: &App, why: &str, links: &ControlLinks) -> Issue {
     if app.is_removed() {
         control_nodes::removed(REMOVED.to_owned())
     } else if let Phase::Waiting { why } = &*app.node.phase().borrow() {

@@ -22,6 +22,7 @@ use crate::engine::admission::resume::{
     MAX_LISTED, ResumeOptions, Survey, nodes_to_stop, plan_batches, rejection,
 };
 use crate::engine::coordinator::ResumePlan;
+use crate::engine::health::issue::Issue;
 use crate::engine::health::restore;
 use crate::engine::metadata::{Choice, Command, Metadata};
 
@@ -83,7 +84,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
                 unheld_collections: survey.unheld_collections(),
                 surplus_copies: Some(survey.count_surplus()).filter(|count| *count > 0),
                 collections,
-                refusals: survey.refusals,
+                refusals: survey.refusals.iter().map(Issue::render).collect(),
                 ..response(&state, state.revision(), &survey.plan)?
             });
         }

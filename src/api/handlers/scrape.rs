@@ -23,6 +23,7 @@ use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
 use crate::engine::health::collections::assessment::Assessor;
+use crate::engine::health::issue::Issue;
 use crate::engine::health::{backups, collections, damage};
 use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::collections::CollectionRow;
@@ -66,9 +67,9 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         scrape.gauge(
             "control_failures_tolerated",
             "How many more control nodes can fail without losing the quorum",
-            health.failures_tolerated,
+            health.summary.failures_tolerated,
         );
-        health.reasons
+        health.issues
     } else {
         app.metrics.observe_troubles(0, 0);
         let leaderless = (!has_leader).then(|| health::leaderless(&app, "", &self_report::local_links(&app)));
@@ -81,7 +82,8 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     Ok(response(&headers, scrape.text() + &accumulated).map(Body::from))
 }
 
-fn add_findings(scrape: &mut Scrape, findings: &[Finding]) {
+fn add_findings(scrape: &mut Scrape, issues: &[Issue]) {
+    let findings: Vec<Finding> = issues.iter().map(Issue::render).collect();
     let series = findings.iter().map(|finding| {
         let status = match finding.status {
             HealthStatus::Healthy => "healthy",

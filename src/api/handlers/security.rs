@@ -7,7 +7,6 @@ use axum::extract::State;
 use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Member;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::{
     EnforceRequest, NodeSecurityStatus, SecurityReport, SecurityStatus,
 };
@@ -20,6 +19,7 @@ use crate::api::peers::{NoSecurityReport, Peers};
 use crate::api::response::{self, HandlerResult};
 use crate::engine::admission::security::{check_enforcement, needs_clean_status};
 use crate::engine::health::certificates::TlsReport;
+use crate::engine::health::issue::Issue;
 use crate::engine::health::security::{self, ControlSecurity};
 use crate::engine::metadata::{Command, Metadata, SecurityChange};
 use crate::security::{Security, no_key};
@@ -108,7 +108,7 @@ async fn report_of(
 }
 
 /// Returns the security findings about this control node.
-pub(crate) fn own_findings(app: &App) -> Vec<Finding> {
+pub(crate) fn own_findings(app: &App) -> Vec<Issue> {
     let Some(security) = app.security.get() else { return Vec::new() };
     let (state, authority) = (app.published(), &security.dir().authority);
     let setup = ControlSecurity {
@@ -132,7 +132,7 @@ pub(crate) fn tls_report(app: &App) -> Option<TlsReport> {
 }
 
 /// Returns the security findings about data nodes. Only the leader has their reports.
-pub(crate) fn data_node_findings(app: &App, state: &Metadata) -> Vec<Finding> {
+pub(crate) fn data_node_findings(app: &App, state: &Metadata) -> Vec<Issue> {
     let Some(security) = app.security.get() else { return Vec::new() };
     let reports = state.nodes().filter_map(|node| Some((&node.id, security.report_of(&node.id)?)));
     let validity = security.credentials().validity().map(|own| own.from_ms..=own.until_ms);

@@ -20,7 +20,8 @@ use crate::engine::metadata::view;
 /// `GET /v1/status`.
 pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
     let _permit = app.limits.stream_permit()?;
-    let HealthCheck { state, health, members, reports, moving } = health::check(&app).await;
+    let HealthCheck { state, health: assessment, members, reports, moving } = health::check(&app).await;
+    let health = assessment.render();
     let mut status = ClusterStatus::default();
     status.cluster_id = state.founded().map(|founded| founded.cluster_id.clone());
     status.revision = state.revision();
@@ -53,7 +54,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
         status.control_nodes.push(node);
     }
     status.health = health;
-    response::ok(state.revision(), &status)
+    Ok(response::with_issues(response::ok(state.revision(), &status)?, "/health/reasons", assessment.issues))
 }
 
 /// `GET /v1/debug`.

@@ -11,11 +11,11 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue};
 use ruvector_cluster_protocol::control::{CLUSTER_ID, NODE_ID, RESTORED_FROM};
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use tokio::time::Instant;
 
 use crate::api::error::{ErrorCode, HttpError};
 use crate::engine::health::foreign_nodes;
+use crate::engine::health::issue::Issue;
 use crate::engine::metadata::Metadata;
 
 /// A rejected data node retries within seconds, so one that is silent for this long is gone.
@@ -110,7 +110,7 @@ impl ForeignNodes {
     }
 
     /// Returns the health finding about foreign nodes, if there are any.
-    pub(crate) fn finding(&self, state: &Metadata) -> Option<Finding> {
+    pub(crate) fn finding(&self, state: &Metadata) -> Option<Issue> {
         let mut recent = self.recent();
         recent.retain(|_, foreign| !state.succeeds(&foreign.cluster));
         foreign_nodes::finding(
@@ -142,7 +142,7 @@ mod tests {
         let refused = foreign_nodes.check(&request("c1", "d1"), Some(&own), || true).unwrap_err();
         assert_eq!(refused.problem("r").status, 421);
         assert_eq!(refused.problem("r").code, "other_cluster");
-        let finding = foreign_nodes.finding(&Metadata::new()).unwrap().detail;
+        let finding = foreign_nodes.finding(&Metadata::new()).unwrap().render().detail;
         assert!(finding.contains("c1") && finding.contains("d1") && finding.contains("backup"), "{finding}");
         tokio::time::advance(RETAINED_FOR).await;
         assert_eq!(foreign_nodes.finding(&Metadata::new()), None);

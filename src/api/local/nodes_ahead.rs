@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use tokio::time::Instant;
 
+use crate::engine::health::issue::Issue;
 use crate::engine::health::rolled_back;
 
 /// Long enough for an operator to see it, and for a refused node to restart.
@@ -59,7 +59,7 @@ impl NodesAhead {
         self.recent().iter().find(|(_, ahead)| ahead.stopped.contains(node)).map(|(id, _)| id.clone())
     }
 
-    pub(crate) fn finding(&self) -> Option<Finding> {
+    pub(crate) fn finding(&self) -> Option<Issue> {
         let nodes = self.recent();
         let stopped = nodes.values().flat_map(|ahead| &ahead.stopped).collect();
         let evidence = nodes.iter().map(|(node, ahead)| (node, ahead.evidence.as_str())).collect();

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
-use crate::engine::health::redaction::{Redaction, may_have_data};
+use crate::engine::health::redaction::{Redaction, Rendered, may_have_data};
 use crate::security::Security;
 
 /// These responses have no diagnoses, and are frequent, large or gzipped.
@@ -48,7 +48,8 @@ impl LimitedToken {
             // The body is in memory already.
             let read = axum::body::to_bytes(body, usize::MAX).await;
             let bytes = read.map_err(|error| HttpError::new(ErrorCode::Internal, error.to_string()))?;
-            let filtered = str::from_utf8(&bytes).ok().and_then(|json| self.filter_json(json));
+            let filtered =
+                str::from_utf8(&bytes).ok().and_then(|json| self.filter_json(json, head.extensions.get()));
             Body::from(filtered.map_or(bytes, Bytes::from))
         } else {
             body
@@ -61,12 +62,12 @@ impl LimitedToken {
     fn filter_event(&self, chunk: &[u8]) -> Option<Bytes> {
         let (id, json) =
             str::from_utf8(chunk.strip_prefix(b"event: change\n")?).ok()?.split_once("data: ")?;
-        Some(format!("event: change\n{id}data: {}\n\n", self.filter_json(json)?).into())
+        Some(format!("event: change\n{id}data: {}\n\n", self.filter_json(json, None)?).into())
     }
 
     /// Returns `None` if the JSON needs no change. JSON that can't be parsed becomes `null`.
-    fn filter_json(&self, json: &str) -> Option<String> {
-        if !may_have_data(json) {
+    fn filter_json(&self, json: &str, rendered: Option<&Rendered>) -> Option<String> {
+        if rendered.is_none() && !may_have_data(json) {
             return None;
         }
         let (state, now_ms) = (self.app.published(), self.security.now_ms());
@@ -74,7 +75,11 @@ impl LimitedToken {
         let may_read =
             |name: &str| roster.judge_in(Some(name), &self.proof, Need::Reader, None, now_ms).is_ok();
         let mut value: Value = serde_json::from_str(json).unwrap_or_default();
-        Redaction::new(&state, may_read).apply(&mut value);
+        let redaction = Redaction::new(&state, may_read);
+        redaction.apply(&mut value);
+        if let Some(rendered) = rendered {
+            redaction.render(&mut value, rendered);
+        }
         Some(value.to_string())
     }
 }

@@ -2,13 +2,13 @@
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::Member;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::CertificateEnd;
 use serde::{Deserialize, Serialize};
 
 use crate::api::local::read_queue::{Row, RowView};
 use crate::engine::health::certificates::TlsReport;
 use crate::engine::health::control_links::RoundTrips;
+use crate::engine::health::issue::Issue;
 
 pub(crate) const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
 
@@ -22,7 +22,7 @@ pub(crate) struct SelfReport {
     pub(crate) version: Option<String>,
     pub(crate) certificates: Vec<CertificateEnd>,
     pub(crate) last_backup_ms: Option<u64>,
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) findings: Vec<Issue>,
     pub(crate) tls: Option<TlsReport>,
     pub(crate) round_trips: RoundTrips,
     /// What this node does about a failed voter while it leads.

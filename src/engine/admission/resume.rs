@@ -8,11 +8,11 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::CollectionRecord;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::recovery::bounded_epoch;
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::{ResumePlan, cuts_to_restore, plan_resume};
+use crate::engine::health::issue::Issue;
 use crate::engine::health::returns::Returns;
 use crate::engine::health::{must_stop, restore};
 use crate::engine::leader_view::LeaderView;
@@ -58,7 +58,7 @@ pub(crate) struct Survey {
     prepared: Metadata,
     pub(crate) plan: ResumePlan,
     /// Why data nodes are rejected, or why their reports don't count.
-    pub(crate) refusals: Vec<Finding>,
+    pub(crate) refusals: Vec<Issue>,
 }
 
 impl Survey {
@@ -67,7 +67,7 @@ impl Survey {
         state: &Metadata,
         (mut leader_view, collections): (LeaderView, &CollectionReports),
         returns: &Returns,
-        mut refusals: Vec<Finding>,
+        mut refusals: Vec<Issue>,
         options: &ResumeOptions,
     ) -> Self {
         let without: BTreeSet<NodeId> = options.without.iter().cloned().collect();

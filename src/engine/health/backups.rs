@@ -42,14 +42,19 @@ pub(super) fn restore_advice(state: &Metadata, node: &NodeId, shard: ShardId) ->
     advice_for(state.kind_of(node), &row.name)
 }
 
+/// The program of a data node.
+pub(super) enum NodeKind {
+    VectorNode,
+    Sidecar,
+    Other,
+}
+
 fn advice_for(kind: Option<&str>, name: &str) -> Option<String> {
-    let command = match kind {
+    let command = match kind.map(NodeKind::of_stored) {
         None => return Some(RESTORE_ADVICE.to_owned()),
-        Some("vector-node") => format!("`vector-node restore TARGET --missing --collection={name}`"),
-        Some(kind) if kind.starts_with("the sidecar layout ") => {
-            format!("`ruvector-sidecar restore TARGET --missing --collection={name}`")
-        }
-        Some(_) => return None,
+        Some(NodeKind::VectorNode) => format!("`vector-node restore TARGET --missing --collection={name}`"),
+        Some(NodeKind::Sidecar) => format!("`ruvector-sidecar restore TARGET --missing --collection={name}`"),
+        Some(NodeKind::Other) => return None,
     };
     Some(format!("With a backup, run {command} first. That also brings back deleted rows"))
 }

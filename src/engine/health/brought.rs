@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
+use super::issue::Issue;
 use crate::engine::metadata::Metadata;
 use crate::engine::metadata::brought::{Start, Wait};
 use crate::engine::text::some;
@@ -24,7 +24,7 @@ fn discard(state: &Metadata, shard: ShardId, node: &NodeId) -> String {
 }
 
 /// Extends `unassigned` with the cause, if some shards wait for a server or an operator. Otherwise returns `None`.
-pub(super) fn waiting(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
+pub(super) fn waiting(state: &Metadata, unassigned: &Issue) -> Option<Issue> {
     if state.is_suspended() || (state.all_brought().next().is_none() && !state.adopts_shards()) {
         return None;
     }
@@ -36,12 +36,12 @@ pub(super) fn waiting(state: &Metadata, unassigned: &Finding) -> Option<Finding>
     let (unlisted, held): (Vec<_>, Vec<_>) = waits.partition(|(_, wait)| matches!(wait, Wait::Unlisted(_)));
     let (shard, wait) = *held.first().or(unlisted.first())?;
     let mut finding = unassigned.clone().about(state.brought_copies(shard).iter().map(|copy| &copy.node));
-    finding.detail += &format!("; {wait}");
+    finding.detail += format!("; {wait}");
     for (what, all) in
         [("wait for a node that brought them, or for a choice", held), ("no server lists", unlisted)]
     {
         if all.iter().any(|(other, _)| *other != shard) {
-            finding.detail += &format!("; shards that {what}: {}", some(all.iter().map(|(id, _)| id)));
+            finding.detail += format!("; shards that {what}: {}", some(all.iter().map(|(id, _)| id)));
         }
     }
     let advice = match wait {
@@ -58,11 +58,11 @@ pub(super) fn waiting(state: &Metadata, unassigned: &Finding) -> Option<Finding>
             choose(shard)
         ),
     };
-    Some(finding.remedy(&format!("{advice}. To see the shard"), &format!("shards explain {shard}")))
+    Some(finding.remedy(&format!("{advice}. To see the shard"), Remedy::ExplainShard(shard)))
 }
 
 /// Returns the notice for the copies from which no shard is going to start.
-pub(super) fn unused(state: &Metadata) -> Option<Finding> {
+pub(super) fn unused(state: &Metadata) -> Option<Issue> {
     let is_unused = |shard, node| {
         state.shard(shard).is_none_or(|row| row.role_of(node).is_none() && !state.has_claim(row, node))
     };
@@ -80,18 +80,18 @@ pub(super) fn unused(state: &Metadata) -> Option<Finding> {
         some(unused.iter().map(describe))
     );
     let nodes: BTreeSet<&NodeId> = unused.iter().map(|(_, node)| *node).collect();
-    let finding = Code::CopiesBroughtAlong.finding(Healthy, detail).about(nodes);
+    let finding = Issue::new(Code::CopiesBroughtAlong, Healthy, detail).about(nodes);
     let discard = format!("To discard a copy, {}", discard(state, shard, node));
     if state.shard(shard).is_none() {
         let advice = format!(
             "Check that these nodes belong to this cluster, and its `--num-shards`. {discard}. To see the shards"
         );
-        return Some(finding.remedy(&advice, "shards list"));
+        return Some(finding.remedy(&advice, Remedy::ListShards));
     }
     let first = if state.adopts_shards() { "stop the shard's servers, and run" } else { "run" };
     let advice = format!(
         "{discard}. To serve it in place of the shard's current rows, {first} {}. To compare the copies",
         choose(shard)
     );
-    Some(finding.remedy(&advice, &format!("shards show {shard}")))
+    Some(finding.remedy(&advice, Remedy::ShowShard(shard)))
 }

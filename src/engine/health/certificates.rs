@@ -6,13 +6,13 @@ use std::ops::RangeInclusive;
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::{Digest, MAX_SKEW_MS};
 use ruvector_cluster_protocol::wire::{Member, MemberRole};
 use serde::{Deserialize, Serialize};
 
 use super::Remedy;
 use super::code::Code;
+use super::issue::Issue;
 use crate::engine::text::{duration, some};
 
 /// A control node's report about its certificates.
@@ -32,7 +32,7 @@ pub(crate) fn compare<'a>(
     members: &'a [Member],
     leader: Option<&NodeId>,
     reports: &BTreeMap<&NodeId, &TlsReport>,
-) -> (Vec<Finding>, Vec<&'a Member>) {
+) -> (Vec<Issue>, Vec<&'a Member>) {
     let skews = skews(leader, reports);
     let mut links = BTreeMap::new();
     for (&id, report) in reports {
@@ -59,10 +59,10 @@ pub(crate) fn compare<'a>(
         let detail = format!(
             "{skew}new connections between control node {id} and {others} are refused, which can block an election: {why}"
         );
-        findings.push(Code::CertificateRefused.finding(Degraded, detail).about([id]).remedy(
+        findings.push(Issue::new(Code::CertificateRefused, Degraded, detail).about([id]).remedy(
             "Correct the wrong clock; the node then renews its certificate automatically. If all clocks are right, copy one \
              security directory to all control nodes. Then",
-            "health --wait healthy",
+            Remedy::WaitUntilHealthy,
         ));
         refused.push(member);
     }
@@ -97,10 +97,10 @@ fn skew(node: &str, clock_ms: u64, reference: &str, reference_ms: u64) -> Option
     Some(format!("the clock of {node} is {amount} {direction} that of control node {reference}"))
 }
 
-fn clock_differs(node: &NodeId, skew: String) -> Finding {
-    Code::ClockDiffers.finding(Healthy, skew).about([node]).remedy(
+fn clock_differs(node: &NodeId, skew: String) -> Issue {
+    Issue::new(Code::ClockDiffers, Healthy, skew).about([node]).remedy(
         "Correct the wrong clock: with a skew of more than a day, new certificates are rejected. Then check",
-        "security status",
+        Remedy::ShowSecurity,
     )
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn data_node_clock(
     (node, clock_ms): (&NodeId, u64),
     (leader, leader_ms): (&str, u64),
     valid_ms: RangeInclusive<u64>,
-) -> Option<Finding> {
+) -> Option<Issue> {
     let skew = skew(&format!("data node {node}"), clock_ms, leader, leader_ms)?;
     if valid_ms.contains(&clock_ms) {
         return Some(clock_differs(node, skew));
@@ -117,12 +117,12 @@ pub(crate) fn data_node_clock(
     let detail = format!(
         "{skew}; the data node rejects the leader's certificate, and will stop serving when it needs a new connection"
     );
-    let finding = Code::CertificateRefused.finding(Degraded, detail).about([node]);
-    Some(finding.remedy("Correct the wrong clock. Then", "health --wait healthy"))
+    let finding = Issue::new(Code::CertificateRefused, Degraded, detail).about([node]);
+    Some(finding.remedy("Correct the wrong clock. Then", Remedy::WaitUntilHealthy))
 }
 
 /// Detects that `security rotate` was run in more than one copy of the directory.
-fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Finding> {
+fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Issue> {
     let generation = reports.values().map(|report| report.ca_generation).max()?;
     let newest = reports.iter().filter(|(_, report)| report.ca_generation == generation);
     let keys: BTreeSet<String> = newest.clone().map(|(_, report)| report.ca_sha256.into()).collect();
@@ -134,9 +134,9 @@ fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Finding> {
             some(nodes.clone()),
             keys.len()
         );
-        Code::CasDiffer.finding(Healthy, detail).about(nodes).remedy(
+        Issue::new(Code::CasDiffer, Healthy, detail).about(nodes).remedy(
             "Copy the security directory of one of them to all control nodes, and continue the rotation with that one. Then check",
-            "security status",
+            Remedy::ShowSecurity,
         )
     })
 }
@@ -170,7 +170,7 @@ mod tests {
         });
         let reports = members.iter().map(|member| &member.id).zip(reports).collect();
         let (findings, refused) = compare(&members, Some(&id(1)), &reports);
-        let lines = findings.iter().map(|finding| format!("{}: {}", finding.code, finding.detail));
+        let lines = findings.iter().map(|finding| format!("{}: {}", finding.code.as_str(), &*finding.detail));
         (lines.collect(), refused.iter().map(|member| member.id.clone()).collect())
     }
 

@@ -4,17 +4,18 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
-use ruvector_cluster_protocol::wire::operator::{DrainProgress, Finding, HealthReport, Moving};
-use ruvector_cluster_protocol::wire::{HealthStatus, Member};
+use ruvector_cluster_protocol::wire::Member;
+use ruvector_cluster_protocol::wire::operator::{DrainProgress, Moving};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{self, TlsReport};
 use super::code::Code;
 use super::control_links::ControlLinks;
+use super::issue::{self, Assessment, Issue};
 use super::targets::Targets;
 use super::{
-    collections, control_faults, control_nodes, damage, data_nodes, drains, newest_copy, splits, state,
-    unheard,
+    Remedy, collections, control_faults, control_nodes, damage, data_nodes, drains, newest_copy, splits,
+    state, unheard,
 };
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
@@ -25,7 +26,7 @@ use crate::engine::metadata::Metadata;
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct LeaderReport {
     #[serde(rename = "troubles")]
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) findings: Vec<Issue>,
     /// Nodes that announced their shutdown and have not returned.
     #[serde(default)]
     pub(crate) stopped: Vec<NodeId>,
@@ -58,10 +59,10 @@ impl LeaderReport {
         findings.extend(unheard::of_data_nodes(state, &unheard));
         findings.extend(data_nodes::behind(state, leader_view, now.wall_ms));
         for (node, drain) in draining {
-            findings.extend(drains::stalled(state, node, &drain.blocked));
+            findings.extend(drains::stalled(state, leader_view, node, &drain.blocked));
         }
         findings.extend(drains::stalled_migrations(state, leader_view, now));
-        findings.extend(super::failed_migrations::finding(state, now.wall_ms.max(state.log_time_ms())));
+        findings.extend(super::failed_migrations::finding(state, now.log_ms(state)));
         findings.extend(splits::findings(state, leader_view, now));
         findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
         findings.extend(collections::findings::from_reports(state, reports));
@@ -82,59 +83,81 @@ impl LeaderReport {
 /// What is known about the control nodes.
 pub(crate) struct ControlCluster<'a> {
     /// The leader, or the finding that says why there is none.
-    pub(crate) leader: Result<NodeId, Finding>,
+    pub(crate) leader: Result<NodeId, Issue>,
     pub(crate) members: &'a [Member],
     pub(crate) links: &'a ControlLinks,
     pub(crate) tls: &'a BTreeMap<&'a NodeId, &'a TlsReport>,
     /// The problems that the control nodes report.
-    pub(crate) findings: &'a [Finding],
+    pub(crate) findings: &'a [Issue],
 }
 
 /// Assesses the cluster. `heard_of` comes from this control node's gossip.
 pub(crate) fn assess(
     state: &Metadata,
-    ControlCluster { leader, members, links, tls, findings: from_members }: ControlCluster<'_>,
+    control: ControlCluster<'_>,
     from_leader: LeaderReport,
     heard_of: HeardOf,
-    now_ms: u64,
-) -> HealthReport {
+    log_ms: u64,
+) -> Assessment {
+    // Gossip may still list a node that has announced its shutdown.
     let heard_of = heard_of.without(&from_leader.stopped);
     // Without the leader's count, only the replicated state can exclude a node.
     let targets = match from_leader.eligible_targets {
         Some(of_default) => Targets { of_default, of_named: from_leader.collection_targets },
         None => Targets::count(state, &LeaderView::default()),
     };
-    let reported = (from_leader.findings, targets);
-    let mut health =
-        state::assess(state, leader.as_ref().ok().cloned(), members, links, &heard_of, reported, now_ms);
+    let mut health = state::assess(state, &control, &heard_of, from_leader.findings, &targets, log_ms);
+
     let unheard = from_leader.unheard.iter().filter(|node| state.is_alive(node)).count();
-    health.healthy_nodes = health.healthy_nodes.saturating_sub(unheard as u64);
-    let unavailable = health.reasons.iter_mut().find(|reason| Code::ShardsUnavailable.is_of(reason));
-    if let Some((reason, copies)) = unavailable.zip(from_leader.newest_copies) {
-        reason.detail += &format!("; {copies}");
+    health.summary.healthy_nodes = health.summary.healthy_nodes.saturating_sub(unheard as u64);
+    // Only the leader can compare the copies of unavailable shards.
+    if let Some(copies) = from_leader.newest_copies
+        && let Some(unavailable) = health.issues.iter_mut().find(|one| one.code == Code::ShardsUnavailable)
+    {
+        unavailable.detail += format!("; {copies}");
     }
     // A rollback comes first, since it causes the other problems, and their remedies don't apply.
-    health.reasons.sort_by_key(|reason| !Code::NodesAhead.is_of(reason));
-    let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
-    health.extend(findings);
-    let gone = control_nodes::out_of_contact(health.leader.as_ref(), members);
-    health.extend(control_faults::quorum_stalled(members, &gone, from_members));
-    lost.extend(gone.into_iter().chain(control_faults::failed(members, from_members)));
-    health.failures_tolerated = control_nodes::failures_tolerated(members, &lost);
-    match leader {
+    health.issues.sort_by_key(|one| one.code != Code::NodesAhead);
+
+    add_control_nodes(&mut health, state, control);
+    if health.summary.leader.is_some() && state.is_suspended() {
+        defer_until_resume(&mut health.issues);
+    }
+    issue::bound(&mut health.issues);
+    health
+}
+
+/// Adds the problems that the control nodes report, and how many more of them may fail.
+fn add_control_nodes(health: &mut Assessment, state: &Metadata, control: ControlCluster<'_>) {
+    let members = control.members;
+    let leader = control.leader.as_ref().ok();
+    let (about_tls, refused) = certificates::compare(members, leader, control.tls);
+    health.extend(about_tls);
+    let gone = control_nodes::out_of_contact(leader, members);
+    health.extend(control_faults::quorum_stalled(members, &gone, control.findings));
+
+    // An election can count on none of these members.
+    let lost = [refused, gone, control_faults::failed(members, control.findings)].concat();
+    match control.leader {
         Ok(_) => {
+            let tolerated = control_nodes::failures_tolerated(members, &lost);
             let most_voters = state.members().map_or(0, |row| row.most_voters);
-            health.extend(control_nodes::redundancy(members, health.failures_tolerated, most_voters));
+            health.summary.failures_tolerated = tolerated;
+            health.extend(control_nodes::redundancy(members, tolerated, most_voters));
         }
         Err(leaderless) => {
-            (health.status, health.failures_tolerated) = (HealthStatus::Unavailable, 0);
-            health.reasons.insert(0, leaderless);
+            health.summary.failures_tolerated = 0;
+            health.issues.insert(0, leaderless);
         }
     }
-    health.extend(from_members.iter().cloned());
-    if health.leader.is_some() {
-        super::remedy::defer_until_resume(state, &mut health.reasons);
+    health.extend(control.findings.iter().cloned());
+}
+
+/// Replaces the remedies that don't work in a suspended cluster.
+fn defer_until_resume(findings: &mut [Issue]) {
+    for finding in findings.iter_mut().filter(|finding| finding.remedy.needs_resume()) {
+        let deferred = std::mem::replace(&mut finding.remedy, Remedy::PreviewResume);
+        finding.advice +=
+            &format!(" `{deferred}`, once the cluster is resumed. To see what the resume needs:");
     }
-    super::remedy::bound(&mut health.reasons);
-    health
 }

@@ -1,6 +1,5 @@
 //! The codes of health's findings. Scripts and alerts depend on them, so a released code keeps its spelling.
 
-use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 /// Defines [`Code`] and its list from one table, so that the list can't miss a code.
@@ -128,10 +127,6 @@ impl Code {
     /// Returns whether `finding` has this code.
     pub(crate) fn is_of(self, finding: &Finding) -> bool {
         finding.code == self.as_str()
-    }
-
-    pub(super) fn finding(self, status: HealthStatus, detail: String) -> Finding {
-        Finding::new(status, self.as_str(), detail)
     }
 }
 

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
+use super::issue::Issue;
 use crate::engine::text::some;
 
 /// From about this round trip on, the default election timeout grows.
@@ -29,7 +29,7 @@ impl ControlLinks {
     }
 
     /// Returns a notice that names the slow links, slowest first. They reduce no redundancy, so the cluster stays healthy.
-    pub(super) fn slow(&self) -> Option<Finding> {
+    pub(super) fn slow(&self) -> Option<Issue> {
         let mut links = BTreeMap::new();
         for (from, round_trips) in &self.0 {
             for (to, ms) in round_trips {
@@ -42,10 +42,10 @@ impl ControlLinks {
         let ((one, other), _) = *slow.first()?;
         let named = some(slow.iter().map(|((one, other), ms)| format!("{ms} ms between {one} and {other}")));
         let detail = format!("links between control nodes are slow, with a round trip of {named}");
-        Some(Code::ControlLinksSlow.finding(Healthy, detail).about([one, other]).remedy(
+        Some(Issue::new(Code::ControlLinksSlow, Healthy, detail).about([one, other]).remedy(
             "Writes and leader failover take longer over these links. Unless the nodes are meant to be this far apart, check \
              their network and CPU. If you set --election-timeout, allow four round trips. To list their addresses",
-            "members list",
+            Remedy::ListMembers,
         ))
     }
 }
@@ -66,8 +66,11 @@ mod tests {
         assert_eq!(["a", "b", "c", "d"].map(|name| links.is_running(&id(name))), [true, true, true, false]);
 
         links.0.insert(id("a"), [(id("b"), Some(50)), (id("c"), Some(200))].into());
-        let Finding { status, detail, .. } = links.slow().unwrap();
+        let Issue { status, detail, .. } = links.slow().unwrap();
         assert_eq!(status, Healthy);
-        assert!(detail.ends_with("round trip of 200 ms between a and c, 50 ms between a and b"), "{detail}");
+        assert!(
+            detail.ends_with("round trip of 200 ms between a and c, 50 ms between a and b"),
+            "{detail:?}"
+        );
     }
 }

@@ -2,16 +2,14 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{Member, MemberRole, WithoutQuorum};
 
 use super::code::Code;
 use super::control_links::ControlLinks;
+use super::issue::Issue;
 use super::{Remedy, control_faults};
 use crate::engine::metadata::{COMMAND_VERSION, Metadata};
 use crate::engine::text::{duration, some};
-
-const REMOVE: &str = "members remove";
 
 /// A control node counts as gone after this long without contact with the leader. This is many Raft heartbeats.
 pub(crate) const GONE_MS: u64 = 1_500;
@@ -33,7 +31,7 @@ pub(crate) fn failures_tolerated(members: &[Member], gone: &[&Member]) -> u64 {
 }
 
 /// Returns notices about the number of voters. `most_voters` is the highest number that the cluster has had.
-pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voters: u64) -> Vec<Finding> {
+pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voters: u64) -> Vec<Issue> {
     let voters = members.iter().filter(|member| member.role == MemberRole::Voter).count() as u64;
     let (most_voters, mut notices) = (most_voters.max(voters), Vec::new());
     let add = "Start another control node with an empty directory and the usual --seeds";
@@ -47,9 +45,8 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
         };
         let detail = format!("if one more control node fails, the control cluster loses its quorum: {cause}");
         notices.push(
-            Code::NoSpareVoter
-                .finding(Healthy, detail)
-                .remedy(&format!("{advice}. Then check"), "members list"),
+            Issue::new(Code::NoSpareVoter, Healthy, detail)
+                .remedy(&format!("{advice}. Then check"), Remedy::ListMembers),
         );
     }
     if voters > 0 && voters.is_multiple_of(2) {
@@ -60,7 +57,7 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
         let advice = format!(
             "{add}, if --max-voters allows it, or remove one voter with `members remove`. To list the members"
         );
-        notices.push(Code::EvenVoters.finding(Healthy, detail).remedy(&advice, "members list"));
+        notices.push(Issue::new(Code::EvenVoters, Healthy, detail).remedy(&advice, Remedy::ListMembers));
     }
     notices
 }
@@ -73,7 +70,7 @@ fn describe(members: &[&Member]) -> String {
 }
 
 /// Returns the findings for the members with which the leader has lost contact.
-pub(super) fn gone(gone: &[&Member], links: &ControlLinks) -> impl Iterator<Item = Finding> + use<> {
+pub(super) fn gone(gone: &[&Member], links: &ControlLinks) -> impl Iterator<Item = Issue> + use<> {
     let (running, mut silent): (Vec<&Member>, _) =
         gone.iter().partition(|member| links.is_running(&member.id));
     // The remedy is for the first, and removing a learner does nothing for the quorum.
@@ -81,22 +78,23 @@ pub(super) fn gone(gone: &[&Member], links: &ControlLinks) -> impl Iterator<Item
     unresponsive(&silent).into_iter().chain(cut_off(&running))
 }
 
-fn cut_off(running: &[&Member]) -> Option<Finding> {
+fn cut_off(running: &[&Member]) -> Option<Issue> {
     running.first()?;
     let detail =
         format!("control nodes that are running, but do not respond to the leader: {}", describe(running));
     let finding =
-        Code::ControlNodesGone.finding(Degraded, detail).about(running.iter().map(|member| &member.id));
-    Some(
-        finding
-            .remedy("Check their logs, and their links to the leader. To list the addresses", "members list"),
-    )
+        Issue::new(Code::ControlNodesGone, Degraded, detail).about(running.iter().map(|member| &member.id));
+    Some(finding.remedy(
+        "Check their logs, and their links to the leader. To list the addresses",
+        Remedy::ListMembers,
+    ))
 }
 
-fn unresponsive(gone: &[&Member]) -> Option<Finding> {
+fn unresponsive(gone: &[&Member]) -> Option<Issue> {
     let Member { id, role, .. } = gone.first()?;
     let detail = format!("control nodes that do not respond: {}", describe(gone));
-    let finding = Code::ControlNodesGone.finding(Degraded, detail).about([id]);
+    let finding =
+        Issue::new(Code::ControlNodesGone, Degraded, detail).about(gone.iter().map(|member| &member.id));
     let then = match role {
         MemberRole::Voter => {
             "; a new one with an empty directory and the usual --seeds then replaces it as a voter"
@@ -106,7 +104,7 @@ fn unresponsive(gone: &[&Member]) -> Option<Finding> {
     let advice = format!(
         "Check their network, or start them again if they have stopped. If {id} or its disk is permanently lost, remove it{then}"
     );
-    Some(finding.remedy_for_nodes(&advice, REMOVE).about(gone[1..].iter().map(|member| &member.id)))
+    Some(finding.remedy(&advice, Remedy::RemoveMember(id.clone())))
 }
 
 /// Whether a leader lets a spare replace a failed voter.
@@ -119,25 +117,25 @@ pub(crate) enum Replacement {
 }
 
 /// Returns the notice of a control node that runs with `--upgrade manual`, unless its version is in force.
-pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Finding> {
+pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Issue> {
     let in_force = Some(state.command_version()).filter(|version| *version < COMMAND_VERSION)?;
     let detail = format!(
         "the command version stays {in_force} instead of {COMMAND_VERSION} because of --upgrade manual, so you can still downgrade"
     );
     let advice = "Features that need the new version wait. Once all nodes run well, finish the upgrade, which is final";
-    let finding = Code::UpgradePending.finding(Healthy, detail).remedy(advice, "cluster upgrade");
+    let finding = Issue::new(Code::UpgradePending, Healthy, detail).remedy(advice, Remedy::FinishUpgrade);
     Some(finding).filter(|_| !state.has_version_of_bootstrap())
 }
 
 /// Makes the replacement of an unresponsive voter the remedy, if a learner can take its place. `is_spare` says which learners
 /// the operator allows to vote. `replacement` is the leader's, if it is known.
 pub(crate) fn offer_spare(
-    health: &mut HealthReport,
+    findings: &mut [Issue],
     members: &[Member],
     is_spare: impl Fn(&Member) -> bool,
     replacement: Option<Replacement>,
 ) {
-    let failed = control_faults::failed(members, &health.reasons);
+    let failed = control_faults::failed(members, findings);
     let is_ready = |member: &&Member| {
         member.role == MemberRole::Learner
             && member.last_contact_ms.is_some_and(|ms| ms <= GONE_MS)
@@ -145,12 +143,12 @@ pub(crate) fn offer_spare(
             && is_spare(member)
     };
     let Some(spare) = members.iter().filter(is_ready).max_by_key(|member| member.matched) else { return };
-    let is_unresponsive =
-        |one: &&mut Finding| Code::ControlNodesGone.is_of(one) && one.remedy.contains(REMOVE);
-    let Some(finding) = health.reasons.iter_mut().find(is_unresponsive) else { return };
+    let is_unresponsive = |one: &&mut Issue| matches!(one.remedy, Remedy::RemoveMember(_));
+    let Some(finding) = findings.iter_mut().find(is_unresponsive) else { return };
     let mut voters = members.iter().filter(|member| member.role == MemberRole::Voter);
     let Some(voter) = voters.find(|member| finding.nodes.contains(&member.id)) else { return };
-    let (voter, spare) = (voter.id.as_str(), spare.id.as_str());
+    let voter = voter.id.clone();
+    let spare = spare.id.clone();
     let outlook = match replacement {
         Some(Replacement::Off) => {
             "No spare takes over by itself, since the leader has --replace-voter-after off. ".to_owned()
@@ -167,29 +165,24 @@ pub(crate) fn offer_spare(
         "Check their network, or start them again if they have stopped. {outlook}If {voter} is permanently lost, replace it with \
          {spare} at once"
     );
-    // A node's name may look like an option.
-    let arguments = match voter.starts_with('-') || spare.starts_with('-') {
-        true => format!("members add --replaces={voter} -- {spare}"),
-        false => format!("members add {spare} --replaces {voter}"),
-    };
-    *finding = finding.clone().remedy(&advice, &arguments);
+    *finding = finding.clone().remedy(&advice, Remedy::ReplaceVoter { voter, spare });
 }
 
 /// Returns the finding for a cluster without a leader.
-pub(crate) fn no_leader(state: &Metadata, why: &str, members: &[Member], links: &ControlLinks) -> Finding {
+pub(crate) fn no_leader(state: &Metadata, why: &str, members: &[Member], links: &ControlLinks) -> Issue {
     let silent: Vec<&Member> = members.iter().filter(|member| !links.is_running(&member.id)).collect();
     let data_nodes = data_nodes_without_leader(state);
     if silent.is_empty() {
-        return Code::NoLeader.finding(Unavailable, format!("{why}{data_nodes}")).remedy(
+        return Issue::new(Code::NoLeader, Unavailable, format!("{why}{data_nodes}")).remedy(
             "All control nodes are running. If no leader is elected within seconds, check their links, CPUs and disks. Then",
-            "health --wait healthy",
+            Remedy::WaitUntilHealthy,
         );
     }
     let detail = format!("{why}; control nodes that do not respond: {}{data_nodes}", describe(&silent));
-    Code::NoLeader.finding(Unavailable, detail).about(silent.iter().map(|member| &member.id)).remedy(
+    Issue::new(Code::NoLeader, Unavailable, detail).about(silent.iter().map(|member| &member.id)).remedy(
         "Check their network, or start them with their data directories if they have stopped; no data is lost. If a \
          majority of the disks is lost, save a surviving node's state for `snapshot restore`",
-        "snapshot save survivor.snapshot --stale",
+        Remedy::SaveSurvivor,
     )
 }
 
@@ -208,27 +201,26 @@ fn data_nodes_without_leader(state: &Metadata) -> &'static str {
     }
 }
 
-pub(crate) fn bootstrapping(code: Code, detail: String) -> Finding {
-    code.finding(Unavailable, detail).remedy(
+pub(crate) fn bootstrapping(code: Code, detail: String) -> Issue {
+    Issue::new(code, Unavailable, detail).remedy(
         "Check that all control nodes in --seeds run and reach each other. Then",
-        "health --wait healthy",
+        Remedy::WaitUntilHealthy,
     )
 }
 
-pub(crate) fn removed(detail: String) -> Finding {
-    Code::Removed.finding(Unavailable, detail).remedy(
+pub(crate) fn removed(detail: String) -> Issue {
+    Issue::new(Code::Removed, Unavailable, detail).remedy(
         "Stop this control node, and remove it from --url and the access file. To list the remaining members",
-        "members list",
+        Remedy::ListMembers,
     )
 }
 
-pub(crate) fn disk_full(node: &NodeId) -> Finding {
-    Code::ControlDiskFull
-        .finding(Degraded, format!("the disk of control node {node} is full"))
+pub(crate) fn disk_full(node: &NodeId) -> Issue {
+    Issue::new(Code::ControlDiskFull, Degraded, format!("the disk of control node {node} is full"))
         .about([node])
         .remedy(
             "Free disk space on it, but delete nothing in its data directory. It recovers automatically",
-            "health --wait healthy",
+            Remedy::WaitUntilHealthy,
         )
 }
 
@@ -252,7 +244,7 @@ mod tests {
             let notices =
                 redundancy(&(0..=voters).map(member).collect::<Vec<_>>(), failures_tolerated, most_voters);
             assert!(notices.iter().all(|notice| notice.status == Healthy));
-            notices.into_iter().map(|notice| notice.code).collect::<Vec<_>>().join(" ")
+            notices.iter().map(|notice| notice.code.as_str()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!([codes(1, 0, 1), codes(1, 0, 2), codes(3, 1, 5)], [""; 3]);
         assert_eq!([codes(1, 0, 3), codes(3, 0, 0), codes(5, 0, 5)], ["no_spare_voter"; 3]);

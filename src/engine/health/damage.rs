@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::backups::restore_advice;
 use super::code::Code;
 use super::collections::{is_active, naming};
+use super::issue::Issue;
+use super::message::{Message, owner_of};
 use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
@@ -72,20 +73,26 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
 impl Problem {
     /// Describes the rows of a copy that have this problem, if there are any.
     pub(crate) fn describe(&self, node: &NodeId, copy: &CopyIntegrity) -> Option<String> {
+        Some(self.message(node, copy, None)?.text)
+    }
+
+    fn message(&self, node: &NodeId, copy: &CopyIntegrity, owner: Option<CollectionId>) -> Option<Message> {
         let (count, first) = Some((self.rows)(copy)).filter(|(count, _)| *count > 0)?;
         let kept = copy.kept.as_ref().map(|kept| format!("; damaged files are kept in {kept}"));
-        let (rows, ids, kept) = (counted(count, "row"), row_ids(count, first), kept.unwrap_or_default());
-        Some(format!("{rows} of shard {} on {node} (ids: {ids}{kept})", copy.shard))
+        let rows = format!("{} of shard {} on {node} (ids: ", counted(count, "row"), copy.shard);
+        let ids = row_ids(count, first);
+        let ids = if first.is_empty() { Message::from(ids) } else { Message::data(owner, ids) };
+        Some(Message::from(rows) + ids + kept.unwrap_or_default() + ")")
     }
 
     fn finding<'a>(
         &self,
         state: &Metadata,
         copies: impl Iterator<Item = (&'a NodeId, &'a CopyIntegrity)>,
-    ) -> Option<Finding> {
+    ) -> Option<Issue> {
         let copies: Vec<_> = copies.filter(|(_, copy)| (self.rows)(copy).0 > 0).collect();
         let &(first_node, first) = copies.first()?;
-        let remedy = format!("shards verify {} --wait", first.shard);
+        let remedy = Remedy::VerifyShard(first.shard);
         let advice = match restore_advice(state, first_node, first.shard).filter(|_| self.is_restorable) {
             Some(restore) => format!("{}. {restore}. Then", self.advice),
             None => format!("{}. Then", self.advice),
@@ -99,58 +106,62 @@ impl Problem {
             Some(_) if self.blocks_searches && has_primary => Unavailable,
             Some(_) => Degraded,
         };
-        let described = some(copies.iter().filter_map(|(node, copy)| self.describe(node, copy)));
+        let described =
+            copies.iter().filter_map(|(node, copy)| self.message(node, copy, owner_of(state, copy.shard)));
         let nodes: BTreeSet<&NodeId> = copies.iter().map(|(node, _)| *node).collect();
         let collections = naming(state, copies.iter().map(|(_, copy)| copy.shard));
-        let finding = self.code.finding(status, format!("{}: {described}{collections}", self.what));
-        Some(finding.about(nodes).remedy(&advice, &remedy))
+        let detail = Message::from(self.what) + ": " + Message::some(described) + collections;
+        Some(Issue::new(self.code, status, detail).about(nodes).remedy(&advice, remedy))
     }
 }
 
-/// Returns all findings of this module. `now_ms` is log time.
+/// Returns all findings of this module.
 pub(crate) fn findings(
     state: &Metadata,
     view: &LeaderView,
     reports: &StorageReports,
-    now_ms: u64,
-) -> Vec<Finding> {
+    log_ms: u64,
+) -> Vec<Issue> {
     let unresolved = PROBLEMS.iter().filter_map(|problem| problem.finding(state, reports.unresolved()));
     unresolved
         .chain(damaged_files(state, reports))
-        .chain(repaired(state, now_ms))
+        .chain(repaired(state, log_ms))
         .chain(blocked_compactions(view, reports))
         .collect()
 }
 
 /// Returns the findings about the rows of one collection.
-pub(super) fn in_collection(state: &Metadata, reports: &StorageReports, id: CollectionId) -> Vec<Finding> {
+pub(super) fn in_collection(state: &Metadata, reports: &StorageReports, id: CollectionId) -> Vec<Issue> {
     let is_own = |shard| state.shard(shard).is_some() && state.collection_of(shard) == id;
     let copies: Vec<_> = reports.unresolved().filter(|(_, copy)| is_own(copy.shard)).collect();
     PROBLEMS.iter().filter_map(|problem| problem.finding(state, copies.iter().copied())).collect()
 }
 
 /// Iterates over the copies of registered nodes that had damage in the last day, newest first.
-pub(crate) fn recent(state: &Metadata, now_ms: u64) -> impl Iterator<Item = &DamageRow> {
+pub(crate) fn recent(state: &Metadata, log_ms: u64) -> impl Iterator<Item = &DamageRow> {
     let rows = state.recorded_damage().iter().rev().filter(|row| state.node(&row.node).is_some());
-    rows.filter(move |row| now_ms.saturating_sub(row.at_ms) < RECENT_MS)
+    rows.filter(move |row| log_ms.saturating_sub(row.at_ms) < RECENT_MS)
 }
 
 /// This is a notice, since [`PROBLEMS`] report any rows that such a file lacks.
-fn damaged_files(state: &Metadata, reports: &StorageReports) -> Option<Finding> {
+fn damaged_files(state: &Metadata, reports: &StorageReports) -> Option<Issue> {
     let described = reports.damaged_files().map(|files| {
         let of = files.shard.map_or("the data directory".to_owned(), |shard| format!("shard {shard}"));
-        (files.node, format!("{} of {of} on {} ({})", counted(files.count, "file"), files.node, files.detail))
+        let what = format!("{} of {of} on {} (", counted(files.count, "file"), files.node);
+        let owner = files.shard.and_then(|shard| owner_of(state, shard));
+        (files.node, Message::from(what) + Message::data(owner, files.detail) + ")")
     });
-    let (nodes, texts): (BTreeSet<&NodeId>, Vec<String>) = described.unzip();
+    let (nodes, texts): (BTreeSet<&NodeId>, Vec<Message>) = described.unzip();
     nodes.first()?;
     let collections = naming(state, reports.damaged_files().filter_map(|files| files.shard));
-    let detail = format!("damaged files that are not replaced yet: {}{collections}", some(texts));
-    let finding = Code::FilesDamaged.finding(Healthy, detail).about(nodes);
-    Some(finding.remedy(&format!("{FILES_ADVICE}. To see the disks"), "nodes list -o wide"))
+    let detail =
+        Message::from("damaged files that are not replaced yet: ") + Message::some(texts) + collections;
+    let finding = Issue::new(Code::FilesDamaged, Healthy, detail).about(nodes);
+    Some(finding.remedy(&format!("{FILES_ADVICE}. To see the disks"), Remedy::ListNodesWide))
 }
 
-fn repaired(state: &Metadata, now_ms: u64) -> Option<Finding> {
-    let copies = recent(state, now_ms).filter_map(|row| {
+fn repaired(state: &Metadata, log_ms: u64) -> Option<Issue> {
+    let copies = recent(state, log_ms).filter_map(|row| {
         let DamageCounts { repaired_rows, repaired_files, .. } = row.counts;
         let (rows, files) = (counted(repaired_rows, "row"), counted(repaired_files, "file"));
         let text = match row.shard {
@@ -163,10 +174,14 @@ fn repaired(state: &Metadata, now_ms: u64) -> Option<Finding> {
     nodes.first()?;
     let detail = format!("damaged data was repaired in the last 24 hours: {}", some(texts));
     let advice = "Check the disks of these nodes, and drain a node if its damage recurs. To see the files";
-    Some(Code::DamageRepaired.finding(Healthy, detail).about(nodes).remedy(advice, "events --kind damage"))
+    Some(
+        Issue::new(Code::DamageRepaired, Healthy, detail)
+            .about(nodes)
+            .remedy(advice, Remedy::ListDamageEvents),
+    )
 }
 
-fn blocked_compactions(view: &LeaderView, reports: &StorageReports) -> Option<Finding> {
+fn blocked_compactions(view: &LeaderView, reports: &StorageReports) -> Option<Issue> {
     let blocked = reports.0.iter().filter_map(|(node, report)| {
         let compaction = report.blocked_compaction?;
         let free = view.nodes.get(node).and_then(|last| last.disk_free_bytes);
@@ -179,5 +194,9 @@ fn blocked_compactions(view: &LeaderView, reports: &StorageReports) -> Option<Fi
     let detail = format!("deleted data stays on disk for lack of space: {}", some(texts));
     let advice = "Free that much space, grow the disks, or move copies away. The compactions then start \
                   automatically. To see the disks";
-    Some(Code::CompactionBlocked.finding(Healthy, detail).about(nodes).remedy(advice, "nodes list -o wide"))
+    Some(
+        Issue::new(Code::CompactionBlocked, Healthy, detail)
+            .about(nodes)
+            .remedy(advice, Remedy::ListNodesWide),
+    )
 }

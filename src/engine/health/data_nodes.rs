@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
+use super::blockers::Blockers;
 use super::code::Code;
 use super::collections::{self, is_active, naming};
-use super::remedy::{Blockers, RAISE_WATERMARK};
+use super::indexes::FailingIndex;
+use super::issue::Issue;
+use super::message::Message;
 use super::targets::Targets;
 use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
@@ -19,7 +21,7 @@ use crate::engine::placement::Room;
 use crate::engine::text::{percent, share, some};
 
 /// Returns the findings about faults and full disks of data nodes.
-pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
+pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Issue> {
     let mut all = Vec::from_iter(unserved(state, leader_view));
     all.extend(super::rolled_back::rolled_back_copies(state, leader_view));
     all.extend(not_restarted(state, leader_view));
@@ -48,8 +50,8 @@ pub(crate) fn stopped(state: &Metadata, leader_view: &LeaderView) -> Vec<NodeId>
     stopped.map(|(node, _)| node.clone()).collect()
 }
 
-/// Nodes that send heartbeats and still count as down, because they have not installed their assignments. `wall_ms` is the leader's time.
-pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -> Option<Finding> {
+/// Nodes that send heartbeats and still count as down, because they have not installed their assignments.
+pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, log_ms: u64) -> Option<Issue> {
     let (recent_ms, stopped) =
         (2 * state.founded()?.settings.heartbeat_interval_ms, stopped(state, leader_view));
     let down = state
@@ -58,7 +60,7 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
     let nodes = down.filter_map(|row| {
         let last = leader_view.nodes.get(&row.id).filter(|last| last.incarnation == row.incarnation)?;
         let (installed, assigned) = (last.installed_revision, row.assigned_revision);
-        let is_recent = wall_ms.saturating_sub(last.last_heartbeat_wall_ms) <= recent_ms;
+        let is_recent = log_ms.saturating_sub(last.last_heartbeat_wall_ms) <= recent_ms;
         (is_recent && installed < assigned)
             .then(|| (&row.id, format!("{} (revision {installed} of {assigned})", row.id)))
     });
@@ -69,11 +71,13 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
         some(texts)
     );
     let advice = "See their logs. A node has to read its assignments, and send their `revision` as `installed_revision`. Then";
-    Some(Code::NodesBehind.finding(Degraded, detail).about(nodes).remedy(advice, "health --wait healthy"))
+    Some(
+        Issue::new(Code::NodesBehind, Degraded, detail).about(nodes).remedy(advice, Remedy::WaitUntilHealthy),
+    )
 }
 
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
-fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let conditions = leader_view.conditions(state);
     let fails = |row: &ShardRow| row.primary.iter().any(|node| conditions.has_failed(node, row.id));
     let refused =
@@ -87,7 +91,7 @@ fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         stuck.extend(led.filter(|row| row.heirs(responds).next().is_none()).map(|row| row.id));
     }
     stuck.retain(|shard| is_active(state, *shard));
-    let explain = format!("shards explain {}", stuck.first()?);
+    let explain = Remedy::ExplainShard(*stuck.first()?);
     let detail = format!(
         "shards whose primary can't serve and that have no in-sync copy to promote ({} in total): {}{}",
         stuck.len(),
@@ -95,7 +99,7 @@ fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         naming(state, stuck.iter().copied())
     );
     let advice = "Fix the problems in the other findings. To see the copies of the first shard";
-    Some(Code::ShardsNotServed.finding(Unavailable, detail).remedy(advice, &explain))
+    Some(Issue::new(Code::ShardsNotServed, Unavailable, detail).remedy(advice, explain))
 }
 
 /// Returns the nodes that the leader suspects of having failed, and has not declared down yet.
@@ -111,7 +115,7 @@ fn suspected_nodes<'a>(
 }
 
 /// Reports suspected nodes that hold copies. `not_restarted` reports those that announced their shutdown.
-fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let stopped = stopped(state, leader_view);
     let rows: Vec<&NodeRow> = suspected_nodes(state, leader_view)
         .filter(|row| state.copies_of(&row.id) > 0 && !stopped.contains(&row.id))
@@ -122,12 +126,12 @@ fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         some(rows.iter().map(|row| format!("{} at {}", row.id, row.addr)))
     );
     let advice = "Other in-sync copies take over their shards where possible. Check that these nodes are running. Then";
-    let finding = Code::NodesSuspected.finding(Degraded, detail).about(rows.iter().map(|row| &row.id));
-    Some(finding.remedy(advice, "health --wait healthy"))
+    let finding = Issue::new(Code::NodesSuspected, Degraded, detail).about(rows.iter().map(|row| &row.id));
+    Some(finding.remedy(advice, Remedy::WaitUntilHealthy))
 }
 
 /// Reports failing copies, with one finding per cause. `disk_stalled` covers those on stalled disks.
-fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) -> Vec<Finding> {
+fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) -> Vec<Issue> {
     let conditions = leader_view.conditions(state);
     // Each node has the detail of its first failing copy, and their shards.
     type Nodes<'a> = BTreeMap<&'a NodeId, (&'a str, Vec<ShardId>)>;
@@ -160,11 +164,15 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
         let shards = || nodes.values().flat_map(|(_, shards)| shards).copied();
         let texts = nodes.iter().map(|(node, (detail, shards))| {
             let colon = if detail.is_empty() { "" } else { ": " };
-            format!("{node} (shards {}{colon}{detail})", some(shards))
+            // A program serves all collections of its node, so its error may be about any of them.
+            let error = Message::data(None, FailingIndex::without_advice(detail));
+            Message::from(format!("{node} (shards {}{colon}", some(shards))) + error + ")"
         });
         let status = if shards().any(|shard| is_active(state, shard)) { Degraded } else { Healthy };
-        let detail = format!("data nodes {what}: {}; {fix}{}", some(texts), naming(state, shards()));
-        let finding = Code::CopiesFailing.finding(status, detail).about(nodes.into_keys());
+        let detail = Message::from(format!("data nodes {what}: "))
+            + Message::some(texts)
+            + format!("; {fix}{}", naming(state, shards()));
+        let finding = Issue::new(Code::CopiesFailing, status, detail).about(nodes.into_keys());
         match cause {
             CopyFault::Index => super::indexes::with_remedy(finding, state, leader_view),
             _ => finding.drain("Repair them", blockers),
@@ -173,7 +181,7 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
     by_cause.into_iter().map(finding).collect()
 }
 
-fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let nodes = leader_view.conditions(state).nodes(Cause::Unreachable).filter_map(|(node, condition)| {
         Some((node, format!("{node} at {} (tried by {})", state.node(node)?.addr, some(condition.reports()))))
     });
@@ -184,11 +192,11 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
          and any firewalls between the nodes",
         some(texts)
     );
-    Some(Code::NodesUnreachable.finding(Degraded, detail).about(nodes))
+    Some(Issue::new(Code::NodesUnreachable, Degraded, detail).about(nodes))
 }
 
 /// Reports the nodes that can't reach others, unless `unreachable` names them already.
-fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let conditions = leader_view.conditions(state);
     let nodes = conditions
         .nodes(Cause::CutOff)
@@ -201,11 +209,11 @@ fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         "data nodes that can't reach others, though all their heartbeats arrive: {}; check their routes and firewalls",
         some(texts)
     );
-    Some(Code::NodesCutOff.finding(Degraded, detail).about(nodes))
+    Some(Issue::new(Code::NodesCutOff, Degraded, detail).about(nodes))
 }
 
 /// Offers a drain only if it can work. It can't copy from the finding's nodes.
-fn with_network_remedy(state: &Metadata, finding: Finding, blockers: &Blockers<'_>) -> Finding {
+fn with_network_remedy(state: &Metadata, finding: Issue, blockers: &Blockers<'_>) -> Issue {
     let is_source = |node: &NodeId| state.is_alive(node) && !finding.nodes.contains(node);
     let shards = finding.nodes.iter().flat_map(|node| state.shards_of(node));
     let stuck = shards.filter_map(|shard| state.shard(shard)).find(|row| !row.in_sync.iter().any(is_source));
@@ -214,10 +222,10 @@ fn with_network_remedy(state: &Metadata, finding: Finding, blockers: &Blockers<'
         "Repair their network. They can't be drained until then, since no other node has an in-sync copy of shard {}. Then",
         stuck.id
     );
-    finding.remedy(&advice, "health --wait healthy")
+    finding.remedy(&advice, Remedy::WaitUntilHealthy)
 }
 
-fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
+fn broken_links(leader_view: &LeaderView) -> Option<Issue> {
     let mut disputed = leader_view.liveness.disputed_links().peekable();
     disputed.peek()?;
     let links = disputed
@@ -225,10 +233,10 @@ fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
     let detail =
         format!("some links between data nodes are failing, and either end may be at fault: {}", some(links));
     let advice = "Check their options, and the network between them. To see their addresses";
-    Some(Code::LinksBroken.finding(Degraded, detail).remedy(advice, "nodes list -o wide"))
+    Some(Issue::new(Code::LinksBroken, Degraded, detail).remedy(advice, Remedy::ListNodesWide))
 }
 
-fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let mut nodes = stopped(state, leader_view);
     nodes.retain(|node| {
         state.node(node).is_some_and(|row| state.starting(row, state.log_time_ms()).is_none())
@@ -248,10 +256,14 @@ fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> 
     } else {
         "To wait until it is safe to stop the next node"
     };
-    Some(Code::NodesStopped.finding(Degraded, detail).about(&nodes).remedy(advice, "health --wait healthy"))
+    Some(
+        Issue::new(Code::NodesStopped, Degraded, detail)
+            .about(&nodes)
+            .remedy(advice, Remedy::WaitUntilHealthy),
+    )
 }
 
-fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets) -> Option<Finding> {
+fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets) -> Option<Issue> {
     let room = Room::of(state, leader_view, state.policy());
     let alive = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
     let full: Vec<&NodeRow> = alive.filter(|row| room.below_watermark(row) == Some(0)).collect();
@@ -264,7 +276,7 @@ fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets)
         share(state.policy().disk_watermark.0),
         some(nodes)
     );
-    let finding = Code::DiskWatermark.finding(Healthy, detail).about(full.iter().map(|row| &row.id));
+    let finding = Issue::new(Code::DiskWatermark, Healthy, detail).about(full.iter().map(|row| &row.id));
     let has_free_space = |row: &&NodeRow| {
         Room::fullest(row, leader_view, state.policy())
             .is_some_and(|limit| percent(limit.used, limit.total) < 99)
@@ -277,6 +289,6 @@ fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets)
     } else {
         let advice =
             "Free disk space on them, or add data nodes. If the free space suffices, raise the watermark";
-        finding.remedy(advice, RAISE_WATERMARK)
+        finding.remedy(advice, Remedy::RaiseWatermark)
     })
 }

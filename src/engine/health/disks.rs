@@ -2,20 +2,20 @@
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::{is_active, naming};
+use super::issue::Issue;
 use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::{duration, some};
 
-pub(super) fn findings(state: &Metadata, view: &LeaderView) -> impl Iterator<Item = Finding> {
+pub(super) fn findings(state: &Metadata, view: &LeaderView) -> impl Iterator<Item = Issue> {
     stalled(state, view).into_iter().chain(slow(state, view))
 }
 
-fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+fn stalled(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let stalled = view.conditions(state).nodes(Cause::Stalled).map(|(node, _)| node);
     let nodes: Vec<&NodeId> = stalled.filter(|node| state.is_alive(node)).collect();
     nodes.first()?;
@@ -30,8 +30,8 @@ fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
              respond. After {} (down_grace_ms), their copies are rebuilt on other nodes, if any can receive them. Then",
             duration(state.policy().down_grace_ms)
         );
-        let finding = Code::DiskStalled.finding(status(state, &nodes), detail).about(nodes);
-        return Some(finding.remedy(&advice, "health --wait healthy"));
+        let finding = Issue::new(Code::DiskStalled, status(state, &nodes), detail).about(nodes);
+        return Some(finding.remedy(&advice, Remedy::WaitUntilHealthy));
     };
     detail += &format!(
         "; these shards have no in-sync copy on another live node, so their requests are slow or fail: {}{}",
@@ -40,8 +40,8 @@ fn stalled(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     );
     let advice = "Repair their disks, and don't erase them: they have the only copies with all writes. The shards \
                   recover by themselves once the disks respond. To see the first shard";
-    let finding = Code::DiskStalled.finding(Unavailable, detail).about(nodes);
-    Some(finding.remedy(advice, &format!("shards explain {first}")))
+    let finding = Issue::new(Code::DiskStalled, Unavailable, detail).about(nodes);
+    Some(finding.remedy(advice, Remedy::ExplainShard(*first)))
 }
 
 /// Returns the active shards whose live in-sync copies are all on stalled disks, sorted by id.
@@ -60,7 +60,7 @@ fn shards_only_on_stalled(state: &Metadata, stalled: &[&NodeId]) -> Vec<ShardId>
     shards
 }
 
-fn slow(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+fn slow(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let conditions = view.conditions(state);
     let is_slow =
         |node: &&NodeId| conditions.is(node, Cause::SlowDisk) && !conditions.is(node, Cause::Stalled);
@@ -73,8 +73,8 @@ fn slow(state: &Metadata, view: &LeaderView) -> Option<Finding> {
         some(nodes.iter().map(|node| describe(view, node)))
     );
     let advice = "Check the storage that they share and its limits, or reduce the load. Then";
-    let finding = Code::DisksSlow.finding(status(state, &nodes), detail).about(nodes);
-    Some(finding.remedy(advice, "health --wait healthy"))
+    let finding = Issue::new(Code::DisksSlow, status(state, &nodes), detail).about(nodes);
+    Some(finding.remedy(advice, Remedy::WaitUntilHealthy))
 }
 
 /// A disk affects the status only if it has a copy of an active shard.

@@ -30,7 +30,7 @@ pub(crate) struct Undrainable {
     pub(crate) is_transient: bool,
 }
 
-/// Plans the drain of `node`. `now_ms` is in milliseconds since the Unix epoch.
+/// Plans the drain of `node`.
 ///
 /// # Errors
 /// `NotFound` for an unknown node, and `Invalid` with reasons when copies have nowhere to go.
@@ -38,13 +38,13 @@ pub(crate) fn plan(
     state: &Metadata,
     leader_view: &LeaderView,
     node: &NodeId,
-    now_ms: u64,
+    log_ms: u64,
 ) -> Result<Plan, Undrainable> {
     if state.node(node).is_none() {
         let detail = format!("there is no data node {node}");
         return Err(Undrainable { code: RejectionCode::NotFound, detail, is_transient: false });
     }
-    let trial = DrainTrial::of(state, leader_view, node, now_ms);
+    let trial = DrainTrial::of(state, leader_view, node, log_ms);
     let plan = &trial.plan;
     let leaving = plan.moves.iter().filter(|step| step.from.as_ref() == Some(node)).map(|step| step.shard);
     let leaving: BTreeSet<ShardId> = leaving.collect();

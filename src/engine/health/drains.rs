@@ -5,12 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress, Finding};
+use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress};
 use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase};
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::shard_label;
+use super::issue::Issue;
+use super::message::Message;
 use super::time_left::{Outlook, copied_by, size_of};
 use crate::engine::coordinator::{explain, release};
 use crate::engine::leader_view::{LeaderView, Now};
@@ -37,8 +39,6 @@ const BALANCING: [&str; 9] = [
     "others_first",
     "resources_first",
 ];
-
-const PAUSED: &str = "automatic migrations are paused: `rebalance resume` lets them start";
 
 /// An unfinished drain. Times are in log time.
 #[derive(Default)]
@@ -151,15 +151,8 @@ pub(crate) fn diagnose(
     budgets.map(|(node, plans)| (node.clone(), blocked(state, leader_view, node, now, plans))).collect()
 }
 
-/// Returns the first stalled shards of a node whose drain is quiet. Diagnoses up to `plans` shards, each at the cost of a full
-/// plan.
-pub(crate) fn blocked(
-    state: &Metadata,
-    leader_view: &LeaderView,
-    node: &NodeId,
-    now: Now,
-    plans: usize,
-) -> Vec<BlockedShard> {
+/// Returns the first shards that hold up the drain whether or not migrations are paused.
+fn stuck_shards(state: &Metadata, leader_view: &LeaderView, node: &NodeId) -> Vec<BlockedShard> {
     let stuck = in_flight(state, node).take(MAX_LISTED).map(|row| BlockedShard {
         shard: row.shard,
         detail: format!(
@@ -182,8 +175,24 @@ pub(crate) fn blocked(
         );
         return vec![BlockedShard { shard, detail }];
     }
+    Vec::new()
+}
+
+/// Returns the first stalled shards of a node whose drain is quiet. Diagnoses up to `plans` shards, each at the cost of a full
+/// plan.
+pub(crate) fn blocked(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    node: &NodeId,
+    now: Now,
+    plans: usize,
+) -> Vec<BlockedShard> {
+    let stuck = stuck_shards(state, leader_view, node);
+    if !stuck.is_empty() {
+        return stuck;
+    }
     if state.paused() {
-        let detail = PAUSED.to_owned();
+        let detail = "automatic migrations are paused: `rebalance resume` lets them start".to_owned();
         return Vec::from_iter(state.shards_of(node).next().map(|shard| BlockedShard { shard, detail }));
     }
     let explained = state.shards_of(node).take(plans).filter_map(|shard| {
@@ -202,48 +211,54 @@ pub(crate) fn blocked(
     explained
 }
 
-pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard]) -> Option<Finding> {
+pub(crate) fn stalled(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    node: &NodeId,
+    blocked: &[BlockedShard],
+) -> Option<Issue> {
     let BlockedShard { shard, detail } = blocked.first()?;
     // Resuming does not help a drain that waits for a report.
-    let is_paused = state.paused() && detail == PAUSED;
-    let detail = format!(
-        "the drain of {node} is stalled (copies left: {}); {}: {detail}",
+    let is_paused = state.paused() && stuck_shards(state, leader_view, node).is_empty();
+    let what = format!(
+        "the drain of {node} is stalled (copies left: {}); {}: ",
         state.copies_of(node),
         shard_label(state, *shard)
     );
-    let finding = Code::DrainStalled.finding(HealthStatus::Healthy, detail).about([node]);
+    let detail = Message::from(what) + Message::sentence(detail);
+    let finding = Issue::new(Code::DrainStalled, HealthStatus::Healthy, detail).about([node]);
     Some(if is_paused {
-        finding.remedy("To let the drain continue", "rebalance resume")
+        finding.remedy("To let the drain continue", Remedy::ResumeRebalancing)
     } else {
         let advice =
             "Fix the cause, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
-        finding.remedy(advice, &format!("shards explain {shard}"))
+        finding.remedy(advice, Remedy::ExplainShard(*shard))
     })
 }
 
 /// Reports the live nodes that take no copies, although no operator has drained their stores. `nodes_down` has the others.
-pub(super) fn unexpected(state: &Metadata) -> impl Iterator<Item = Finding> {
+pub(super) fn unexpected(state: &Metadata) -> impl Iterator<Item = Issue> {
     let finding = |notice, code: Code, what: &str| {
         let nodes: Vec<&NodeId> =
             state.nodes_with_notice(notice).filter(|node| state.is_alive(node)).collect();
         nodes.first()?;
         let detail =
             format!("data nodes that are drained and take no copies, because {what}: {}", some(&nodes));
-        Some(code.finding(HealthStatus::Healthy, detail).about(nodes))
+        Some(Issue::new(code, HealthStatus::Healthy, detail).about(nodes))
     };
     // Their machines may be about to be deleted, so the remedy gives them no copies.
     let removed =
         finding(DrainNotice::Removed, Code::RemovedNodesBack, "they registered again after their removal");
     let advice = "If one should take copies, run `nodes undrain` with its name. Otherwise stop them first, and once they are empty run";
-    let removed = removed.map(|finding| finding.remedy_for_nodes(advice, "nodes remove"));
+    let removed = removed.map(|finding| finding.remedy_for_nodes(advice, Remedy::RemoveNodes));
     let replaced =
         finding(DrainNotice::NewStore, Code::NewDisksDrained, "their drain outlasted a change of their disk");
     let advice = "If they should stay empty, `nodes drain` ends this notice. To let them take copies";
-    removed.into_iter().chain(replaced.map(|finding| finding.remedy_for_nodes(advice, "nodes undrain")))
+    removed.into_iter().chain(replaced.map(|finding| finding.remedy_for_nodes(advice, Remedy::Undrain)))
 }
 
 /// Reports the migrations that have waited for a report for [`QUIET_MS`] or longer.
-pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now: Now) -> Option<Finding> {
+pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now: Now) -> Option<Issue> {
     let stalled = state.active_migrations().filter(|row| row.has_begun()).filter_map(|row| {
         let progress = leader_view.progress.get(&row.id).filter(|progress| progress.phase == row.phase)?;
         let idle_ms = Some(progress.idle_ms(now.boot_ms)).filter(|idle_ms| *idle_ms >= QUIET_MS)?;
@@ -258,16 +273,12 @@ pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now
     let (id, idle) = (row.id, duration(*idle_ms));
     let reports = leader_view.awaited_index(state, row).unwrap_or_else(|| awaited::joined(reports));
     let shard = shard_label(state, row.shard);
-    let detail = format!("migration {id} of {shard} has made no progress for {idle}: {reports}{others}");
+    let what = format!("migration {id} of {shard} has made no progress for {idle}: ");
+    let detail = Message::from(what) + Message::sentence(reports) + others;
     let nodes: BTreeSet<&NodeId> =
         stalled.iter().flat_map(|(.., reports)| reports).map(|one| &one.node).collect();
-    let finding = Code::MigrationsStalled.finding(HealthStatus::Healthy, detail).about(nodes);
-    Some(
-        finding.remedy(
-            "See the logs of these nodes. To see the first migration",
-            &format!("migrations show {id}"),
-        ),
-    )
+    let finding = Issue::new(Code::MigrationsStalled, HealthStatus::Healthy, detail).about(nodes);
+    Some(finding.remedy("See the logs of these nodes. To see the first migration", Remedy::ShowMigration(id)))
 }
 
 fn sum(values: impl Iterator<Item = u64>) -> u64 {

@@ -3,19 +3,18 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{HealthStatus, Lineage};
 
 use super::code::Code;
+use super::issue::Issue;
 use super::{Remedy, restore};
 use crate::engine::metadata::Metadata;
-use crate::engine::text::quoted;
 
 /// The maximum number of foreign nodes that health lists.
 const MAX_LISTED: usize = 10;
 
 /// Returns the finding about the foreign nodes, if there are any. `clusters` has the id of each node's cluster.
-pub(crate) fn finding(state: &Metadata, clusters: &BTreeMap<&NodeId, &str>) -> Option<Finding> {
+pub(crate) fn finding(state: &Metadata, clusters: &BTreeMap<&NodeId, &str>) -> Option<Issue> {
     let (_, cluster) = clusters.first_key_value()?;
     let own = state.founded().filter(|_| state.is_suspended()).map(|own| Lineage::of(&own.cluster_id));
     // The nodes of another restore of this cluster may have its latest writes, so they block the resume.
@@ -37,11 +36,11 @@ pub(crate) fn finding(state: &Metadata, clusters: &BTreeMap<&NodeId, &str>) -> O
          empty data directories",
         names.join(", ")
     );
-    let finding = Code::ForeignDataNodes.finding(HealthStatus::Healthy, detail);
+    let finding = Issue::new(Code::ForeignDataNodes, HealthStatus::Healthy, detail);
     if own.is_some() && clusters.keys().any(|node| state.node(node).is_some()) {
         let advice = "The backup has nodes with these names. If that cluster is an earlier restore of this one, made by version \
                       0.1.0, and only then, adopt its nodes";
-        return Some(finding.remedy(advice, &format!("cluster adopt {}", quoted(cluster))));
+        return Some(finding.remedy(advice, Remedy::Adopt((*cluster).to_owned())));
     }
-    Some(finding.remedy("To see the steps of a restore", "snapshot restore --help"))
+    Some(finding.remedy("To see the steps of a restore", Remedy::ExplainRestore))
 }

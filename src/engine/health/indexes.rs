@@ -6,22 +6,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
 use super::code::Code;
+use super::issue::Issue;
 use crate::engine::leader_view::{Cause, LeaderView, Need};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::some;
 
-/// Follows the key in a sidecar's description of a row that its program fails on.
-const AFTER_KEY: &str = "\" can't be indexed";
-/// What a sidecar of version 0.1.12 adds to that, even if other copies have indexed the row.
-const RELEASED_ADVICE: &str = ", so delete or replace it";
+/// What a copy reports about its failing index.
+#[derive(Clone, Copy)]
+pub(super) struct FailingIndex<'a> {
+    pub(super) error: &'a str,
+    row_hash: Option<u64>,
+}
+
+impl FailingIndex<'_> {
+    fn fails_on_a_row(self) -> bool {
+        self.row_hash.is_some() || self.row_in_error().is_some()
+    }
+
+    fn fails_on_the_row_of(self, other: Self) -> bool {
+        match (self.row_hash, other.row_hash) {
+            (Some(own), Some(other)) => own == other,
+            _ => self.row_in_error().is_some() && self.row_in_error() == other.row_in_error(),
+        }
+    }
+}
 
 /// Reports live nodes that differ in their index version. It is a notice, since a rolling upgrade waits for a healthy cluster.
-pub(super) fn mixed_versions(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+pub(super) fn mixed_versions(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let mut by_version: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for row in state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained) {
         if let Some(version) = leader_view.report(&row.id).details.index_version.as_deref() {
@@ -40,21 +55,26 @@ pub(super) fn mixed_versions(state: &Metadata, leader_view: &LeaderView) -> Opti
         some(groups)
     );
     let advice = "Restart the outdated nodes with the new program, one at a time. After each";
-    let finding = Code::IndexVersionsMixed.finding(Healthy, detail).about(by_version.into_values().flatten());
-    Some(finding.remedy(advice, "health --wait healthy"))
+    let finding =
+        Issue::new(Code::IndexVersionsMixed, Healthy, detail).about(by_version.into_values().flatten());
+    Some(finding.remedy(advice, Remedy::WaitUntilHealthy))
 }
 
 /// Adds the remedy to a finding about failing indexes. It is no drain, since the same program may fail on the next node too.
-pub(super) fn with_remedy(mut finding: Finding, state: &Metadata, leader_view: &LeaderView) -> Finding {
+pub(super) fn with_remedy(finding: Issue, state: &Metadata, leader_view: &LeaderView) -> Issue {
     let conditions = leader_view.conditions(state);
     let failing_row = |node: &NodeId, shard: ShardId| {
         let copy = conditions.failure(node, shard).filter(|copy| copy.cause == CopyFault::Index)?;
-        copy.detail.split_once(AFTER_KEY).map(|(row, _)| row)
+        Some(FailingIndex { error: &copy.detail, row_hash: copy.row_hash })
+            .filter(|index| index.fails_on_a_row())
     };
     let (mut faulty_nodes, mut with_bad_rows) = (BTreeSet::new(), BTreeSet::new());
     for node in &finding.nodes {
         for shard in conditions.failing_on(node).filter_map(|(shard, _)| state.shard(shard)) {
-            let Some(row) = failing_row(node, shard.id) else { continue };
+            let Some(index) = failing_row(node, shard.id) else { continue };
+            let fails_alike = |other: &NodeId| {
+                failing_row(other, shard.id).is_some_and(|other| index.fails_on_the_row_of(other))
+            };
             let has_indexed = |other: &NodeId| {
                 leader_view.report(other).indexes.is_some()
                     && conditions.allows(other, shard.id, Need::Promote)
@@ -62,7 +82,7 @@ pub(super) fn with_remedy(mut finding: Finding, state: &Metadata, leader_view: &
             };
             if shard.in_sync.iter().any(has_indexed) {
                 faulty_nodes.insert(node.clone());
-            } else if shard.in_sync.iter().all(|other| failing_row(other, shard.id) == Some(row)) {
+            } else if shard.in_sync.iter().all(fails_alike) {
                 with_bad_rows.insert(shard.id);
             }
         }
@@ -78,6 +98,5 @@ pub(super) fn with_remedy(mut finding: Finding, state: &Metadata, leader_view: &
         ),
         None => "Fix the program, or let the index catch up. Then".to_owned(),
     };
-    finding.detail = finding.detail.replace(RELEASED_ADVICE, "");
-    finding.remedy(&advice, "health --wait healthy")
+    finding.remedy(&advice, Remedy::WaitUntilHealthy)
 }

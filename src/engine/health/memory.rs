@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
 use ruvector_cluster_protocol::wire::Intent;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::naming;
+use super::issue::Issue;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::placement::Room;
 use crate::engine::text::{share, some};
 
-pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let in_use = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
     let is_over = |node: &&NodeId| view.memory_use(state, node).is_some_and(|memory| memory.is_over());
     let nodes: Vec<&NodeId> = in_use.map(|row| &row.id).filter(is_over).collect();
@@ -29,14 +29,14 @@ pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Find
     // A drain is no remedy: it would move the shortage to the other nodes.
     let advice = "Give them more memory, or add data nodes. If the available memory suffices, raise the \
                   setting memory_watermark. To see what the nodes hold";
-    Some(Code::MemoryWatermark.finding(Healthy, detail).about(nodes).remedy(advice, "nodes list"))
+    Some(Issue::new(Code::MemoryWatermark, Healthy, detail).about(nodes).remedy(advice, Remedy::ListNodes))
 }
 
 /// `waiting` are the shards that should split.
-pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow]) -> Option<Finding> {
+pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow]) -> Option<Issue> {
     let (shards, nodes): (Vec<ShardId>, BTreeSet<&NodeId>) =
         waiting.iter().filter_map(|row| Some((row.id, view.node_without_memory(state, row)?))).unzip();
-    let explain = format!("shards explain {}", shards.first()?);
+    let explain = Remedy::ExplainShard(*shards.first()?);
     let detail = format!(
         "large or hot shards whose halves don't fit below memory_watermark on {}: {}{}",
         some(&nodes),
@@ -44,5 +44,5 @@ pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&Sh
         naming(state, shards.iter().copied())
     );
     let advice = "Give these nodes more memory, or add data nodes. For details";
-    Some(Code::SplitsLackMemory.finding(Healthy, detail).about(nodes).remedy(advice, &explain))
+    Some(Issue::new(Code::SplitsLackMemory, Healthy, detail).about(nodes).remedy(advice, explain))
 }

@@ -2,17 +2,17 @@
 
 use ruvector_cluster_protocol::wire::HealthStatus::{Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::Intent;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active, naming};
+use super::issue::Issue;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 use crate::engine::text::some;
 
 /// Reports the shards that serve only reads. Those without any live copy have another finding.
-pub(super) fn below(state: &Metadata) -> Option<Finding> {
+pub(super) fn below(state: &Metadata) -> Option<Issue> {
     if state.is_suspended() || in_use(state).all(|row| row.settings.min_in_sync == 1) {
         return None;
     }
@@ -44,12 +44,12 @@ pub(super) fn below(state: &Metadata) -> Option<Finding> {
         "Bring their other nodes back, or add data nodes. Writes resume once the copies have caught up. \
          `{lower}` accepts writes now, on fewer disks. To see the first shard"
     );
-    let explain = format!("shards explain {first}");
-    Some(Code::BelowMinInSync.finding(Unavailable, detail).remedy(&advice, &explain))
+    let explain = Remedy::ExplainShard(first);
+    Some(Issue::new(Code::BelowMinInSync, Unavailable, detail).remedy(&advice, explain))
 }
 
 /// Names the nodes that ignore the setting. This is a notice, since their upgrade waits for `healthy`.
-pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let strict: Vec<_> =
         in_use(state).filter(|row| !row.is_dropped && row.settings.min_in_sync > 1).collect();
     let minimum_on = |node: &NodeRow| {
@@ -67,6 +67,6 @@ pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Findin
         some(&nodes)
     );
     let advice = "Upgrade or replace them. To see their addresses";
-    let finding = Code::MinInSyncNotEnforced.finding(Healthy, detail).about(nodes);
-    Some(finding.remedy(advice, "nodes list -o wide"))
+    let finding = Issue::new(Code::MinInSyncNotEnforced, Healthy, detail).about(nodes);
+    Some(finding.remedy(advice, Remedy::ListNodesWide))
 }

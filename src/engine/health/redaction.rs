@@ -1,13 +1,12 @@
 //! Removes the data of other collections from a response to a token that is limited to some collections.
 //!
-//! Control nodes store no rows, but their diagnoses quote the ids of rows, and the messages of databases and programs. Those
-//! texts spread into findings, events, explanations and migrations, and released builds have stored some. So this filters the
-//! finished JSON, and covers every route alike.
+//! Control nodes store no rows, but their diagnoses quote the ids of rows, and the messages of databases and programs. The
+//! cluster's findings say which parts they quote, and [`Redaction::render`] leaves those out.
 //!
-//! An object belongs to the collection of the shard that it names, or else to that of its parent. A finding of the whole
-//! cluster may be about any collection, and so may the reason why a node is not safe to stop.
-//!
-//! To ensure correctness, a text must put each id in double quotes, or behind one of the [`MESSAGE_STARTS`].
+//! Other diagnoses arrive as finished sentences: events and migrations store them, and control nodes relay them in released
+//! types. So [`Redaction::apply`] first filters the whole JSON of every route with the text filter of `compat.rs`. An object
+//! belongs to the collection of the shard that it names, or else to that of its parent. A finding of the whole cluster may be
+//! about any collection, and so may the reason why a node is not safe to stop.
 
 use std::collections::BTreeSet;
 
@@ -15,24 +14,30 @@ use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use serde_json::{Map, Value};
 
 use super::code::Code;
+use super::issue::Issue;
+use super::message::{Message, QuoteKind, owner_of};
 use crate::engine::metadata::Metadata;
 
-const HIDDEN: &str = "[hidden from this token]";
+pub(super) const HIDDEN: &str = "[hidden from this token]";
 /// The fields that hold sentences.
 const TEXTS: [&str; 6] = ["detail", "summary", "error", "reason", "advice", "waits_for"];
 /// The fields whose keys a user chooses.
 const FREE_FORM: [&str; 3] = ["config", "labels", "placement"];
 const ID_LISTS: [&str; 3] = ["damaged_ids", "lost_ids", "differing_ids"];
-/// What precedes a message of a database or a program (`Condition::sentence`). It may have any part of a row.
-const MESSAGE_STARTS: [&str; 2] = ["answer queries ", "read or write its copy "];
-/// The finding that lists such messages after its first colon.
-const COPIES_FAILING: &str = Code::CopiesFailing.as_str();
-/// What precedes each list of ids in the findings about rows (`damage::Problem::describe`).
-const IDS_START: &str = " (ids: ";
+/// The field of a finding between control nodes that has the positions of its quotes, and thus their lengths.
+const QUOTES: &str = "quotes";
 
 /// Whether [`Redaction::apply`] could change this JSON. Most responses need not be parsed.
 pub(crate) fn may_have_data(json: &str) -> bool {
-    ["\\\"", COPIES_FAILING].iter().chain(&ID_LISTS).chain(&MESSAGE_STARTS).any(|part| json.contains(*part))
+    ID_LISTS.iter().any(|list| json.contains(list)) || Redaction::may_filter_sentences(json)
+}
+
+/// The values from which the findings of a response were rendered.
+#[derive(Clone)]
+pub(crate) struct Rendered {
+    /// The JSON pointer to the list of findings.
+    pub(crate) pointer: &'static str,
+    pub(crate) issues: Vec<Issue>,
 }
 
 /// The filter for one token.
@@ -53,6 +58,33 @@ impl<'a> Redaction<'a> {
 
     pub(crate) fn apply(&self, json: &mut Value) {
         self.visit(json, None);
+    }
+
+    /// Renders the descriptions of the response's findings again, without the quotes that the token may not see.
+    pub(crate) fn render(&self, json: &mut Value, rendered: &Rendered) {
+        let Some(Value::Array(findings)) = json.pointer_mut(rendered.pointer) else { return };
+        for (finding, issue) in findings.iter_mut().zip(&rendered.issues) {
+            finding["detail"] = self.detail(issue).unwrap_or_else(|| HIDDEN.to_owned()).into();
+        }
+    }
+
+    /// Returns `None` if the quotes don't fit the text. They may come from another control node.
+    fn detail(&self, issue: &Issue) -> Option<String> {
+        let Message { text, quotes } = &issue.detail;
+        let mut visible = String::new();
+        let mut end = 0;
+        for quote in quotes {
+            visible += text.get(end..quote.range.start)?;
+            let quoted = text.get(quote.range.clone())?;
+            let is_readable = quote.owner.map_or(self.reads_all, |id| self.readable.contains(&id));
+            match quote.kind {
+                _ if is_readable => visible += quoted,
+                QuoteKind::Data => visible += HIDDEN,
+                QuoteKind::Sentence => visible += &self.filter_sentence(issue.code.known(), quoted),
+            }
+            end = quote.range.end;
+        }
+        Some(visible + text.get(end..)?)
     }
 
     /// `inherited` says whether the token may read the parent's collection, if the parent has one.
@@ -82,62 +114,16 @@ impl<'a> Redaction<'a> {
         number("collection").or(id_if_has("aliases")).map(|id| self.readable.contains(&CollectionId(id)))
     }
 
-    /// Events outlast a purged collection, whose shards would count as those of `default`.
-    fn is_shard_readable(&self, shard: ShardId) -> bool {
-        self.state.shard(shard).is_some() && self.readable.contains(&self.state.collection_of(shard))
+    pub(super) fn is_shard_readable(&self, shard: ShardId) -> bool {
+        owner_of(self.state, shard).is_some_and(|id| self.readable.contains(&id))
     }
 
     fn hide(&self, object: &mut Map<String, Value>) {
-        object.retain(|key, _| !ID_LISTS.contains(&key.as_str()));
+        object.retain(|key, _| !ID_LISTS.contains(&key.as_str()) && key != QUOTES);
         let code = object.get("code").and_then(Value::as_str).and_then(Code::parse);
         for key in TEXTS {
             let Some(Value::String(text)) = object.get_mut(key) else { continue };
-            match (key, code) {
-                ("detail", Some(Code::RowsLost | Code::RowsDamaged | Code::RowsDiffer)) => {
-                    *text = self.with_own_ids(text)
-                }
-                ("detail", Some(Code::CopiesFailing)) => cut(text, &[": "]),
-                _ => cut(text, &MESSAGE_STARTS),
-            }
+            *text = self.filter_sentence(if key == "detail" { code } else { None }, text);
         }
     }
-
-    /// Filters a text that has parts like `2 rows of shard 7 on d1 (ids: "a", "b")`.
-    fn with_own_ids(&self, mut text: &str) -> String {
-        let mut filtered = String::new();
-        while let Some((head, rest)) = text.split_once(IDS_START) {
-            let shard =
-                head.rsplit_once(" of shard ").and_then(|(_, end)| end.split(' ').next()?.parse().ok());
-            let is_readable = shard.is_some_and(|shard| self.is_shard_readable(ShardId(shard)));
-            let (ids, tail) = rest.split_at(quoted_list_len(rest));
-            filtered.extend([head, IDS_START, if is_readable || ids.is_empty() { ids } else { HIDDEN }]);
-            text = tail;
-        }
-        let mut tail = text.to_owned();
-        cut(&mut tail, &[]);
-        filtered + &tail
-    }
-}
-
-/// Hides everything from the first quote, or behind the first of `starts`. A truncated message may lack its closing quote.
-fn cut(text: &mut String, starts: &[&str]) {
-    let ends = starts.iter().filter_map(|start| Some(text.find(*start)? + start.len()));
-    let first = ends.chain(text.find('"')).min();
-    if let Some(at) = first {
-        text.replace_range(at.., HIDDEN);
-    }
-}
-
-/// Returns the length of the list of quoted strings that `text` begins with, such as `"a", "b\""`.
-fn quoted_list_len(text: &str) -> usize {
-    let (mut len, mut is_quoted, mut bytes) = (0, false, text.bytes().enumerate());
-    while let Some((at, byte)) = bytes.next() {
-        match (byte, is_quoted) {
-            (b'"', _) => (len, is_quoted) = (at + 1, !is_quoted),
-            (b'\\', true) => _ = bytes.next(),
-            (_, true) | (b',' | b' ', false) => {}
-            (_, false) => break,
-        }
-    }
-    if is_quoted { text.len() } else { len }
 }

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::is_active;
+use super::issue::Issue;
 use super::returns::Returns;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
-use crate::engine::text::{quoted, some};
+use crate::engine::text::some;
 
 /// The codes of [`refused`] and [`other_restore`]. The resume waits for the nodes of both findings.
 const REFUSALS: [Code; 2] = [Code::DataNodesRefused, Code::OtherRestore];
@@ -23,8 +23,8 @@ pub(crate) fn findings(
     state: &Metadata,
     leader_view: &LeaderView,
     returns: &Returns,
-    refusals: &[Finding],
-) -> Vec<Finding> {
+    refusals: &[Issue],
+) -> Vec<Issue> {
     if !state.is_suspended() {
         return Vec::from_iter(stale_epochs(state, leader_view));
     }
@@ -39,12 +39,11 @@ pub(crate) fn findings(
 }
 
 /// Selects the findings that say why a control node rejects data nodes, without duplicates.
-pub(crate) fn refusals(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
-    let mut refusals = Vec::new();
+pub(crate) fn refusals(findings: impl IntoIterator<Item = Issue>) -> Vec<Issue> {
+    let mut refusals: Vec<Issue> = Vec::new();
     for finding in findings {
-        let is_refusal =
-            REFUSALS.iter().any(|code| code.is_of(&finding)) || Code::ForeignDataNodes.is_of(&finding);
-        if is_refusal && !refusals.contains(&finding) {
+        let is_refusal = finding.code.is_in(&REFUSALS) || finding.code == Code::ForeignDataNodes;
+        if is_refusal && !refusals.iter().any(|other| other.repeats(&finding)) {
             refusals.push(finding);
         }
     }
@@ -52,13 +51,13 @@ pub(crate) fn refusals(findings: impl IntoIterator<Item = Finding>) -> Vec<Findi
 }
 
 /// Returns the rejected nodes that the resume waits for.
-pub(crate) fn refused_nodes(findings: &[Finding]) -> BTreeSet<NodeId> {
-    let refusals = findings.iter().filter(|finding| REFUSALS.iter().any(|code| code.is_of(finding)));
+pub(crate) fn refused_nodes(findings: &[Issue]) -> BTreeSet<NodeId> {
+    let refusals = findings.iter().filter(|finding| finding.code.is_in(&REFUSALS));
     refusals.flat_map(|finding| finding.nodes.iter().cloned()).collect()
 }
 
 /// Reports the nodes that are back with an empty disk, or with one that is older than the backup.
-pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let complete = leader_view.nodes.iter().filter(|(_, last)| state.is_suspended() && last.complete);
     let wrong = complete.filter(|(node, last)| state.has_wrong_disk(node, &last.held));
     let nodes: Vec<&NodeId> = wrong.map(|(node, _)| node).collect();
@@ -68,16 +67,15 @@ pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<
         some(&nodes)
     );
     let advice = "Restart them with their up-to-date disks, which may have the latest writes. Then";
-    Some(
-        Code::WrongDisks.finding(Unavailable, detail).about(nodes).remedy(advice, "cluster resume --dry-run"),
-    )
+    Some(Issue::new(Code::WrongDisks, Unavailable, detail).about(nodes).remedy(advice, Remedy::PreviewResume))
 }
 
 /// Returns the leader's finding for a suspended cluster.
-fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
+fn progress(state: &Metadata, missing: &[NodeId]) -> Issue {
     if missing.is_empty() {
         let detail = "all known data nodes have reported their copies".to_owned();
-        return Code::DataNodesBack.finding(Unavailable, detail).remedy("Resume service", "cluster resume");
+        return Issue::new(Code::DataNodesBack, Unavailable, detail)
+            .remedy("Resume service", Remedy::ResumeCluster);
     }
     let mut detail =
         format!("data nodes that have not reported their copies since the restore: {}", some(missing));
@@ -86,49 +84,47 @@ fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
         detail += &format!("; joined after the backup: {}", some(joined));
     }
     let advice = "Start them, with the address of a control node in --coordinators. They may have the latest writes. Then";
-    Code::DataNodesMissing
-        .finding(Unavailable, detail)
+    Issue::new(Code::DataNodesMissing, Unavailable, detail)
         .about(missing)
-        .remedy(advice, "cluster resume --dry-run")
+        .remedy(advice, Remedy::PreviewResume)
 }
 
 /// Reports data nodes that have a certificate of the cluster's CA, but whose keys are not in the backup.
-pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
+pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Issue> {
     nodes.first()?;
     let detail = format!(
         "the keys of these data nodes were signed after the backup, so the nodes are rejected: {}",
         some(nodes)
     );
-    let finding = Code::DataNodesRefused.finding(Unavailable, detail).about(nodes);
+    let finding = Issue::new(Code::DataNodesRefused, Unavailable, detail).about(nodes);
     Some(match nodes.iter().find(|node| state.security().key_of(node).is_some()) {
         Some(node) => finding.remedy(
             &format!("The backup has an older key of {node}. Clear that key"),
-            &format!("nodes rekey{} {node}", if node.as_str().starts_with('-') { " --" } else { "" }),
+            Remedy::Rekey(node.clone()),
         ),
         None => finding.remedy(
             "Replace the file that these nodes were given as --access with the output of this command. They reload the file \
              without a restart",
-            &format!("tokens create rejoin-{} --role join --expires 24h", state.revision()),
+            Remedy::CreateJoinToken(state.revision()),
         ),
     })
 }
 
 /// Reports data nodes that belong to another, apparently later, restore of this cluster.
-pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
+pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Issue {
     let detail = format!(
         "data nodes belong to another restore of this cluster: {}. That restore has the cluster id {cluster_id}, and a later \
          timestamp than this restore",
         some(nodes)
     );
     let advice = "If that restore is in use, stop this one. If its control nodes are permanently lost, adopt its data nodes";
-    Code::OtherRestore
-        .finding(Unavailable, detail)
+    Issue::new(Code::OtherRestore, Unavailable, detail)
         .about(nodes)
-        .remedy(advice, &format!("cluster adopt {}", quoted(cluster_id)))
+        .remedy(advice, Remedy::Adopt(cluster_id.to_owned()))
 }
 
 /// Reports primaries that have written under a higher epoch than their shard's. They ignore their assignment.
-fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     state.restored().filter(|restored| !restored.suspended)?;
     let stuck = state.shards().filter(|row| is_active(state, row.id)).filter(|row| {
         let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
@@ -141,5 +137,5 @@ fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         some(&shards)
     );
     let advice = "Save a backup and restore it. The restored cluster then starts with higher epochs";
-    Some(Code::EpochsBehind.finding(Unavailable, detail).remedy(advice, "snapshot restore --help"))
+    Some(Issue::new(Code::EpochsBehind, Unavailable, detail).remedy(advice, Remedy::ExplainRestore))
 }

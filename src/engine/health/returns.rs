@@ -16,8 +16,8 @@ const ROSTER_WITHIN: Duration = Duration::from_secs(10);
 /// What the leader knows about returning data nodes, besides their heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Returns {
-    /// The leader's wall-clock time.
-    pub(crate) now_ms: u64,
+    /// The current log time.
+    pub(crate) log_ms: u64,
     /// An entry for each node that has a key of its own. Empty if security is disabled.
     pub(crate) rosters: BTreeMap<NodeId, RosterProgress>,
     /// The data nodes in gossip, each with the id of its cluster.
@@ -38,7 +38,7 @@ impl Returns {
     pub(crate) fn has_returned(&self, state: &Metadata, leader_view: &LeaderView, row: &NodeRow) -> bool {
         let timeout_ms = state.timeout().timeout_ms;
         leader_view.nodes.get(&row.id).is_some_and(|last| {
-            let silent_ms = self.now_ms.saturating_sub(last.last_heartbeat_wall_ms);
+            let silent_ms = self.log_ms.saturating_sub(last.last_heartbeat_wall_ms);
             last.incarnation == row.incarnation && last.complete && silent_ms <= timeout_ms
         })
     }

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::ShardStatus;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::code::Code;
 use super::collections::{is_active, naming};
+use super::issue::Issue;
 use super::{Remedy, newest_copy};
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::text::some;
 
 /// Reports the rolled-back copies of unavailable shards, and how to make the first of these shards serve again.
-pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     if state.shard_counts().unavailable == 0 || state.is_suspended() {
         return None;
     }
@@ -37,9 +37,9 @@ pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> 
         some(copies),
         naming(state, by_node.values().flat_map(BTreeMap::keys).copied())
     );
-    let finding = Code::CopiesSetBack.finding(Unavailable, detail).about(by_node.keys().copied());
+    let finding = Issue::new(Code::CopiesSetBack, Unavailable, detail).about(by_node.keys().copied());
     let advice = format!("{}. To see its copies", recovery_advice(state, leader_view, first));
-    Some(finding.remedy(&advice, &format!("shards explain {}", first.id)))
+    Some(finding.remedy(&advice, Remedy::ExplainShard(first.id)))
 }
 
 fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -> String {
@@ -90,10 +90,7 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
 
 /// Reports the data nodes that have seen a state that the control nodes lack. `evidence` describes that state for each of them.
 /// The nodes in `stopped` are refused because of it.
-pub(crate) fn nodes_ahead(
-    evidence: &BTreeMap<&NodeId, &str>,
-    stopped: &BTreeSet<&NodeId>,
-) -> Option<Finding> {
+pub(crate) fn nodes_ahead(evidence: &BTreeMap<&NodeId, &str>, stopped: &BTreeSet<&NodeId>) -> Option<Issue> {
     evidence.first_key_value()?;
     let (status, effect) = if stopped.is_empty() {
         (Degraded, "shards may be served from copies that lack acknowledged writes".to_owned())
@@ -108,6 +105,6 @@ pub(crate) fn nodes_ahead(
     let advice = "Don't force primaries or empty any data node. Restart the control nodes with their \
                   up-to-date disks, if those exist. Otherwise save a backup now and restore it: \
                   `cluster resume` then chooses the newest copies";
-    let finding = Code::NodesAhead.finding(status, detail).about(evidence.keys().copied());
-    Some(finding.remedy(advice, "snapshot restore --help"))
+    let finding = Issue::new(Code::NodesAhead, status, detail).about(evidence.keys().copied());
+    Some(finding.remedy(advice, Remedy::ExplainRestore))
 }

@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::{NodeSecurityStatus, SecurityReport, Stage};
 
 use super::code::Code;
+use super::issue::Issue;
 use super::{Remedy, certificates};
 use crate::engine::metadata::view;
 
@@ -30,18 +30,18 @@ pub(crate) fn of_control_node(
     name: &str,
     report: &SecurityReport,
     setup: &ControlSecurity,
-    now_ms: u64,
-) -> Vec<Finding> {
-    let mut reasons = reasons(&format!("control node {name}"), report, now_ms);
+    day_ms: u64,
+) -> Vec<Issue> {
+    let mut reasons = reasons(&format!("control node {name}"), report, day_ms);
     if !setup.stage.finished {
         let detail = format!("control node {name} still trusts the old CA");
         reasons.push(notice(Code::RotationUnfinished, detail).remedy(
             "Once all access files are refreshed, run this in the directory where you ran `security init`, and \
              copy `control` to each control node",
-            "security rotate --finish --security-dir control",
+            Remedy::FinishRotation,
         ));
     }
-    if now_ms < setup.ca_valid_from_ms {
+    if day_ms < setup.ca_valid_from_ms {
         let detail = format!(
             "the CA of control node {name} is not valid before {}, which is in the future by that node's clock; Python and curl \
              will reject the CA",
@@ -49,14 +49,14 @@ pub(crate) fn of_control_node(
         );
         reasons.push(notice(Code::CaNotYetValid, detail).remedy(
             "If that clock is right, the CA was created with a wrong clock. Create a new CA in the directory where you ran `security init`",
-            "security rotate --security-dir control",
+            Remedy::RotateCa,
         ));
     }
     if !setup.is_enforced {
         let detail = "security is not enforced: unauthorized requests are still served".to_owned();
         reasons.push(
             notice(Code::SecurityNotEnforced, detail)
-                .remedy("Once all callers have their access files", "security enforce"),
+                .remedy("Once all callers have their access files", Remedy::EnforceSecurity),
         );
     }
     reasons
@@ -67,14 +67,14 @@ pub(crate) fn of_data_nodes<'a>(
     reports: impl Iterator<Item = (&'a NodeId, SecurityReport)>,
     leader: &str,
     validity_ms: Option<RangeInclusive<u64>>,
-    now_ms: u64,
-) -> Vec<Finding> {
+    day_ms: u64,
+) -> Vec<Issue> {
     let mut all = Vec::new();
     for (id, report) in reports {
         if let Some((clock_ms, validity_ms)) = report.clock_ms.zip(validity_ms.clone()) {
-            all.extend(certificates::data_node_clock((id, clock_ms), (leader, now_ms), validity_ms));
+            all.extend(certificates::data_node_clock((id, clock_ms), (leader, day_ms), validity_ms));
         }
-        all.extend(reasons(&format!("data node {id}"), &report, now_ms));
+        all.extend(reasons(&format!("data node {id}"), &report, day_ms));
     }
     all.sort_by_key(|finding| Reverse(finding.status));
     all.truncate(MAX_LISTED);
@@ -96,40 +96,40 @@ pub(crate) fn status_findings(node: &NodeSecurityStatus) -> Vec<String> {
     node.missing.iter().map(|why| format!("{name} {why}")).chain(refused).collect()
 }
 
-fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<Finding> {
-    let soon_ms = i64::try_from(now_ms + EXPIRES_SOON_MS).unwrap_or(i64::MAX);
+fn reasons(node: &str, report: &SecurityReport, day_ms: u64) -> Vec<Issue> {
+    let soon_ms = i64::try_from(day_ms + EXPIRES_SOON_MS).unwrap_or(i64::MAX);
     let expiring =
         report.certificates.iter().filter(|end| end.expires_at.timestamp_millis() < soon_ms).map(|end| {
-            let (what, advice, arguments) = match end.kind.as_str() {
+            let (what, advice, remedy) = match end.kind.as_str() {
                 "ca" => (
                     "the CA",
                     "Create a new CA in the directory where you ran `security init`",
-                    "security rotate --security-dir control",
+                    Remedy::RotateCa,
                 ),
                 "own" => (
                     "your own certificate",
                     "Replace the files of --tls-cert and --tls-key. Then check",
-                    "security status",
+                    Remedy::ShowSecurity,
                 ),
                 _ => (
                     "the certificate",
                     "Check the node's clock; its log says why the renewal fails. Then check",
-                    "security status",
+                    Remedy::ShowSecurity,
                 ),
             };
             notice(
                 Code::CertificateEnds,
                 format!("{what} of {node} is valid only until {}", end.expires_at.to_rfc3339()),
             )
-            .remedy(advice, arguments)
+            .remedy(advice, remedy)
         });
     let fault = report.fault.iter().map(|fault| {
         notice(Code::SecurityFiles, format!("{node}: {fault}"))
-            .remedy("Fix the files. Then check", "security status")
+            .remedy("Fix the files. Then check", Remedy::ShowSecurity)
     });
     expiring.chain(fault).collect()
 }
 
-fn notice(code: Code, detail: String) -> Finding {
-    code.finding(HealthStatus::Healthy, detail)
+fn notice(code: Code, detail: String) -> Issue {
+    Issue::new(code, HealthStatus::Healthy, detail)
 }

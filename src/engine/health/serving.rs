@@ -5,14 +5,15 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Intent, Phase, ShardStatus};
 
 use super::Remedy;
 use super::code::Code;
+use super::issue::Issue;
+use super::message::Message;
 use crate::engine::leader_view::{Cause, Condition, LeaderView, Need};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
 use crate::engine::text::some;
@@ -100,7 +101,7 @@ impl<'a> Service<'a> {
     }
 }
 
-pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
+pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Issue> {
     let service = Service::new(state, view);
     let rows = view.conditions(state).shards(CAUSES).into_iter().filter_map(|id| state.shard(id));
     let mut waiting = Vec::new();
@@ -120,9 +121,9 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
     if !waiting.is_empty() {
         let detail =
             format!("shards that no server serves yet ({} in total): {}", waiting.len(), some(&waiting));
-        let finding = Code::ShardsNotServed.finding(Unavailable, detail);
+        let finding = Issue::new(Code::ShardsNotServed, Unavailable, detail);
         findings.push(
-            finding.remedy("Their servers are in `copies_not_serving`. To wait", "health --wait healthy"),
+            finding.remedy("Their servers are in `copies_not_serving`. To wait", Remedy::WaitUntilHealthy),
         );
     }
     if !by_node.is_empty() {
@@ -130,25 +131,30 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Finding> {
             format!("{node} {} (shards {})", condition.sentence(), some(shards))
         });
         let detail = format!("assigned copies that don't serve: {}", some(texts));
-        let finding = Code::CopiesNotServing.finding(Degraded, detail).about(by_node.into_keys());
-        findings.push(finding.remedy(advice, "health --wait healthy"));
+        let finding = Issue::new(Code::CopiesNotServing, Degraded, detail).about(by_node.into_keys());
+        findings.push(finding.remedy(advice, Remedy::WaitUntilHealthy));
     }
     findings
 }
 
 /// This is only a notice, since other servers may serve those shards by now.
-fn failed_opens(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+fn failed_opens(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let failed = view.conditions(state).nodes(Cause::FailedOpen).filter(|(node, _)| state.is_alive(node));
-    let (nodes, texts): (Vec<&NodeId>, Vec<String>) =
-        failed.map(|(node, condition)| (node, format!("{node} {}", condition.sentence()))).unzip();
-    let command = format!("nodes show {}", nodes.first()?);
-    let detail = format!("servers that get shards only if no other can take them: {}", some(texts));
+    // The condition quotes the server, and attached servers hold only `default`.
+    let describe = |node: &NodeId, condition: Condition<'_>| {
+        Message::from(format!("{node} ")) + Message::data(Some(CollectionId::DEFAULT), condition.sentence())
+    };
+    let (nodes, texts): (Vec<&NodeId>, Vec<Message>) =
+        failed.map(|(node, condition)| (node, describe(node, condition))).unzip();
+    let command = Remedy::ShowNode((*nodes.first()?).clone());
+    let detail =
+        Message::from("servers that get shards only if no other can take them: ") + Message::some(texts);
     let advice = "Repair the server, and restart it. This also ends once it opens a shard, or after a while. To see the first";
-    Some(Code::OpensFailed.finding(Healthy, detail).about(nodes).remedy(advice, &command))
+    Some(Issue::new(Code::OpensFailed, Healthy, detail).about(nodes).remedy(advice, command))
 }
 
 /// This is only a notice, since some networks don't let a machine connect to itself.
-fn wrong_addresses(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+fn wrong_addresses(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let live = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
     let mut advertisers = BTreeMap::new();
     let wrong = live.filter_map(|row| {
@@ -164,5 +170,9 @@ fn wrong_addresses(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let detail = format!("servers that their own sidecar doesn't reach at their address: {}", some(texts));
     let advice = "Clients may not reach them either. Check --advertise, and the address that the server listens on. To see \
                   the addresses";
-    Some(Code::AddressUnreachable.finding(Healthy, detail).about(nodes).remedy(advice, "nodes list -o wide"))
+    Some(
+        Issue::new(Code::AddressUnreachable, Healthy, detail)
+            .about(nodes)
+            .remedy(advice, Remedy::ListNodesWide),
+    )
 }

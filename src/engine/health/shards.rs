@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CollectionState, ShardCounts, ShardStatus};
 
+use super::blockers::{Blocker, Blockers};
 use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active};
-use super::remedy::{Blocker, Blockers, RAISE_WATERMARK};
+use super::issue::Issue;
 use super::targets::Targets;
 use super::{Remedy, must_stop};
 use crate::engine::metadata::Metadata;
@@ -36,7 +37,7 @@ impl<'a> Affected<'a> {
         self.0.iter().map(|(_, count)| *count as usize).sum()
     }
 
-    fn finding(&self, state: &Metadata, status: HealthStatus, code: Code, what: &str) -> Option<Finding> {
+    fn finding(&self, state: &Metadata, status: HealthStatus, code: Code, what: &str) -> Option<Issue> {
         let count = Some(self.total()).filter(|count| *count > 0)?;
         let have = if count == 1 { "shard has" } else { "shards have" };
         let mut detail = format!("{count} {have} {what}");
@@ -44,11 +45,11 @@ impl<'a> Affected<'a> {
             let each = self.0.iter().map(|(row, count)| format!("{} ({count})", row.name));
             detail += &format!("; affected collections: {}", some(each));
         }
-        Some(code.finding(status, detail))
+        Some(Issue::new(code, status, detail))
     }
 }
 
-pub(super) fn findings(state: &Metadata, targets: &Targets, blockers: &Blockers<'_>) -> Vec<Finding> {
+pub(super) fn findings(state: &Metadata, targets: &Targets, blockers: &Blockers<'_>) -> Vec<Issue> {
     let active = in_use(state).filter(|row| row.state() == CollectionState::Active);
     let all: Vec<_> = active.map(|row| (Arc::clone(&row), state.shard_counts_in(row.id))).collect();
     let findings = [
@@ -59,18 +60,16 @@ pub(super) fn findings(state: &Metadata, targets: &Targets, blockers: &Blockers<
     findings.into_iter().flatten().collect()
 }
 
-fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
+fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Issue> {
     let finding =
         affected.finding(state, Unavailable, Code::ShardsUnavailable, "no in-sync copy on a live node")?;
     if state.is_suspended() {
-        return Some(
-            finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
-        );
+        return Some(finding.remedy("They serve again once the cluster is resumed", Remedy::PreviewResume));
     }
     if state.attached_storage() == Some(AttachedStorage::Shared) {
         let advice = "The data is in shared storage, and any server takes these shards over. Start one, or end a drain or a \
                       maintenance. A server that has just started takes only its share for up to 30 s. To see the servers";
-        return Some(finding.remedy(advice, "nodes list"));
+        return Some(finding.remedy(advice, Remedy::ListNodes));
     }
     let stray = match state.has_named_only_nodes() && affected.rows().any(|row| row.id.is_default()) {
         true => " If `default` is empty and not needed, `nodes remove` of its nodes releases it.",
@@ -81,10 +80,10 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
          `shards force-primary --help`.{}{stray} To list the shards and nodes",
         must_stop::warning(must_stop::for_unavailable_shards(state))
     );
-    Some(finding.remedy(&advice, "shards list --status unavailable"))
+    Some(finding.remedy(&advice, Remedy::ListUnavailableShards))
 }
 
-fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> Option<Finding> {
+fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> Option<Issue> {
     let finding =
         affected.finding(state, Unavailable, Code::ShardsUnassigned, "no initialized primary yet")?;
     if let Some(waiting) = super::brought::waiting(state, &finding) {
@@ -97,11 +96,11 @@ fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> O
         Some(row) => too_few_nodes(state, row, targets),
         None => "They initialize within seconds".to_owned(),
     };
-    Some(finding.remedy(&advice, "health --wait healthy"))
+    Some(finding.remedy(&advice, Remedy::WaitUntilHealthy))
 }
 
 /// Extends `unassigned` with the primaries that have yet to initialize their shards. Returns `None` if no shard is initializing.
-fn initializing(state: &Metadata, unassigned: &Finding, count: usize) -> Option<Finding> {
+fn initializing(state: &Metadata, unassigned: &Issue, count: usize) -> Option<Issue> {
     let rows = state
         .incomplete_shards()
         .filter(|row| row.founding && !state.is_suspended() && is_active(state, row.id));
@@ -111,14 +110,14 @@ fn initializing(state: &Metadata, unassigned: &Finding, count: usize) -> Option<
     });
     let row = first.values().min_by_key(|row| row.id)?;
     let mut finding = unassigned.clone().about(first.keys().copied().flatten());
-    finding.detail += &format!("; {}", awaited::in_sync_set(state, row)?.detail);
+    finding.detail += format!("; {}", awaited::in_sync_set(state, row)?.detail);
     if finding.nodes.len() > 1 {
         finding.detail +=
-            &format!("; still waiting for this report from the primaries on {}", some(&finding.nodes));
+            format!("; still waiting for this report from the primaries on {}", some(&finding.nodes));
     }
     let advice =
         "They usually initialize within seconds. If not, see the logs of these nodes. To see the first shard";
-    Some(finding.remedy(advice, &format!("shards explain {}", row.id)))
+    Some(finding.remedy(advice, Remedy::ExplainShard(row.id)))
 }
 
 fn degraded(
@@ -126,7 +125,7 @@ fn degraded(
     affected: &Affected<'_>,
     targets: &Targets,
     blockers: &Blockers<'_>,
-) -> Option<Finding> {
+) -> Option<Issue> {
     let shards = || {
         let all = state.shard_statuses();
         let degraded =
@@ -143,19 +142,19 @@ fn degraded(
     let blocked = affected.rows().filter_map(|row| Some((blockers.of_collection(row)?, row)));
     Some(match blocked.max_by_key(|(blocker, _)| *blocker) {
         Some((Blocker::TooFewNodes, row)) => {
-            finding.remedy(&too_few_nodes(state, row, targets), "health --wait healthy")
+            finding.remedy(&too_few_nodes(state, row, targets), Remedy::WaitUntilHealthy)
         }
         Some((Blocker::Watermark, _)) => {
             let advice =
                 "No copy is rebuilt on nodes that are over the disk watermark. If their free space suffices";
-            finding.remedy(advice, RAISE_WATERMARK)
+            finding.remedy(advice, Remedy::RaiseWatermark)
         }
         Some((Blocker::Pause, _)) => {
-            finding.remedy("No copy is rebuilt while rebalancing is paused", "rebalance resume")
+            finding.remedy("No copy is rebuilt while rebalancing is paused", Remedy::ResumeRebalancing)
         }
         None => {
             let advice = "A degraded shard still serves requests, unless this report lists another problem for it. Its copies catch up or are rebuilt automatically. To see when";
-            finding.remedy(advice, &format!("shards explain {}", shards().next().map_or(0, |row| row.id.0)))
+            finding.remedy(advice, Remedy::ExplainShard(shards().next().map_or(ShardId(0), |row| row.id)))
         }
     })
 }

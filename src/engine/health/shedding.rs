@@ -3,28 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::code::Code;
+use super::issue::Issue;
 use crate::engine::metadata::Metadata;
 use crate::engine::placement::{Excess, Size};
 use crate::engine::text::{bytes_needed, some};
 
 /// Returns the part of a node's excess that the finding is about, if it is about a watermark.
-fn resource_of(finding: &Finding) -> Option<fn(&Size) -> u64> {
-    match Code::parse(&finding.code)? {
+fn resource_of(finding: &Issue) -> Option<fn(&Size) -> u64> {
+    match finding.code.known()? {
         Code::MemoryWatermark => Some(|excess| excess.memory),
         Code::DiskWatermark => Some(|excess| excess.disk.max(excess.stored)),
         _ => None,
     }
 }
 
-pub(crate) fn is_about_watermark(finding: &Finding) -> bool {
+pub(crate) fn is_about_watermark(finding: &Issue) -> bool {
     resource_of(finding).is_some()
 }
 
 /// `excesses` has how far the nodes stay above their watermarks, from [`crate::engine::placement::excesses`].
-pub(crate) fn add_prospect(finding: &mut Finding, state: &Metadata, excesses: &BTreeMap<NodeId, Excess>) {
+pub(crate) fn add_prospect(finding: &mut Issue, state: &Metadata, excesses: &BTreeMap<NodeId, Excess>) {
     let Some(resource) = resource_of(finding) else { return };
     let known =
         finding.nodes.iter().filter_map(|node| Some((node.clone(), resource(&excesses.get(node)?.size))));
@@ -35,15 +35,15 @@ pub(crate) fn add_prospect(finding: &mut Finding, state: &Metadata, excesses: &B
             (true, true) => " after `rebalance resume`",
             (false, true) => "",
         };
-        finding.detail += &format!("; copies move off {}{when}", some(relieved.keys()));
+        finding.detail += format!("; copies move off {}{when}", some(relieved.keys()));
     }
     if !stuck.is_empty() {
         let missing = bytes_needed(stuck.values().copied().fold(0, u64::saturating_add));
         finding.detail +=
-            &format!("; no move brings {} below it: at least {missing} is missing", some(stuck.keys()));
+            format!("; no move brings {} below it: at least {missing} is missing", some(stuck.keys()));
         let obstacles: BTreeSet<&str> = stuck.keys().filter_map(|node| excesses[node].obstacle).collect();
         if !obstacles.is_empty() {
-            finding.detail += &format!(" ({})", Vec::from_iter(obstacles).join("; "));
+            finding.detail += format!(" ({})", Vec::from_iter(obstacles).join("; "));
         }
     }
 }
@@ -75,10 +75,10 @@ mod tests {
             ),
             (Code::NodesDown, ""),
         ] {
-            let mut finding = code.finding(HealthStatus::Healthy, String::new());
+            let mut finding = Issue::new(code, HealthStatus::Healthy, "");
             finding.nodes = vec![a.clone(), b.clone(), c.clone()];
             add_prospect(&mut finding, &Metadata::new(), &excesses.clone().into());
-            assert_eq!(finding.detail, expected);
+            assert_eq!(&*finding.detail, expected);
         }
     }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Degraded;
 use ruvector_cluster_protocol::wire::SlowState;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
+use super::issue::Issue;
 use crate::engine::coordinator::slow_nodes::obstacle;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
@@ -31,12 +31,12 @@ pub(crate) fn state_of(state: &Metadata, view: &LeaderView, node: &NodeId) -> Op
     ))
 }
 
-pub(super) fn finding(state: &Metadata, view: &LeaderView) -> Option<Finding> {
+pub(super) fn finding(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let aside = state.set_aside().map(|(node, _)| node);
     let nodes: BTreeSet<&NodeId> = view.liveness.slowness().nodes().chain(aside).collect();
     nodes.first()?;
     let detail = some(nodes.iter().filter_map(|node| state_of(state, view, node)).map(|slow| slow.detail));
     let advice = "Check their CPU, disks and network. A node that is set aside keeps its copies, but they are out of sync \
                   until it returns by itself. Drain a node that stays slow. Then";
-    Some(Code::NodeSlow.finding(Degraded, detail).about(nodes).remedy(advice, "health --wait healthy"))
+    Some(Issue::new(Code::NodeSlow, Degraded, detail).about(nodes).remedy(advice, Remedy::WaitUntilHealthy))
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::{is_active, shard_label};
+use super::issue::Issue;
+use super::message::Message;
 use crate::engine::coordinator::splits::{failed_splits, needs_all_nodes, node_without_space, unable_nodes};
 use crate::engine::leader_view::{Divisibility, LeaderView, MAX_FUTILE_CUTS, Now, SplitLimit, SplitLimits};
 use crate::engine::metadata::{Metadata, ShardRow};
@@ -18,7 +19,7 @@ use crate::engine::text::{bytes, some};
 /// How long failed splits are reported after the next automatic attempt was due.
 const FAILURE_SHOWN_MS: u64 = 3_600_000;
 
-pub(crate) fn findings(state: &Metadata, view: &LeaderView, now: Now) -> impl Iterator<Item = Finding> {
+pub(crate) fn findings(state: &Metadata, view: &LeaderView, now: Now) -> impl Iterator<Item = Issue> {
     let may_be_hot = state.any_split_policy(|policy| policy.hot);
     let mut hot = if may_be_hot { divisible_hot_shards(state, view, now) } else { Vec::new() };
     hot.retain(|shard| state.split_policy_of(*shard).hot);
@@ -51,33 +52,34 @@ fn keep_serving(state: &Metadata, mut shards: impl Iterator<Item = ShardId>) -> 
 }
 
 /// Reports the shards whose last two or more splits failed. A single failure may have a passing cause.
-fn failing(state: &Metadata, now: Now) -> Option<Finding> {
+fn failing(state: &Metadata, now: Now) -> Option<Issue> {
     let repeated = failed_splits(state).into_iter().filter_map(|(shard, failed)| {
         let [.., _, last] = failed[..] else { return None };
         let until_ms = state.next_automatic_split_ms(shard).saturating_add(FAILURE_SHOWN_MS);
-        let text = format!("{} ({} times, last: {})", shard_label(state, shard), failed.len(), last.detail);
+        let what = format!("{} ({} times, last: ", shard_label(state, shard), failed.len());
+        let text = Message::from(what) + Message::sentence(&last.detail) + ")";
         (now.wall_ms < until_ms).then_some((shard, text))
     });
     let (shards, texts): (Vec<_>, Vec<_>) = repeated.unzip();
-    let remedy = format!("shards explain {}", shards.first()?);
-    let detail = format!("splits were cancelled repeatedly: {}", some(texts));
+    let remedy = Remedy::ExplainShard(*shards.first()?);
+    let detail = Message::from("splits were cancelled repeatedly: ") + Message::some(texts);
     let serving = keep_serving(state, shards.into_iter());
     let advice = format!("{serving}Fix the named cause; automatic splits are retried. To see when");
-    Some(Code::SplitsFailing.finding(Healthy, detail).remedy(&advice, &remedy))
+    Some(Issue::new(Code::SplitsFailing, Healthy, detail).remedy(&advice, remedy))
 }
 
 /// `status` and the dashboard list the splits only while health has this notice.
-fn in_progress(state: &Metadata) -> Option<Finding> {
+fn in_progress(state: &Metadata) -> Option<Issue> {
     state.active_splits().next()?;
     let detail =
         format!("splits in progress: {}", some(state.active_splits().map(|(id, _)| shard_label(state, id))));
     let serving = keep_serving(state, state.active_splits().map(|(id, _)| id));
     let advice = format!("{serving}To see why each one splits, and what it waits for");
-    Some(Code::ShardsSplitting.finding(Healthy, detail).remedy(&advice, "shards list --splitting"))
+    Some(Issue::new(Code::ShardsSplitting, Healthy, detail).remedy(&advice, Remedy::ListSplittingShards))
 }
 
 /// Ignores the obstacles that pass by themselves or have their own finding, such as a migration or a down node.
-fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[ShardId]) -> Vec<Finding> {
+fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[ShardId]) -> Vec<Issue> {
     if waiting.is_empty() {
         return Vec::new();
     }
@@ -89,14 +91,13 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
         heard.partition(|row| !unable.is_empty() && needs_all_nodes(state, row.id));
     let finding = |shards: &[&ShardRow], nodes: BTreeSet<&NodeId>, why: &str, advice: &str| {
         let first = shards.first()?.id;
-        let remedy =
-            if nodes.is_empty() { "rebalance resume".to_owned() } else { format!("shards explain {first}") };
+        let remedy = if nodes.is_empty() { Remedy::ResumeRebalancing } else { Remedy::ExplainShard(first) };
         let ids = some(shards.iter().map(|row| shard_label(state, row.id)));
         let detail = format!(
             "{}, but not splitting: {ids}; {why}",
             cause(&SplitLimits::new(state, view), shards, hot)
         );
-        Some(Code::SplitsBlocked.finding(Healthy, detail).about(nodes).remedy(advice, &remedy))
+        Some(Issue::new(Code::SplitsBlocked, Healthy, detail).about(nodes).remedy(advice, remedy))
     };
     let why = format!("data nodes that can't split: {}", some(&unable));
     let first = finding(&by_unable, unable, &why, "Upgrade or replace these nodes. For details");
@@ -119,17 +120,17 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
 }
 
 /// Reports the shards whose automatic splits have stopped, because they don't separate the partitions.
-fn futile(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[ShardId]) -> Option<Finding> {
+fn futile(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[ShardId]) -> Option<Issue> {
     let mut shards = waiting.to_vec();
     shards.retain(|row| view.divisibility(state, row) == Divisibility::Futile);
-    let remedy = format!("shards split {}", shards.first()?.id);
+    let remedy = Remedy::SplitShard(shards.first()?.id);
     let detail = format!(
         "{}, but not splitting: {}; the last {MAX_FUTILE_CUTS} splits moved almost no keys",
         cause(&SplitLimits::new(state, view), &shards, hot),
         some(shards.iter().map(|row| shard_label(state, row.id)))
     );
     let advice = "No partition is large enough to be spread, and their hashes have kept them together. To try once more";
-    Some(Code::SplitsBlocked.finding(Healthy, detail).remedy(advice, &remedy))
+    Some(Issue::new(Code::SplitsBlocked, Healthy, detail).remedy(advice, remedy))
 }
 
 /// Says why `shards` should split. It has the size limit only if they all have the same.
@@ -157,6 +158,6 @@ mod tests {
         let (cause, shards) = finding.detail.split_once(", but not splitting: ").unwrap();
         assert!(cause.starts_with("over "), "{cause}");
         assert_eq!(shards, "shard 8 of docs; the last 5 splits moved almost no keys");
-        assert_eq!(finding.remedy, "ruvector-cluster shards split 8");
+        assert_eq!(finding.remedy.command(), "ruvector-cluster shards split 8");
     }
 }

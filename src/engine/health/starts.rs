@@ -2,11 +2,11 @@
 
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy};
 use ruvector_cluster_protocol::wire::Intent;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::blockers::Blockers;
 use super::code::Code;
-use super::remedy::Blockers;
+use super::issue::Issue;
 use crate::engine::metadata::restarts::{Starting, StuckStart};
 use crate::engine::metadata::{Metadata, NodeRow};
 use crate::engine::text::{duration, some, start_progress};
@@ -18,11 +18,11 @@ pub(super) struct Starts<'a> {
 }
 
 impl<'a> Starts<'a> {
-    /// Removes the starting nodes from `down`. `now_ms` is log time.
-    pub(super) fn take_from(down: &mut Vec<&'a NodeRow>, state: &Metadata, now_ms: u64) -> Self {
+    /// Removes the starting nodes from `down`.
+    pub(super) fn take_from(down: &mut Vec<&'a NodeRow>, state: &Metadata, log_ms: u64) -> Self {
         // A drained node that can't start is only down. Another drain would change nothing.
         let start_of = |row: &NodeRow| {
-            state.starting(row, now_ms).filter(|start| start.stall.is_none() || row.intent != Intent::Drained)
+            state.starting(row, log_ms).filter(|start| start.stall.is_none() || row.intent != Intent::Drained)
         };
         let all = down.iter().filter_map(|row| Some((*row, start_of(row)?)));
         let (advancing, stalled) = all.partition(|(_, start)| start.stall.is_none());
@@ -30,28 +30,24 @@ impl<'a> Starts<'a> {
         Self { advancing, stalled }
     }
 
-    pub(super) fn findings(
-        &self,
-        state: &Metadata,
-        blockers: &Blockers<'_>,
-    ) -> impl Iterator<Item = Finding> {
+    pub(super) fn findings(&self, state: &Metadata, blockers: &Blockers<'_>) -> impl Iterator<Item = Issue> {
         let advancing = finding(state, Code::NodesStarting, "data nodes that are starting", &self.advancing);
         let advice = "Let them finish, and stop no other node until then. To wait for them";
-        let advancing = advancing.map(|finding| finding.remedy(advice, "health --wait healthy"));
+        let advancing = advancing.map(|finding| finding.remedy(advice, Remedy::WaitUntilHealthy));
         let what = "data nodes whose start no longer delays the rebuilding of their copies";
         let stalled = finding(state, Code::StartStalled, what, &self.stalled).map(|finding| {
             let advice = "See their logs, memory and disks. `nodes maintenance` keeps their copies while you repair them";
             // A drain can't copy an unavailable shard.
             match state.shard_counts().unavailable {
                 0 => finding.drain(advice, blockers),
-                _ => finding.remedy(&format!("{advice}. Then"), "health --wait healthy"),
+                _ => finding.remedy(&format!("{advice}. Then"), Remedy::WaitUntilHealthy),
             }
         });
         advancing.into_iter().chain(stalled)
     }
 
     /// Makes a finding about shards advise waiting first, since the starting nodes may have the missing copies.
-    pub(super) fn qualify(&self, mut finding: Finding) -> Finding {
+    pub(super) fn qualify(&self, mut finding: Issue) -> Issue {
         if !self.advancing.is_empty() {
             let nodes = some(self.advancing.iter().map(|(row, _)| &row.id));
             finding.advice =
@@ -61,7 +57,7 @@ impl<'a> Starts<'a> {
     }
 }
 
-fn finding(state: &Metadata, code: Code, what: &str, nodes: &[(&NodeRow, Starting)]) -> Option<Finding> {
+fn finding(state: &Metadata, code: Code, what: &str, nodes: &[(&NodeRow, Starting)]) -> Option<Issue> {
     nodes.first()?;
     let settings = state.restart_settings();
     let each = nodes.iter().map(|(row, start)| {
@@ -78,5 +74,8 @@ fn finding(state: &Metadata, code: Code, what: &str, nodes: &[(&NodeRow, Startin
         format!("{} ({}{cause})", row.id, start_progress(&start.progress))
     });
     let status = if nodes.iter().all(|(row, _)| row.intent == Intent::Drained) { Healthy } else { Degraded };
-    Some(code.finding(status, format!("{what}: {}", some(each))).about(nodes.iter().map(|(row, _)| &row.id)))
+    Some(
+        Issue::new(code, status, format!("{what}: {}", some(each)))
+            .about(nodes.iter().map(|(row, _)| &row.id)),
+    )
 }

@@ -3,77 +3,78 @@
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
-use ruvector_cluster_protocol::wire::{Intent, Member};
+use ruvector_cluster_protocol::wire::Intent;
+use ruvector_cluster_protocol::wire::operator::HealthReport;
 
+use super::blockers::Blockers;
+use super::cluster::ControlCluster;
 use super::code::Code;
-use super::control_links::ControlLinks;
-use super::remedy::Blockers;
+use super::issue::{Assessment, Issue};
 use super::starts::Starts;
 use super::targets::Targets;
 use super::{Remedy, collections, control_nodes, min_in_sync, shards};
 use crate::engine::leader_view::HeardOf;
 use crate::engine::metadata::{ChangedPlace, Metadata, NodeRow, view};
-use crate::engine::text::{MAX_NAMED, quoted, some};
+use crate::engine::text::{MAX_NAMED, some};
 
 /// Assesses health from the state, the control nodes' last contacts and local gossip. `findings` and `targets` come from
-/// the leader. Causes are listed before the shards that they affect. `now_ms` is log time.
-pub(crate) fn assess(
+/// the leader. Causes are listed before the shards that they affect.
+pub(super) fn assess(
     state: &Metadata,
-    leader: Option<NodeId>,
-    members: &[Member],
-    links: &ControlLinks,
+    control: &ControlCluster<'_>,
     heard_of: &HeardOf,
-    (findings, targets): (Vec<Finding>, Targets),
-    now_ms: u64,
-) -> HealthReport {
+    findings: Vec<Issue>,
+    targets: &Targets,
+    log_ms: u64,
+) -> Assessment {
     // A suspended cluster's verdicts date from its backup.
     let mut down: Vec<&NodeRow> =
         state.nodes().filter(|row| row.is_down() && !state.is_suspended()).collect();
-    let gone = control_nodes::out_of_contact(leader.as_ref(), members);
-    let mut health = HealthReport::default();
-    health.total_nodes = state.num_nodes() as u64;
-    health.healthy_nodes = health.total_nodes.saturating_sub(down.len() as u64);
+    let leader = control.leader.as_ref().ok();
+    let gone = control_nodes::out_of_contact(leader, control.members);
+    let mut summary = HealthReport::default();
+    summary.total_nodes = state.num_nodes() as u64;
+    summary.healthy_nodes = summary.total_nodes.saturating_sub(down.len() as u64);
     if state.is_suspended() {
-        health.healthy_nodes = count_returned(state, &findings);
+        summary.healthy_nodes = count_returned(state, &findings);
     }
-    health.shards = state.shard_counts();
-    health.failures_tolerated = control_nodes::failures_tolerated(members, &gone);
-    health.leader = leader;
+    summary.shards = state.shard_counts();
+    summary.leader = leader.cloned();
+    let mut health = Assessment { summary, issues: Vec::new() };
     health.extend(not_serving(state));
-    let blockers = &Blockers::new(state, &targets, &findings);
-    let starts = Starts::take_from(&mut down, state, now_ms);
+    let blockers = &Blockers::new(state, targets, &findings);
+    let starts = Starts::take_from(&mut down, state, log_ms);
     health.extend(nodes_down(state, &down, blockers));
     health.extend(starts.findings(state, blockers));
     health.extend(alive_by_gossip(&down, heard_of, blockers));
     health.extend(findings);
-    let of_shards = min_in_sync::below(state).into_iter().chain(shards::findings(state, &targets, blockers));
+    let of_shards = min_in_sync::below(state).into_iter().chain(shards::findings(state, targets, blockers));
     health.extend(of_shards.map(|finding| starts.qualify(finding)));
     health.extend(collections::findings::from_state(state));
-    health.extend(control_nodes::gone(&gone, links));
-    health.extend(links.slow());
+    health.extend(control_nodes::gone(&gone, control.links));
+    health.extend(control.links.slow());
     health.extend(paused(state));
     health.extend(maintenance_queued(state));
     health.extend(super::drains::unexpected(state));
     health.extend(super::brought::unused(state));
     health.extend(without_quorum_unset(state));
     health
-        .extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
+        .extend(state.changed_places(log_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
     health
 }
 
 /// Returns how many data nodes of a suspended cluster have returned, according to the leader's findings. Returns 0 without those
 /// findings.
-fn count_returned(state: &Metadata, findings: &[Finding]) -> u64 {
+fn count_returned(state: &Metadata, findings: &[Issue]) -> u64 {
     let progress = findings
         .iter()
-        .find(|finding| Code::DataNodesMissing.is_of(finding) || Code::DataNodesBack.is_of(finding));
+        .find(|finding| finding.code == Code::DataNodesMissing || finding.code == Code::DataNodesBack);
     let Some(progress) = progress else { return 0 };
     let missing = progress.nodes.iter().filter(|node| state.node(node).is_some()).count();
     state.num_nodes().saturating_sub(missing) as u64
 }
 
-fn not_serving(state: &Metadata) -> Option<Finding> {
+fn not_serving(state: &Metadata) -> Option<Issue> {
     if state.founded().is_none() {
         return Some(control_nodes::bootstrapping(
             Code::NotFounded,
@@ -87,10 +88,10 @@ fn not_serving(state: &Metadata) -> Option<Finding> {
         state.num_nodes()
     );
     let advice = "Check which nodes are missing. When all have returned, run this without --dry-run";
-    Some(Code::Suspended.finding(Unavailable, detail).remedy(advice, "cluster resume --dry-run"))
+    Some(Issue::new(Code::Suspended, Unavailable, detail).remedy(advice, Remedy::PreviewResume))
 }
 
-fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> Option<Finding> {
+fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> Option<Issue> {
     down.first()?;
     // The lists are bounded, so the nodes that matter come first.
     let mut down = down.to_vec();
@@ -98,7 +99,7 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
     let names = some(down.iter().map(|row| &row.id));
     let are_drained = down.iter().all(|row| row.intent == Intent::Drained);
     let status = if are_drained { Healthy } else { Degraded };
-    let finding = Code::NodesDown.finding(status, format!("data nodes down: {names}"));
+    let finding = Issue::new(Code::NodesDown, status, format!("data nodes down: {names}"));
     let finding = finding.about(down.iter().map(|row| &row.id));
     let addresses = some(down.iter().map(|row| format!("{} at {}", row.id, row.addr)));
     let start = match state.attached_storage() {
@@ -110,9 +111,9 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
         }
         None => format!("Check the network of {addresses}, or start or resume them if they have stopped"),
     };
-    let remove = |finding: Finding, advice: &str| match down.len() {
-        ..=MAX_NAMED => finding.remedy_for_nodes(advice, "nodes remove"),
-        _ => finding.remedy(advice, "nodes remove --dead"),
+    let remove = |finding: Issue, advice: &str| match down.len() {
+        ..=MAX_NAMED => finding.remedy_for_nodes(advice, Remedy::RemoveNodes),
+        _ => finding.remedy(advice, Remedy::RemoveDeadNodes),
     };
     let is_expected_back = down.iter().any(|row| row.intent == Intent::Maintenance);
     let has_only_brought = |row: &&NodeRow| state.copies_of(&row.id) == 0 && state.holds_data(&row.id);
@@ -121,13 +122,13 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
     } else if !is_expected_back && !down.iter().any(|row| state.holds_data(&row.id)) {
         remove(finding, &format!("{start}. They hold no copies; if they are permanently lost"))
     } else if is_expected_back || state.shard_counts().unavailable > 0 || down.iter().any(has_only_brought) {
-        finding.remedy(&format!("{start}. Then"), "health --wait healthy")
+        finding.remedy(&format!("{start}. Then"), Remedy::WaitUntilHealthy)
     } else {
         finding.drain(&start, blockers)
     })
 }
 
-fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_>) -> Option<Finding> {
+fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_>) -> Option<Issue> {
     let alive: Vec<&NodeId> = down
         .iter()
         .filter(|row| row.intent != Intent::Drained && heard_of.has(row))
@@ -141,19 +142,19 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_
     );
     let advice =
         "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
-    Some(Code::HeardByOthers.finding(Degraded, detail).about(alive).drain(advice, blockers))
+    Some(Issue::new(Code::HeardByOthers, Degraded, detail).about(alive).drain(advice, blockers))
 }
 
-fn maintenance_queued(state: &Metadata) -> Option<Finding> {
+fn maintenance_queued(state: &Metadata) -> Option<Issue> {
     let mut queue = state.maintenance_queue();
     queue.retain(|node| state.is_standby(node));
-    let command = format!("nodes show {}", queue.first()?);
+    let command = Remedy::ShowNode((*queue.first()?).clone());
     let detail = format!("data nodes that wait for their turn in maintenance: {}", some(&queue));
     let advice = "Don't stop them yet. To see what the first one waits for";
-    Some(Code::MaintenanceQueued.finding(Healthy, detail).about(queue).remedy(advice, &command))
+    Some(Issue::new(Code::MaintenanceQueued, Healthy, detail).about(queue).remedy(advice, command))
 }
 
-fn paused(state: &Metadata) -> Option<Finding> {
+fn paused(state: &Metadata) -> Option<Issue> {
     state.paused().then(|| {
         let event = state.events(Revision(0), usize::MAX).filter(|row| row.kind == "paused").last();
         let by = event
@@ -162,34 +163,36 @@ fn paused(state: &Metadata) -> Option<Finding> {
             "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
             by.unwrap_or_default()
         );
-        Code::RebalancingPaused.finding(Healthy, detail)
-            .remedy("Unless the pause is still needed", "rebalance resume")
+        Issue::new(Code::RebalancingPaused, Healthy, detail)
+            .remedy("Unless the pause is still needed", Remedy::ResumeRebalancing)
     })
 }
 
 /// Tells the operator of an upgraded cluster about `without_quorum`, once the setting would affect a data node.
-fn without_quorum_unset(state: &Metadata) -> Option<Finding> {
+fn without_quorum_unset(state: &Metadata) -> Option<Issue> {
     if state.is_without_quorum_set() || !state.nodes().any(|row| state.is_fenced_by_copies(&row.id)) {
         return None;
     }
     let detail = "data nodes stop serving when the control cluster loses its quorum, because nobody has set `without_quorum`";
     let advice = "With `serve` they keep serving, but you must stop cut-off nodes yourself before you accept a loss of data, and \
                   such nodes don't learn of revoked tokens. Setting `stop` also ends this notice. To keep serving";
-    let finding = Code::WithoutQuorumUnset.finding(Healthy, detail.to_owned());
-    Some(finding.remedy(advice, "settings set without_quorum=serve"))
+    let finding = Issue::new(Code::WithoutQuorumUnset, Healthy, detail.to_owned());
+    Some(finding.remedy(advice, Remedy::ServeWithoutQuorum))
 }
 
-fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {
-    let finding = Code::PlaceChanged.finding(Healthy, change.detail()).about([change.node]);
-    let back = |field| Some(format!(" --{field}={}", quoted(change.event.change(field)?.0)));
-    let back: String = ["zone", "rack"].into_iter().filter_map(back).collect();
+fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Issue {
+    let finding = Issue::new(Code::PlaceChanged, Healthy, change.detail()).about([change.node]);
     if !change.is_unconfirmed {
         return match state.paused() {
-            true => finding.remedy("No copy moves while rebalancing is paused", "rebalance resume"),
-            false => finding.remedy("The copies move automatically", "migrations list --active"),
+            true => finding.remedy("No copy moves while rebalancing is paused", Remedy::ResumeRebalancing),
+            false => finding.remedy("The copies move automatically", Remedy::ListActiveMigrations),
         };
     }
     let advice = "If that is intended, confirm the new location with `nodes set`. Otherwise correct the node's \
                   options and restore its location";
-    finding.remedy_for_nodes(advice, &format!("nodes set{back}"))
+    let before = |field| Some(change.event.change(field)?.0.to_owned());
+    finding.remedy(
+        advice,
+        Remedy::SetLocation { node: change.node.clone(), zone: before("zone"), rack: before("rack") },
+    )
 }

@@ -7,6 +7,7 @@ mod drain_causes;
 mod fencing;
 mod indexes;
 mod links;
+mod older_builds;
 mod slow_nodes;
 mod time_left;
 mod unheard;
@@ -22,8 +23,9 @@ use ruvector_cluster_protocol::wire::{
     Trouble as ReportedTrouble, UnreachableNode,
 };
 
-use super::data_nodes::{self, findings};
-use super::state::assess;
+use super::cluster::{ControlCluster, LeaderReport};
+use super::data_nodes;
+use super::issue::{Assessment, Issue};
 use super::targets::Targets;
 use crate::engine::coordinator::tests::world::deliver;
 use crate::engine::leader_view::{HeardOf, LeaderView};
@@ -99,6 +101,21 @@ fn beat(
     }
 }
 
+fn rendered(issues: impl IntoIterator<Item = Issue>) -> Vec<Finding> {
+    issues.into_iter().map(|issue| issue.render()).collect()
+}
+
+fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
+    rendered(data_nodes::findings(state, leader_view))
+}
+
+/// Assesses a cluster that `a` leads.
+fn assess(state: &Metadata, members: &[Member], from_leader: LeaderReport, log_ms: u64) -> Assessment {
+    let (links, tls) = (Default::default(), BTreeMap::new());
+    let control = ControlCluster { leader: Ok(id("a")), members, links: &links, tls: &tls, findings: &[] };
+    super::cluster::assess(state, control, from_leader, HeardOf::default(), log_ms)
+}
+
 fn one(findings: &[Finding], code: &str) -> String {
     let found: Vec<&Finding> = findings.iter().filter(|one| one.code == code).collect();
     assert_eq!(found.len(), 1, "{code}: {findings:?}");
@@ -157,15 +174,10 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
                 .result
                 .unwrap();
         }
-        let health = assess(
-            &state,
-            None,
-            &[],
-            &Default::default(),
-            &HeardOf::default(),
-            (findings(&state, &leader_view), Targets { of_default: targets, ..Targets::default() }),
-            0,
-        );
+        let findings = data_nodes::findings(&state, &leader_view);
+        let from_leader =
+            LeaderReport { findings, eligible_targets: Some(targets), ..LeaderReport::default() };
+        let health = assess(&state, &[], from_leader, 0).render();
         health.reasons.into_iter().find(|reason| reason.code == "nodes_down").unwrap().remedy
     };
     assert_eq!(first_remedy(false, 3, 10), "ruvector-cluster nodes drain --wait d3");
@@ -189,7 +201,7 @@ fn a_down_node_that_sends_an_old_revision_is_named() {
             &LogEntry::new("test".to_owned(), None, Command::Coordinate { changes }),
         );
     }
-    let behind = |wall_ms| Vec::from_iter(data_nodes::behind(&state, &leader_view, wall_ms));
+    let behind = |log_ms| rendered(data_nodes::behind(&state, &leader_view, log_ms));
     assert!(one(&behind(4_500), "nodes_behind").ends_with(": d1 (revision 4 of 11)"));
     assert_eq!(behind(9_000), [], "a silent node is only down");
 }
@@ -246,31 +258,10 @@ fn voter(name: &str, last_contact_ms: Option<u64>) -> Member {
 
 #[test]
 fn silent_voter_lowers_failures_tolerated() {
-    let leader = || Some(NodeId::new("a").unwrap());
     let all = [voter("a", None), voter("b", Some(20)), voter("c", Some(30))];
-    assert_eq!(
-        assess(
-            &Metadata::new(),
-            leader(),
-            &all,
-            &Default::default(),
-            &HeardOf::default(),
-            Default::default(),
-            0
-        )
-        .failures_tolerated,
-        1
-    );
+    assert_eq!(assess(&Metadata::new(), &all, LeaderReport::default(), 0).summary.failures_tolerated, 1);
     let less = [voter("a", None), voter("b", Some(20)), voter("c", Some(60_000))];
-    let health = assess(
-        &Metadata::new(),
-        leader(),
-        &less,
-        &Default::default(),
-        &HeardOf::default(),
-        Default::default(),
-        0,
-    );
+    let health = assess(&Metadata::new(), &less, LeaderReport::default(), 0).render();
     assert_eq!(health.failures_tolerated, 0);
     assert!(health.reasons.iter().any(|r| r.code == "control_nodes_gone" && r.detail.contains('c')));
 }
@@ -279,23 +270,14 @@ fn silent_voter_lowers_failures_tolerated() {
 fn silent_learner_is_reported_but_keeps_failures_tolerated() {
     let learner = Member { role: MemberRole::Learner, ..voter("d", Some(60_000)) };
     let members = [voter("a", None), voter("b", Some(20)), voter("c", Some(30)), learner];
-    let health = assess(
-        &Metadata::new(),
-        Some(NodeId::new("a").unwrap()),
-        &members,
-        &Default::default(),
-        &HeardOf::default(),
-        Default::default(),
-        0,
-    );
+    let health = assess(&Metadata::new(), &members, LeaderReport::default(), 0).render();
     assert_eq!(health.failures_tolerated, 1);
     assert!(health.reasons.iter().any(|reason| reason.detail.contains("d (a learner)")));
 }
 
 #[test]
 fn cluster_is_unavailable_before_bootstrap() {
-    let health =
-        assess(&Metadata::new(), None, &[], &Default::default(), &HeardOf::default(), Default::default(), 0);
+    let health = assess(&Metadata::new(), &[], LeaderReport::default(), 0).render();
     assert_eq!(health.status, HealthStatus::Unavailable);
     assert_eq!(health.reasons[0].code, "not_founded");
 }

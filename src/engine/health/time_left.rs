@@ -74,7 +74,7 @@ impl<'a> Outlook<'a> {
         planned: &'a PlannedTransfers,
         now: Now,
     ) -> Self {
-        let now_ms = now.wall_ms.max(state.log_time_ms());
+        let log_ms = now.log_ms(state);
         let mut transfers = Vec::new();
         for planned in planned.waiting(state) {
             let Some(sender) = state.shard(planned.shard).and_then(|shard| shard.primary.as_ref()) else {
@@ -93,14 +93,14 @@ impl<'a> Outlook<'a> {
         let waiting = transfers.len() as u64;
         // Another policy has other slots and another rate.
         let is_recent = |row: &MigrationRow| {
-            row.revision >= state.policy_revision() && now_ms.saturating_sub(row.updated_ms) < RECENT_MS
+            row.revision >= state.policy_revision() && log_ms.saturating_sub(row.updated_ms) < RECENT_MS
         };
         let counts = |row: &&MigrationRow| {
             matches!(row.kind, MigrationKind::Move | MigrationKind::Add)
                 && (!row.phase.is_ended() || (row.phase == Phase::Done && is_recent(row)))
         };
         transfers.extend(
-            state.migrations().filter(counts).filter_map(|row| Transfer::of(state, view, row, now_ms)),
+            state.migrations().filter(counts).filter_map(|row| Transfer::of(state, view, row, log_ms)),
         );
         transfers.sort_by_key(|transfer| transfer.source);
         Self { state, transfers, waiting }
@@ -146,7 +146,7 @@ impl<'a> Outlook<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    fn of(state: &'a Metadata, view: &LeaderView, row: &'a MigrationRow, now_ms: u64) -> Option<Self> {
+    fn of(state: &'a Metadata, view: &LeaderView, row: &'a MigrationRow, log_ms: u64) -> Option<Self> {
         let shard = state.shard(row.shard)?;
         let sender = if row.has_arrived(shard) {
             row.from.as_ref().or(row.to.as_ref())
@@ -158,7 +158,7 @@ impl<'a> Transfer<'a> {
         let copied = if is_done { size } else { copied_by(state, view, row) };
         let work = match row.started_ms {
             Some(from_ms) if is_done => Some(Work { from_ms, until_ms: row.updated_ms, bytes: size }),
-            Some(from_ms) if copied > 0 => Some(Work { from_ms, until_ms: now_ms, bytes: copied }),
+            Some(from_ms) if copied > 0 => Some(Work { from_ms, until_ms: log_ms, bytes: copied }),
             Some(_) | None => None,
         };
         let progress = view.progress.get(&row.id);

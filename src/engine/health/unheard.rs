@@ -7,10 +7,10 @@
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Intent, Member, MemberRole};
 
 use super::code::Code;
+use super::issue::Issue;
 use super::{Remedy, control_nodes};
 use crate::engine::leader_view::{Cause, LeaderView};
 use crate::engine::metadata::{Metadata, NodeRow};
@@ -26,7 +26,7 @@ pub(crate) fn data_nodes<'a>(state: &'a Metadata, view: &'a LeaderView) -> impl 
     state.nodes().filter(|row| !state.is_suspended() && !row.is_down() && view.liveness.is_unheard(&row.id))
 }
 
-pub(super) fn of_data_nodes(state: &Metadata, rows: &[&NodeRow]) -> Option<Finding> {
+pub(super) fn of_data_nodes(state: &Metadata, rows: &[&NodeRow]) -> Option<Issue> {
     rows.first()?;
     let status = if rows.iter().all(|row| row.intent == Intent::Drained) { Healthy } else { Degraded };
     let names = || rows.iter().map(|row| &row.id);
@@ -35,12 +35,16 @@ pub(super) fn of_data_nodes(state: &Metadata, rows: &[&NodeRow]) -> Option<Findi
         "Stop no other node, and check that these are running. They are declared down after at most {} of silence. To wait",
         duration(state.longest_timeout_ms())
     );
-    Some(Code::NodesUnheard.finding(status, detail).about(names()).remedy(&advice, "health --wait healthy"))
+    Some(
+        Issue::new(Code::NodesUnheard, status, detail)
+            .about(names())
+            .remedy(&advice, Remedy::WaitUntilHealthy),
+    )
 }
 
 /// Reports the members that `leader` has no contact with, and doesn't count as gone yet. Also reports the voters whose log it
 /// knows nothing about. `members` must come from the leader.
-pub(crate) fn of_control_nodes(leader: &NodeId, members: &[Member]) -> Option<Finding> {
+pub(crate) fn of_control_nodes(leader: &NodeId, members: &[Member]) -> Option<Issue> {
     let gone = control_nodes::out_of_contact(Some(leader), members);
     let is_unheard = |member: &&Member| {
         member.last_contact_ms.is_none() || (member.role == MemberRole::Voter && member.matched.is_none())
@@ -52,16 +56,15 @@ pub(crate) fn of_control_nodes(leader: &NodeId, members: &[Member]) -> Option<Fi
         format!("control nodes that have not acknowledged the new leader's log yet: {}", some(&names));
     let advice = "Stop no other control node. If this lasts, see their logs. To wait";
     Some(
-        Code::ControlNodesUnheard
-            .finding(Degraded, detail)
+        Issue::new(Code::ControlNodesUnheard, Degraded, detail)
             .about(names)
-            .remedy(advice, "health --wait healthy"),
+            .remedy(advice, Remedy::WaitUntilHealthy),
     )
 }
 
 /// Reports the failing links that a leader of this age can't have judged yet. An older leader ignores such reports until they
 /// persist, but these may have persisted under its predecessor.
-pub(crate) fn of_links(state: &Metadata, view: &LeaderView, led_for_ms: u64) -> Option<Finding> {
+pub(crate) fn of_links(state: &Metadata, view: &LeaderView, led_for_ms: u64) -> Option<Issue> {
     let judged_ms = state.founded()?.settings.heartbeat_interval_ms.saturating_mul(LINKS_JUDGED_INTERVALS);
     let is_open = |(by, of): &(&NodeId, &NodeId)| {
         state.is_alive(by) && state.is_alive(of) && !view.conditions(state).is(of, Cause::Unreachable)
@@ -71,8 +74,7 @@ pub(crate) fn of_links(state: &Metadata, view: &LeaderView, led_for_ms: u64) -> 
     let links = some(links.map(|(by, of)| format!("{by} cannot reach {of}")));
     let detail = format!("the new leader is still checking reports of failing links: {links}");
     Some(
-        Code::LinksBroken
-            .finding(Degraded, detail)
-            .remedy("That takes seconds. To wait", "health --wait healthy"),
+        Issue::new(Code::LinksBroken, Degraded, detail)
+            .remedy("That takes seconds. To wait", Remedy::WaitUntilHealthy),
     )
 }

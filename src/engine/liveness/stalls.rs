@@ -70,7 +70,12 @@ impl Stalls {
             return was_stalled;
         };
         let (since_ms, age_ms) = known.map_or((boot_ms, 0), |stall| (stall.since_ms, stall.age_ms));
-        let failing = Failing { cause: CopyFault::Stalled, detail: disk.detail.clone(), ended_ms: None };
+        let failing = Failing {
+            cause: CopyFault::Stalled,
+            detail: disk.detail.clone(),
+            row_hash: None,
+            ended_ms: None,
+        };
         self.0.insert(node.clone(), Stall { incarnation, since_ms, age_ms, failing });
         !was_stalled
     }

@@ -25,6 +25,9 @@ pub(crate) struct Failing {
     pub(crate) cause: CopyFault,
     /// The store's error message.
     pub(crate) detail: String,
+    /// The hash of the key of the row that the index fails on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) row_hash: Option<u64>,
     /// When the node stopped reporting the fault.
     pub(super) ended_ms: Option<u64>,
 }
@@ -91,7 +94,7 @@ impl Troubles {
         }
         let (known, unreachable) =
             before.map(|node_trouble| (node_trouble.failing, node_trouble.unreachable)).unwrap_or_default();
-        let failing = merged(&known, trouble.failing, boot_ms);
+        let failing = merged(&known, trouble.failing, &trouble.failing_rows, boot_ms);
         let is_new = failing != *known || unreachable != trouble.unreachable;
         let failing = if failing == *known { known } else { Arc::new(failing) };
         if !failing.is_empty() || !trouble.unreachable.is_empty() {
@@ -147,6 +150,7 @@ impl Troubles {
 fn merged(
     known: &BTreeMap<ShardId, Failing>,
     now: Vec<FailingCopy>,
+    rows: &[(ShardId, u64)],
     boot_ms: u64,
 ) -> BTreeMap<ShardId, Failing> {
     let ended = known.iter().map(|(shard, failing)| {
@@ -154,9 +158,10 @@ fn merged(
         (*shard, Failing { ended_ms, ..failing.clone() })
     });
     let mut failing: BTreeMap<ShardId, Failing> = ended.collect();
-    let now = now
-        .into_iter()
-        .map(|FailingCopy { shard, cause, detail }| (shard, Failing { cause, detail, ended_ms: None }));
-    failing.extend(now);
+    let rows: BTreeMap<ShardId, u64> = rows.iter().copied().collect();
+    for FailingCopy { shard, cause, detail } in now {
+        let row_hash = rows.get(&shard).copied();
+        failing.insert(shard, Failing { cause, detail, row_hash, ended_ms: None });
+    }
     failing
 }

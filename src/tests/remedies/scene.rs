@@ -167,7 +167,7 @@ impl Scene {
     }
 
     pub(super) fn returns(&self) -> Returns {
-        Returns { now_ms: self.world.now_ms, ..Returns::default() }
+        Returns { log_ms: self.world.now_ms, ..Returns::default() }
     }
 
     /// Assesses health as the only control node would.
@@ -192,7 +192,7 @@ impl Scene {
             tls: &BTreeMap::new(),
             findings: &[],
         };
-        cluster::assess(state, control, report, view.heard_of.clone(), self.world.now_ms)
+        cluster::assess(state, control, report, view.heard_of.clone(), self.world.now_ms).render()
     }
 
     pub(super) fn finding(&self, code: Code) -> Option<Finding> {

@@ -29,7 +29,8 @@ pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerR
         None if params.consistency()? == Consistency::Linearizable => Err(HttpError::not_leading_any_more()),
         report => Ok(report.unwrap_or_default()),
     };
-    response::ok(state.revision(), &report?)
+    let report = report?;
+    Ok(response::with_issues(response::ok(state.revision(), &report)?, "/troubles", report.findings))
 }
 
 /// Builds the report locally. Returns `None` on a follower.

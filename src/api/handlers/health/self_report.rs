@@ -7,7 +7,6 @@ use axum::extract::State;
 use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Member;
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_raft::unstable::{MemberFault, member_faults};
 
 use crate::api::app::App;
@@ -18,6 +17,7 @@ use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::control_links::{ControlLinks, RoundTrips};
 use crate::engine::health::control_nodes::Replacement;
+use crate::engine::health::issue::Issue;
 use crate::engine::health::{control_faults, control_nodes};
 
 /// `POST /v1/self`, from another control node.
@@ -50,7 +50,7 @@ pub(crate) fn local(app: &App) -> SelfReport {
 }
 
 /// Describes this node's fault. The leader also describes those of the other members.
-fn faults(app: &App) -> impl Iterator<Item = Finding> {
+fn faults(app: &App) -> impl Iterator<Item = Issue> {
     let mut faults = member_faults(&app.node);
     faults.retain(|raft_id, _| app.leads() || *raft_id == app.node.raft_id());
     app.node.members().into_iter().filter_map(move |member| {

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CurrentGeneration, NodeHistory};
 
 use crate::api::app::App;
@@ -21,6 +20,7 @@ use crate::api::extract::Write;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::admission::recovery;
+use crate::engine::health::issue::Issue;
 use crate::engine::health::restore;
 use crate::engine::health::returns::{Returns, RosterProgress};
 use crate::engine::metadata::{Metadata, Op, RecoveryCommand, RequestKey};
@@ -104,7 +104,7 @@ pub(crate) async fn observe_roster(
 
 /// Collects what this leader knows about returning data nodes.
 pub(crate) fn returns(app: &App, state: &Metadata) -> Returns {
-    let mut returns = Returns { now_ms: app.clock.wall_ms(), ..Returns::default() };
+    let mut returns = Returns { log_ms: app.clock.wall_ms(), ..Returns::default() };
     // Only a suspended cluster waits for nodes.
     if !state.is_suspended() {
         return returns;
@@ -130,7 +130,7 @@ pub(crate) fn returns(app: &App, state: &Metadata) -> Returns {
 }
 
 /// Returns findings about the data nodes that this control node rejects.
-pub(crate) fn refusals(app: &App) -> Vec<Finding> {
+pub(crate) fn refusals(app: &App) -> Vec<Issue> {
     let state = app.published();
     let refused = restore::refused(&state, &app.arrivals.refused(&state));
     app.foreign_nodes.finding(&state).into_iter().chain(refused).collect()

@@ -12,15 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
+use ruvector_cluster_protocol::wire::operator::HealthReport;
 use ruvector_cluster_protocol::wire::{CollectionHealth, CollectionState, ShardCounts, ShardStatus};
 
 use super::{argument, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::health::code::Code;
+use crate::engine::health::issue::{self, Issue};
 use crate::engine::health::serving::Service;
-use crate::engine::health::{Remedy, damage, data_nodes, remedy};
+use crate::engine::health::{Remedy, damage, data_nodes};
 use crate::engine::leader_view::{Cause, Condition, LeaderView};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
@@ -117,42 +118,47 @@ impl<'a> Assessor<'a> {
         } else {
             self.state.shard_counts_in(row.id)
         };
-        let mut health = CollectionHealth::new(reasons, shards);
-        remedy::bound(&mut health.reasons);
-        health
+        issue::bound(&mut reasons);
+        CollectionHealth::new(reasons.iter().map(Issue::render).collect(), shards)
     }
 
     /// Reports why the collection takes no requests at all.
-    fn not_serving(&self, row: &CollectionRow, errors: &Errors<'_>) -> Option<Finding> {
-        let finding = |code: Code, what: &str| code.finding(Unavailable, format!("{} {what}", label(row)));
+    fn not_serving(&self, row: &CollectionRow, errors: &Errors<'_>) -> Option<Issue> {
+        let finding =
+            |code: Code, what: &str| Issue::new(code, Unavailable, format!("{} {what}", label(row)));
         if row.is_dropped {
-            let show = format!("collections show {}", argument(row));
+            let show = Remedy::ShowCollection(argument(row));
             Some(
                 finding(Code::CollectionDropped, "serves no requests")
-                    .remedy("To see when it is purged", &show),
+                    .remedy("To see when it is purged", show),
             )
         } else if self.state.is_suspended() {
             let finding =
                 finding(Code::Suspended, "serves no requests until the restored cluster is resumed");
-            Some(finding.remedy("To see what the resume waits for", "cluster resume --dry-run"))
+            Some(finding.remedy("To see what the resume waits for", Remedy::PreviewResume))
         } else if is_unused(self.state, row) {
             let finding = finding(
                 Code::ShardsUnassigned,
                 "has no shards, because the data nodes hold only named collections",
             );
-            Some(finding.remedy("To see those", "collections list"))
+            Some(finding.remedy("To see those", Remedy::ListCollections))
         } else if row.state() == CollectionState::Creating {
             let cause = errors.first_key_value().map(|(node, cause)| format!(" ({node}: {cause})"));
             let what =
                 format!("is being created, and is not ready for requests{}", cause.unwrap_or_default());
             let finding = finding(Code::CollectionsCreating, &what).about(errors.keys().copied());
-            Some(finding.remedy("That usually takes seconds. If not, see the cluster's notices", "health"))
+            Some(
+                finding.remedy(
+                    "That usually takes seconds. If not, see the cluster's notices",
+                    Remedy::ShowHealth,
+                ),
+            )
         } else {
             None
         }
     }
 
-    fn of_shards(&self, row: &CollectionRow) -> Vec<Finding> {
+    fn of_shards(&self, row: &CollectionRow) -> Vec<Issue> {
         let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
         // A primary's epoch can be ahead in any shard of a restored cluster.
         let visits_all =
@@ -237,7 +243,7 @@ impl<'a> Assessor<'a> {
     }
 
     /// Names the shards, and the first obstacle on each of their nodes.
-    fn finding(&self, row: &CollectionRow, problem: Problem, shards: &[&ShardRow]) -> Option<Finding> {
+    fn finding(&self, row: &CollectionRow, problem: Problem, shards: &[&ShardRow]) -> Option<Issue> {
         let mut obstacles = BTreeMap::new();
         for shard in shards {
             for node in shard.copies() {
@@ -256,8 +262,8 @@ impl<'a> Assessor<'a> {
         }
         let advice =
             "The cluster's health has the remedies for data nodes. To see the copies of the first shard";
-        let finding = code.finding(status, detail).about(obstacles.into_keys());
-        Some(finding.remedy(advice, &format!("shards explain {}", shards.first()?.id)))
+        let finding = Issue::new(code, status, detail).about(obstacles.into_keys());
+        Some(finding.remedy(advice, Remedy::ExplainShard(shards.first()?.id)))
     }
 
     fn describe(&self, node: &NodeId, refusal: Option<Condition<'_>>) -> String {

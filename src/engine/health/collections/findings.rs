@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CollectionState, Intent};
 
 use super::{argument, in_use, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::health::Remedy;
 use crate::engine::health::code::Code;
+use crate::engine::health::issue::Issue;
+use crate::engine::health::message::Message;
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{IDS_PER_GENERATION, Metadata, ShardRow};
 use crate::engine::text::{counted, percent, some};
@@ -20,7 +21,7 @@ use crate::engine::text::{counted, percent, some};
 const IDS_WARNING_PERCENT: u128 = 80;
 
 /// Returns the findings that follow from the replicated state.
-pub(in crate::engine::health) fn from_state(state: &Metadata) -> Vec<Finding> {
+pub(in crate::engine::health) fn from_state(state: &Metadata) -> Vec<Issue> {
     // The resume may still change any collection.
     if state.founded().is_none() || state.is_suspended() {
         return Vec::new();
@@ -37,7 +38,7 @@ pub(in crate::engine::health) fn from_state(state: &Metadata) -> Vec<Finding> {
 }
 
 /// Returns the findings that follow from the data nodes' heartbeats.
-pub(in crate::engine::health) fn from_reports(state: &Metadata, reports: &CollectionReports) -> Vec<Finding> {
+pub(in crate::engine::health) fn from_reports(state: &Metadata, reports: &CollectionReports) -> Vec<Issue> {
     errors(state, reports)
         .into_iter()
         .chain(orphans(state, reports))
@@ -45,27 +46,32 @@ pub(in crate::engine::health) fn from_reports(state: &Metadata, reports: &Collec
         .collect()
 }
 
-fn errors(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
+fn errors(state: &Metadata, reports: &CollectionReports) -> Option<Issue> {
     let (mut failing, mut all_nodes) = (Vec::new(), BTreeSet::new());
     for row in state.collections() {
         let Some((node, cause)) = reports.errors(state, row.id).next() else { continue };
         let nodes: Vec<&NodeId> = reports.errors(state, row.id).map(|(node, _)| node).collect();
-        let text = format!("{} ({node}: {cause})", label(&row));
+        let text = quote(&row, node, cause);
         failing.push((status_of_error(state, &row, &nodes), text, row));
         all_nodes.extend(nodes);
     }
     failing.sort_by_key(|(status, ..)| std::cmp::Reverse(*status));
     let (status, _, worst) = failing.first()?;
-    let texts = some(failing.iter().map(|(_, text, _)| text));
-    let detail = format!("collections whose copies some data nodes can't create or serve: {texts}");
+    let texts = Message::some(failing.iter().map(|(_, text, _)| text.clone()));
+    let detail = Message::from("collections whose copies some data nodes can't create or serve: ") + texts;
     let advice = if worst.is_initialized {
         "Fix the cause on these nodes, or drain them. To see the first collection"
     } else {
         "Fix the cause on these nodes. A config can't be changed: if it is wrong, drop the collection and create it again. To \
          see its config"
     };
-    let finding = Code::CollectionError.finding(*status, detail).about(all_nodes);
-    Some(finding.remedy(advice, &format!("collections show {}", argument(worst))))
+    let finding = Issue::new(Code::CollectionError, *status, detail).about(all_nodes);
+    Some(finding.remedy(advice, Remedy::ShowCollection(argument(worst))))
+}
+
+/// Formats what a node's database has said about a collection, like `docs (d1: unknown metric)`.
+fn quote(row: &CollectionRow, node: &NodeId, text: &str) -> Message {
+    Message::from(format!("{} ({node}: ", label(row))) + Message::data(Some(row.id), text) + ")"
 }
 
 /// A node with an error holds back the collection's assignments. Its copies then don't serve, although the state lists them.
@@ -85,27 +91,27 @@ fn status_of_error(state: &Metadata, row: &CollectionRow, nodes: &[&NodeId]) -> 
     state.shards_in(row.id).map(of_shard).max().unwrap_or(Healthy)
 }
 
-fn unsuitable_configs(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
+fn unsuitable_configs(state: &Metadata, reports: &CollectionReports) -> Option<Issue> {
     let (mut first, mut texts, mut nodes) = (None, Vec::new(), BTreeSet::new());
     for (id, notices) in reports.notices(state) {
         let Some(row) = state.collection(id).filter(|row| !row.is_dropped) else { continue };
-        texts.extend(notices.first().map(|(node, text)| format!("{} ({node}: {text})", label(&row))));
+        texts.extend(notices.first().map(|(node, text)| quote(&row, node, text)));
         nodes.extend(notices.iter().map(|(node, _)| *node));
         first.get_or_insert(row);
     }
     let first = first?;
-    let detail = format!("collections whose config doesn't suit their data: {}", some(texts));
+    let detail = Message::from("collections whose config doesn't suit their data: ") + Message::some(texts);
     let advice = if first.id.is_default() {
         "The data nodes' flags configure `default`. Change them, and restart the nodes one at a time. To see the collection"
     } else {
         "A config can't be changed. Create a collection with the advised config, copy the data, switch the clients or their \
          alias to it, and drop the old one. To see the first one's config"
     };
-    let finding = Code::ConfigUnsuitable.finding(Healthy, detail).about(nodes);
-    Some(finding.remedy(advice, &format!("collections show {}", argument(&first))))
+    let finding = Issue::new(Code::ConfigUnsuitable, Healthy, detail).about(nodes);
+    Some(finding.remedy(advice, Remedy::ShowCollection(argument(&first))))
 }
 
-fn orphans(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
+fn orphans(state: &Metadata, reports: &CollectionReports) -> Option<Issue> {
     let orphans = reports.orphans(state);
     let first = orphans.keys().next()?;
     let texts = some(orphans.iter().map(|(id, nodes)| format!("@{id} (on {})", some(nodes))));
@@ -116,15 +122,14 @@ fn orphans(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
     );
     let nodes: BTreeSet<&NodeId> = orphans.values().flatten().copied().collect();
     Some(
-        Code::CollectionsOrphaned
-            .finding(Healthy, detail)
+        Issue::new(Code::CollectionsOrphaned, Healthy, detail)
             .about(nodes)
-            .remedy(&advice, "snapshot restore --help"),
+            .remedy(&advice, Remedy::ExplainRestore),
     )
 }
 
 /// Counts down and full nodes as eligible, since they have their own findings.
-fn too_few_nodes(state: &Metadata) -> Option<Finding> {
+fn too_few_nodes(state: &Metadata) -> Option<Issue> {
     let staying =
         state.nodes().filter(|node| matches!(node.intent, Intent::Schedulable | Intent::Maintenance));
     let staying: Vec<_> = staying.filter(|node| node.capacity.0 > 0).collect();
@@ -141,18 +146,17 @@ fn too_few_nodes(state: &Metadata) -> Option<Finding> {
         if row.id.is_default() && example.is_none() {
             return None;
         }
-        Some((
-            argument(&row),
-            format!("{} ({eligible} of {factor}{})", row.name, example.unwrap_or_default()),
-        ))
+        let text = format!("{} ({eligible} of {factor}{})", row.name, example.unwrap_or_default());
+        Some((row, text))
     });
-    let (arguments, texts): (Vec<String>, Vec<String>) = short.unzip();
-    let remedy = format!("collections show {}", arguments.first()?);
+    let (rows, texts): (Vec<_>, Vec<String>) = short.unzip();
+    let first = rows.first()?;
+    let remedy = Remedy::ShowCollection(argument(first));
     let detail =
         format!("collections with fewer eligible data nodes than their replication factor: {}", some(texts));
     let advice = "Add data nodes that may hold them, label others with `nodes set`, or change the rules or the factor with \
                   `collections set`. To see the first collection";
-    let stray = match arguments[0] == "default" && state.has_named_only_nodes() {
+    let stray = match first.id.is_default() && state.has_named_only_nodes() {
         true => format!(
             "`default` is in use because of {}. If that is a mistake, drain them, and start them with empty directories and \
              without --dimensions. Otherwise: ",
@@ -160,10 +164,10 @@ fn too_few_nodes(state: &Metadata) -> Option<Finding> {
         ),
         false => String::new(),
     };
-    Some(Code::CollectionLacksNodes.finding(Healthy, detail).remedy(&(stray + advice), &remedy))
+    Some(Issue::new(Code::CollectionLacksNodes, Healthy, detail).remedy(&(stray + advice), remedy))
 }
 
-fn misplaced(state: &Metadata) -> Option<Finding> {
+fn misplaced(state: &Metadata) -> Option<Issue> {
     let (mut first, mut texts, mut nodes) = (None::<ShardId>, Vec::new(), BTreeSet::new());
     for row in in_use(state).filter(|row| !row.placement.is_empty()) {
         for node in state.nodes().filter(|node| state.copies_of(&node.id) > 0) {
@@ -176,23 +180,23 @@ fn misplaced(state: &Metadata) -> Option<Finding> {
             nodes.insert(&node.id);
         }
     }
-    let explain = format!("shards explain {}", first?);
+    let explain = Remedy::ExplainShard(first?);
     let detail = format!("copies that violate their collection's placement rules: {}", some(texts));
-    let finding = Code::CopiesMisplaced.finding(Healthy, detail).about(nodes);
+    let finding = Issue::new(Code::CopiesMisplaced, Healthy, detail).about(nodes);
     Some(if state.paused() {
-        finding.remedy("No copy moves while rebalancing is paused", "rebalance resume")
+        finding.remedy("No copy moves while rebalancing is paused", Remedy::ResumeRebalancing)
     } else {
         finding.remedy(
             "Each copy stays until an eligible node has replaced it. To see when the first one moves",
-            &explain,
+            explain,
         )
     })
 }
 
-fn creating(state: &Metadata) -> Option<Finding> {
+fn creating(state: &Metadata) -> Option<Issue> {
     let rows: Vec<_> =
         state.named_collections().filter(|row| row.state() == CollectionState::Creating).collect();
-    let remedy = format!("collections show {}", argument(rows.first()?));
+    let remedy = Remedy::ShowCollection(argument(rows.first()?));
     let texts = rows.iter().map(|row| {
         let counts = state.shard_counts_in(row.id);
         format!("{} ({} of {} not initialized)", row.name, counts.unassigned, counted(counts.total, "shard"))
@@ -200,10 +204,10 @@ fn creating(state: &Metadata) -> Option<Finding> {
     let detail =
         format!("collections that are being created, and are not ready for requests: {}", some(texts));
     let advice = "That usually takes seconds. If not, see the other findings, and the first collection";
-    Some(Code::CollectionsCreating.finding(Healthy, detail).remedy(advice, &remedy))
+    Some(Issue::new(Code::CollectionsCreating, Healthy, detail).remedy(advice, remedy))
 }
 
-fn dropped_with_missing_copies(state: &Metadata) -> Option<Finding> {
+fn dropped_with_missing_copies(state: &Metadata) -> Option<Issue> {
     let short = state.named_collections().filter(|row| row.is_dropped).filter_map(|row| {
         let counts = state.shard_counts_in(row.id);
         let (degraded, unavailable) = (counted(counts.degraded, "shard"), counts.unavailable);
@@ -211,14 +215,14 @@ fn dropped_with_missing_copies(state: &Metadata) -> Option<Finding> {
         (counts.degraded + unavailable > 0).then_some((row.id, text))
     });
     let (ids, texts): (Vec<_>, Vec<_>) = short.unzip();
-    let remedy = format!("shards list --collection @{}", ids.first()?);
+    let remedy = Remedy::ListShardsOf(*ids.first()?);
     let detail = format!("dropped collections that lack copies: {}", some(texts));
     let advice = "This matters for an undrop, and may block a drain. Bring their nodes back, or purge the collections if they \
                   are obsolete. To see the shards";
-    Some(Code::DroppedCopiesMissing.finding(Healthy, detail).remedy(advice, &remedy))
+    Some(Issue::new(Code::DroppedCopiesMissing, Healthy, detail).remedy(advice, remedy))
 }
 
-fn dropped_without_deadline(state: &Metadata) -> Option<Finding> {
+fn dropped_without_deadline(state: &Metadata) -> Option<Issue> {
     let rows: Vec<_> =
         state.named_collections().filter(|row| row.is_dropped && row.purge_at_ms.is_none()).collect();
     let first = rows.first()?.id;
@@ -231,10 +235,13 @@ fn dropped_without_deadline(state: &Metadata) -> Option<Finding> {
     let advice = format!(
         "`collections undrop @{first}{rename}` brings the first one back, and `collections drop @{first}` sets a new deadline. To see them"
     );
-    Some(Code::DroppedWithoutDeadline.finding(Healthy, detail).remedy(&advice, "collections list --dropped"))
+    Some(
+        Issue::new(Code::DroppedWithoutDeadline, Healthy, detail)
+            .remedy(&advice, Remedy::ListDroppedCollections),
+    )
 }
 
-pub(in crate::engine::health) fn few_shard_ids(unused: u64) -> Option<Finding> {
+pub(in crate::engine::health) fn few_shard_ids(unused: u64) -> Option<Issue> {
     let used = percent(IDS_PER_GENERATION.saturating_sub(unused), IDS_PER_GENERATION);
     if used < IDS_WARNING_PERCENT {
         return None;
@@ -244,5 +251,5 @@ pub(in crate::engine::health) fn few_shard_ids(unused: u64) -> Option<Finding> {
         if unused == 1 { "1 is".to_owned() } else { format!("{unused} are") }
     );
     let advice = "Ids are never reused. Save a backup and restore it, which starts a generation with new ids";
-    Some(Code::ShardIdsLow.finding(Healthy, detail).remedy(advice, "snapshot restore --help"))
+    Some(Issue::new(Code::ShardIdsLow, Healthy, detail).remedy(advice, Remedy::ExplainRestore))
 }

@@ -7,10 +7,8 @@ use ruvector_cluster_protocol::wire::{Phase, ShardStatus};
 
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::health::collections::assessment::Assessor;
-use crate::engine::health::control_links::ControlLinks;
 use crate::engine::health::serving::Service;
-use crate::engine::health::targets::Targets;
-use crate::engine::health::{backups, data_nodes, failed_migrations, state};
+use crate::engine::health::{backups, failed_migrations};
 use crate::engine::metadata::{Command, Wish};
 use crate::engine::placement::objection;
 
@@ -19,7 +17,7 @@ const SHARD: ShardId = ShardId(0);
 /// Returns the status of the leader's findings, and asserts that the collection's health and the route agree with it.
 fn status(world: &World) -> HealthStatus {
     let (state, view) = (&world.metadata, &world.leader_view);
-    let status = data_nodes::findings(state, view).iter().map(|one| one.status).max().unwrap_or(Healthy);
+    let status = super::findings(state, view).iter().map(|one| one.status).max().unwrap_or(Healthy);
     let collection = state.collection(CollectionId::DEFAULT).unwrap();
     assert_eq!(Assessor::new(state, view).assess(&collection).status, status);
     let routed = match Service::new(state, view).status(SHARD, ShardStatus::Active) {
@@ -97,7 +95,7 @@ fn unreachable_address_is_a_notice() {
     let mut world = World::of_servers(Shared, 1, 1, &["a"]);
     world.serving(&id("a")).address_error = Some("connection\nrefused".to_owned());
     world.tick();
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     assert!(findings[0].detail.ends_with("a at a:1 (connection refused)"), "{findings:?}");
     assert_eq!(status(&world), Healthy);
 }
@@ -108,7 +106,7 @@ fn address_of_another_server_is_a_notice() {
     world.attach_at("b", "a:1", Shared);
     world.serving(&id("b"));
     world.tick();
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     assert!(findings[0].detail.ends_with("b at a:1 (a has the same address)"), "{findings:?}");
 }
 
@@ -118,7 +116,7 @@ fn server_whose_open_has_failed_is_a_notice_and_gets_no_shard_from_balancing() {
     world.start_server("b", Shared);
     world.serving(&id("b")).open_error = Some("denied".to_owned());
     world.run_ms(300_000);
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     assert!(findings[0].detail.ends_with("b has failed to open a copy (denied)"), "{findings:?}");
     assert_eq!((status(&world), world.metadata.copies_of(&id("b"))), (Healthy, 0));
     let state = &world.metadata;
@@ -162,17 +160,8 @@ fn dead_holder_of_shared_storage_is_no_loss_of_data() {
     world.settle();
     world.kill("a");
     world.run_ms(6_000);
-    let (metadata, view) = (&world.metadata, &world.leader_view);
-    let leader_part = (Vec::new(), Targets::count(metadata, view));
-    let health = state::assess(
-        metadata,
-        None,
-        &[],
-        &ControlLinks::default(),
-        &view.heard_of,
-        leader_part,
-        world.now_ms,
-    );
+    let metadata = &world.metadata;
+    let health = super::assess(metadata, &[], Default::default(), world.now_ms).render();
     let text = serde_json::to_string(&health).unwrap();
     assert!(
         text.contains("poll their sidecars") && text.contains("any server takes these shards over"),

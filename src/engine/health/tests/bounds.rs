@@ -2,15 +2,10 @@
 
 use super::*;
 use crate::engine::coordinator::tests::world::World;
-use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
-use crate::engine::health::control_links::ControlLinks;
+use crate::engine::health::code::Code;
 
-fn health(world: &World, findings: Vec<Finding>) -> HealthReport {
-    let (links, tls) = (ControlLinks::default(), BTreeMap::new());
-    let control =
-        ControlCluster { leader: Ok(id("n1")), members: &[], links: &links, tls: &tls, findings: &[] };
-    let from_leader = LeaderReport { findings, ..LeaderReport::default() };
-    cluster::assess(&world.metadata, control, from_leader, HeardOf::default(), world.now_ms)
+fn health(world: &World, findings: Vec<Issue>) -> HealthReport {
+    assess(&world.metadata, &[], LeaderReport { findings, ..LeaderReport::default() }, world.now_ms).render()
 }
 
 fn declare_down(world: &mut World, names: &[String]) {
@@ -50,7 +45,7 @@ fn empty_node_in_maintenance_is_awaited_and_not_removed() {
 
 #[test]
 fn reasons_with_one_code_are_bounded() {
-    let stalled = |number| Finding::new(HealthStatus::Healthy, "drain_stalled", format!("d{number}"));
+    let stalled = |number| Issue::new(Code::DrainStalled, HealthStatus::Healthy, format!("d{number}"));
     let mut reasons = health(&World::founded(1, 1), (0..50).map(stalled).collect()).reasons;
     reasons.retain(|one| one.code == "drain_stalled");
     assert_eq!(reasons.len(), 16);

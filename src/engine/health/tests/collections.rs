@@ -133,13 +133,17 @@ impl Cluster {
         deliver(&self.state, &mut self.view, &id(node), heartbeat, NOW);
     }
 
-    /// Assesses health as a follower does, from the JSON of the leader's report.
     fn health(&self) -> HealthReport {
+        self.assess().render()
+    }
+
+    /// Assesses health as a follower does, from the JSON of the leader's report.
+    fn assess(&self) -> Assessment {
         let report = LeaderReport::new(
             &self.state,
             &self.view,
             &BTreeMap::new(),
-            (&StorageReports(Default::default()), &CollectionReports::new(&self.state, &self.view)),
+            (&StorageReports::new(&self.state, &self.view), &CollectionReports::new(&self.state, &self.view)),
             NOW,
         );
         let report = serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap();

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::voter;
 use crate::engine::coordinator::tests::world::{World, id};
@@ -11,10 +10,11 @@ use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::engine::health::control_faults::{
     client_port_blocked, disk_stalled, log_stalled, peer_port_blocked,
 };
+use crate::engine::health::issue::Issue;
 use crate::engine::leader_view::HeardOf;
 
 /// Returns the status and the failures tolerated, with one voter for each last contact. `n1` leads.
-fn assess(contacts_ms: &[u64], findings: &[Finding]) -> (HealthStatus, u64) {
+fn assess(contacts_ms: &[u64], findings: &[Issue]) -> (HealthStatus, u64) {
     let mut world = World::founded(1, 1);
     world.join("d1", "");
     world.settle();
@@ -24,7 +24,8 @@ fn assess(contacts_ms: &[u64], findings: &[Finding]) -> (HealthStatus, u64) {
     let control =
         ControlCluster { leader: Ok(id("n1")), members: &members, links: &links, tls: &tls, findings };
     let health =
-        cluster::assess(&world.metadata, control, LeaderReport::default(), HeardOf::default(), world.now_ms);
+        cluster::assess(&world.metadata, control, LeaderReport::default(), HeardOf::default(), world.now_ms)
+            .render();
     (health.status, health.failures_tolerated)
 }
 

@@ -66,7 +66,7 @@ fn suspect(state: &Metadata, leader_view: &mut LeaderView, names: &[&str]) {
 }
 
 fn reason(state: &Metadata, code: &str) -> Option<Finding> {
-    let health = assess(state, None, &[], &Default::default(), &HeardOf::default(), Default::default(), 0);
+    let health = assess(state, &[], LeaderReport::default(), 0).render();
     health.reasons.into_iter().find(|reason| reason.code == code)
 }
 
@@ -161,8 +161,9 @@ fn restore_from_an_old_backup_names_a_node_only_once_it_is_fenced_again() {
 
 #[test]
 fn no_leader_says_whether_data_nodes_serve() {
-    let detail =
-        |state: &Metadata| control_nodes::no_leader(state, "no leader", &[], &Default::default()).detail;
+    let detail = |state: &Metadata| {
+        control_nodes::no_leader(state, "no leader", &[], &Default::default()).render().detail
+    };
     let (mut state, _) = cluster();
     assert!(detail(&state).contains("data nodes stop serving"));
     fence(&mut state, "d1");

@@ -3,7 +3,7 @@
 use ruvector_cluster_protocol::wire::{NodeAddr, SuspectedNode, Symptom, UnreachableNode};
 
 use crate::engine::coordinator::tests::world::{World, id};
-use crate::engine::health::{data_nodes, drain_plan};
+use crate::engine::health::drain_plan;
 
 const NODES: [&str; 4] = ["d1", "d2", "d3", "d4"];
 
@@ -16,7 +16,7 @@ fn node_that_cannot_call_its_peers_is_named() {
     let silent = |of| SuspectedNode::new(NodeAddr { node: id(of), addr: format!("{of}:1") }, Symptom::Silent);
     world.nodes.get_mut(&id("d1")).unwrap().trouble.suspected = vec![silent("d2"), silent("d3")];
     world.run_ms(2_000);
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     let named: Vec<_> = findings.iter().map(|finding| (finding.code.as_str(), &finding.nodes)).collect();
     assert_eq!(named, [("nodes_cut_off", &vec![id("d1")])]);
 }
@@ -30,7 +30,7 @@ fn drain_is_not_offered_for_the_only_copy_on_an_unreachable_node() {
         UnreachableNode { node: id("d1"), addr: "d1:1".to_owned(), detail: "no response".to_owned() };
     world.nodes.values_mut().skip(1).for_each(|node| node.trouble.unreachable = vec![report.clone()]);
     world.run_ms(4_000);
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     let finding = findings.iter().find(|finding| finding.code == "nodes_unreachable").unwrap();
     assert!(finding.advice.contains("can't be drained") && !finding.remedy.contains("drain"), "{finding:?}");
     let refusal =

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::engine::coordinator::slow_nodes::due;
 use crate::engine::coordinator::tests::world::{TICK_MS, World, id};
-use crate::engine::health::{data_nodes, slow_nodes};
+use crate::engine::health::slow_nodes;
 use crate::engine::metadata::{Op, Wish};
 
 /// Builds a cluster of four nodes that time their peers.
@@ -94,7 +94,7 @@ fn slow_node_loses_its_primaries_but_keeps_its_copies() {
     world.report_slow(D4_IS_SLOW);
     assert_eq!(world.aside_after(3_000).as_deref(), Some("d4"));
     assert_eq!((world.primaries()[3], world.count_in_sync("d4")), (0, 0));
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     let finding = findings.iter().find(|finding| finding.code == "node_slow").unwrap();
     assert_eq!(finding.nodes, [id("d4")]);
     let expected =
@@ -192,6 +192,6 @@ fn only_copy_on_a_node_that_is_set_aside_still_counts_as_served() {
     world.settle();
     world.report_slow(D4_IS_SLOW);
     assert_eq!((world.aside_after(3_000).as_deref(), world.primaries()[3]), (Some("d4"), 1));
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
+    let findings = super::findings(&world.metadata, &world.leader_view);
     assert_eq!(findings.iter().map(|finding| &*finding.code).collect::<Vec<_>>(), ["node_slow"]);
 }

@@ -9,7 +9,7 @@ fn data_node_is_unheard_until_it_sends_a_heartbeat_or_registers() {
     view.observe_registration(&id("d2"), Incarnation(2), 1);
     let rows: Vec<_> = unheard::data_nodes(&state, &view).collect();
     assert!(
-        one(unheard::of_data_nodes(&state, &rows).as_slice(), "nodes_unheard").ends_with("heartbeat: d1, d3")
+        one(&rendered(unheard::of_data_nodes(&state, &rows)), "nodes_unheard").ends_with("heartbeat: d1, d3")
     );
     beat(&state, &mut view, &[], 10);
     assert_eq!(unheard::data_nodes(&state, &view).count(), 0);
@@ -37,7 +37,7 @@ fn unconfirmed_report_of_a_failing_link_counts_only_for_a_new_leader() {
         vec![UnreachableNode { node: id("d2"), addr: "d2:1".to_owned(), detail: String::new() }];
     view.liveness.observe_trouble(&id("d3"), Incarnation(1), cut, 500);
     assert!(
-        one(unheard::of_links(&state, &view, 500).as_slice(), "links_broken").ends_with("d3 cannot reach d2")
+        one(&rendered(unheard::of_links(&state, &view, 500)), "links_broken").ends_with("d3 cannot reach d2")
     );
     assert_eq!(unheard::of_links(&state, &view, 5_000), None);
 }

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::wire::CollectionHealth;
 
 use super::*;
 use crate::engine::health::collections::assessment::{Assessor, narrow};
-use crate::engine::health::redaction::{Redaction, may_have_data};
+use crate::engine::health::redaction::{Redaction, Rendered, may_have_data};
 use crate::engine::leader_view::Need;
 
 impl Cluster {
@@ -43,6 +43,14 @@ impl Cluster {
         redaction.apply(&mut json);
         assert_eq!(json.to_string(), once);
         once
+    }
+
+    /// Returns the cluster's findings as they are rendered for a token for `name`, without the text filter.
+    fn rendered_for(&self, name: &str, issues: Vec<Issue>) -> String {
+        let mut json = json!(rendered(issues.clone()));
+        Redaction::new(&self.state, |asked| asked == name)
+            .render(&mut json, &Rendered { pointer: "", issues });
+        json.to_string()
     }
 }
 
@@ -109,7 +117,8 @@ fn limited_token_sees_all_counts_but_only_its_own_ids() {
     cluster.expect_of("shop", Degraded, "rows_lost", "mine");
     assert!(!json!(cluster.health_of("shop")).to_string().contains("secr"));
     let storage = StorageReports::new(&cluster.state, &cluster.view);
-    let findings = json!(crate::engine::health::damage::findings(&cluster.state, &cluster.view, &storage, 0));
+    let findings = crate::engine::health::damage::findings(&cluster.state, &cluster.view, &storage, 0);
+    let findings = json!(rendered(findings));
     assert!(cluster.seen_by("shop", findings.clone()).contains("2 rows of shard"));
     for json in [findings, copies] {
         let seen = cluster.seen_by("shop", json);
@@ -135,5 +144,64 @@ fn limited_token_sees_no_message_about_another_collection() {
             assert!(cluster.seen_by("staff", json.clone()).contains("secret"), "{json}");
             assert!(!cluster.seen_by("shop", json.clone()).contains("secret"), "{json}");
         }
+    }
+}
+
+#[test]
+fn findings_hide_what_they_quote_whatever_its_wording() {
+    let mut cluster = Cluster::new();
+    let staff = cluster.create_on("staff", &["d1"]);
+    let shop = cluster.create_on("shop", &["d1"]);
+    let said = json!([{"id": staff, "detail": "secret"}]);
+    let copies = json!([
+        {"shard": staff, "lost_rows": 1, "lost_ids": ["secret"], "found_files": 1, "detail": "secret"},
+        {"shard": shop, "lost_rows": 1, "lost_ids": ["mine"]},
+    ]);
+    let failing = json!([{"shard": staff, "cause": "index", "detail": "secret"}]);
+    cluster.send(
+        "d1",
+        json!({
+            "integrity": {"copies": copies},
+            "trouble": {"failing": failing},
+            "collections": {"errors": said, "notices": said},
+        }),
+    );
+    let issues = cluster.assess().issues;
+    let quoting = issues.iter().filter(|issue| issue.detail.contains("secret"));
+    let codes: Vec<&str> = quoting.map(|issue| issue.code.as_str()).collect();
+    for code in ["collection_error", "copies_failing", "rows_lost", "files_damaged", "config_unsuitable"] {
+        assert!(codes.contains(&code), "{code} is missing in {codes:?}");
+    }
+    let seen = cluster.rendered_for("shop", issues.clone());
+    assert!(seen.contains("mine") && seen.contains(&format!("1 row of shard {staff}")), "{seen}");
+    assert!(!seen.contains("secret"), "{seen}");
+    let seen = cluster.rendered_for("staff", issues.clone());
+    assert!(seen.contains("staff (d1: secret)") && !seen.contains("mine"), "{seen}");
+
+    // An older leader sends only sentences.
+    let mut from_older: Vec<Issue> = serde_json::from_value(json!(rendered(issues))).unwrap();
+    from_older.retain(|issue| ["rows_lost", "copies_failing"].contains(&issue.code.as_str()));
+    let seen = cluster.rendered_for("shop", from_older);
+    assert!(seen.contains("mine") && !seen.contains("secret"), "{seen}");
+}
+
+#[test]
+fn finding_whose_quotes_do_not_fit_is_hidden() {
+    let quotes = json!([{"range": {"start": 2, "end": 99}, "owner": null, "kind": "data"}]);
+    let issue = serde_json::from_value(json!({"code": "new", "detail": "secret", "quotes": quotes})).unwrap();
+    assert!(!Cluster::new().rendered_for("shop", vec![issue]).contains("cret"));
+}
+
+#[test]
+fn stored_sentence_of_a_past_fault_is_filtered() {
+    let mut cluster = Cluster::new();
+    let staff = cluster.create_on("staff", &["d1"]);
+    for cause in ["index", "store"] {
+        cluster.send_failing("d1", &[staff], cause);
+        cluster.send("d1", json!({}));
+        let obstacle = cluster.view.conditions(&cluster.state).obstacle(&id("d1"), staff, Need::Promote);
+        let sentence = obstacle.unwrap().sentence();
+        assert!(sentence.starts_with("recently") && sentence.contains("secret"), "{sentence}");
+        assert!(!cluster.seen_by("shop", json!({"shard": staff, "error": sentence})).contains("secret"));
     }
 }

@@ -1,0 +1,37 @@
+//! Findings between control nodes of different builds.
+
+use serde_json::json;
+
+use super::*;
+use crate::engine::health::Remedy;
+use crate::engine::health::code::Code;
+
+fn issue(remedy: Remedy) -> Issue {
+    Issue::new(Code::NodesDown, HealthStatus::Degraded, "down").about([&id("-d1")]).remedy("Do", remedy)
+}
+
+#[test]
+fn issue_keeps_its_values_and_reads_as_a_finding() {
+    let issue = issue(Remedy::ExplainShard(ShardId(7)));
+    assert_eq!(serde_json::from_value::<Issue>(json!(issue)).unwrap(), issue);
+    assert_eq!(serde_json::from_value::<Finding>(json!(issue)).unwrap(), issue.render());
+}
+
+#[test]
+fn remedies_that_health_acts_on_are_recognized_in_an_older_finding() {
+    let drain = Remedy::Drain(vec![id("-d1")]);
+    for remedy in [Remedy::WaitUntilHealthy, Remedy::RaiseWatermark, drain, Remedy::VerifyShard(ShardId(7))] {
+        let own = issue(remedy);
+        let older: Issue = serde_json::from_value(json!(own.render())).unwrap();
+        assert_eq!(older.remedy, own.remedy);
+        assert!(older.repeats(&own));
+    }
+}
+
+#[test]
+fn finding_of_a_later_build_is_passed_on_unchanged() {
+    let finding = json!({"code": "new", "detail": "d", "status": "healthy", "nodes": [], "advice": "Do:", "remedy": "this"});
+    let mut sent = finding.clone();
+    sent["command"] = json!({"unknown": 1});
+    assert_eq!(json!(serde_json::from_value::<Issue>(sent).unwrap().render()), finding);
+}
