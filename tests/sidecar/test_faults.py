@@ -111,6 +111,14 @@ class Faults(SidecarTest):
         self.assert_nothing_is_lost()
         self.assertEqual(self.primary.program_pid(), pid)
 
+    def test_bad_row_is_recognized_when_its_key_fills_the_whole_error(self) -> None:
+        # The error shows each of these characters as an escape of 5 bytes, and a heartbeat has room for 256.
+        key = "\x01" * 90
+        self.api.write({key: {"do": "error"}})
+        wait_for("the advice", lambda: "replace or delete that row" in self.cluster.advice())
+        self.api.delete([key])
+        self.cluster.wait_until_healthy()
+
     def test_rejected_row_is_kept_and_counted_but_not_found(self) -> None:
         key, rejected = self.key_in(0), self.primary.api.metric("node_rejected_rows_total")
         self.api.write({key: {"do": "reject"}})
