@@ -194,11 +194,11 @@ fn may_be_too_old(error: &RequestError) -> bool {
     matches!(error, RequestError::Rejected { status, .. } if matches!(status.as_u16(), 404 | 501))
 }
 
-/// Whether a write was refused because of the rows in it. A node that refuses the whole collection says nothing of writes.
+/// Whether a write was refused because of the rows in it. A node may also refuse the whole collection.
 pub(super) fn is_invalid(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
-        Some(RequestError::Rejected { status, detail, .. }) if status.as_u16() == 422 && detail.contains("nothing was written")
+        Some(RequestError::Rejected { status, refusal, .. }) if status.as_u16() == 422 && refusal.is_of_items()
     )
 }
 

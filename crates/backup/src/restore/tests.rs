@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_server::raw::{Key, MissingRow, RowPage, RowState, digest_of};
+use ruvector_cluster_server::refusal::Refusal;
 
 use super::compare::bucket_of;
 use super::destination::Destination;
@@ -50,9 +51,9 @@ impl Destination for Memory {
     async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>> {
         ensure!(rows.iter().all(|row| Some(&*row.key) != self.failing.get()), "unavailable");
         if rows.iter().any(|row| self.invalid.iter().any(|key| **key == *row.key)) {
-            let (status, detail) =
-                (http::StatusCode::UNPROCESSABLE_ENTITY, "empty; nothing was written".to_owned());
-            return Err(RequestError::rejected(status, detail).into());
+            let refusal =
+                Refusal { no_effect: true, refused_field: Some("rows".to_owned()), ..Refusal::default() };
+            return Err(rejection("empty", refusal));
         }
         let mut skipped = Vec::new();
         for MissingRow { key, value, lost_at } in rows {
@@ -76,6 +77,15 @@ impl Destination for Memory {
         visit(&RowPage { rows: intact.map(|(key, _)| (key, Bytes::new())).collect(), ..RowPage::default() })
             .await
     }
+}
+
+fn rejection(detail: &str, refusal: Refusal) -> anyhow::Error {
+    RequestError::Rejected {
+        status: http::StatusCode::UNPROCESSABLE_ENTITY,
+        detail: detail.to_owned(),
+        refusal,
+    }
+    .into()
 }
 
 fn present(value: &[u8]) -> RowState {
@@ -238,4 +248,10 @@ async fn invalid_rows_are_left_out_and_stop_no_other() {
     let tally = write_rows(&source, &memory, None).await.unwrap();
     assert_eq!(tally, Tally { restored: 997, refused: 4, ..Tally::default() });
     assert_eq!((memory.rows.borrow().len(), memory.get("k7")), (997, RowState::Absent));
+}
+
+#[test]
+fn refusal_of_the_whole_collection_is_not_one_of_its_rows_whatever_it_says() {
+    let refusal = Refusal { no_effect: true, ..Refusal::default() };
+    assert!(!destination::is_invalid(&rejection("unusable; nothing was written", refusal)));
 }
