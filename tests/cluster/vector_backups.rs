@@ -5,6 +5,7 @@ mod missing;
 mod partitions;
 mod refusals;
 mod series;
+mod unfinished;
 
 use std::path::{Path, PathBuf};
 

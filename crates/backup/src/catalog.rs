@@ -3,6 +3,7 @@
 
 mod format_1;
 pub(crate) mod history;
+pub(crate) mod losses;
 pub(crate) mod retention;
 pub(crate) mod select;
 #[cfg(test)]
@@ -23,6 +24,8 @@ use crate::progress::{counted, print_line};
 use crate::store::Store;
 use format_1::{PointFile, Span};
 
+/// How many earlier backups a message offers.
+pub(crate) const NAMED_BACKUPS: usize = 3;
 /// A part is read into memory. This is far above what `backup` writes, so only a wrong manifest exceeds it.
 const MAX_PART_BYTES: u64 = 1 << 30;
 

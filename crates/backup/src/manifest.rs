@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::num::NonZeroUsize;
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
@@ -58,9 +59,12 @@ pub(crate) struct Header {
     /// In a series, the collections that the run skipped, or resumed in an earlier backup. Older releases don't record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reused: Option<Vec<CollectionId>>,
-    /// In a series, each earlier backup's id with a collection that was far smaller in its next backup.
+    /// In a series, each earlier backup's id with a collection that `--keep` spares there, since a large loss followed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) before_losses: BTreeSet<(String, CollectionId)>,
+    /// The value of `--keep`. Older releases don't record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keep: Option<NonZeroUsize>,
 }
 
 /// A collection that existed when a backup of others began.

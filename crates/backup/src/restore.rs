@@ -26,6 +26,7 @@ mod tally;
 mod target;
 #[cfg(test)]
 mod tests;
+mod unfinished;
 mod write;
 
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ use ruvector_cluster_protocol::wire::AliasChange;
 
 use crate::catalog::history::is_far_smaller;
 use crate::catalog::select::{self, Choice, Request};
-use crate::catalog::{Catalog, Filter};
+use crate::catalog::{Catalog, Filter, NAMED_BACKUPS, identity};
 use crate::client::{Endpoint, collection_name};
 use crate::cluster::Cluster;
 use crate::folder::Form;
@@ -53,9 +54,7 @@ use obstacles::Obstacles;
 use source::Source;
 use tally::Tally;
 use target::Target;
-
-/// How many earlier backups an error offers.
-const NAMED_BACKUPS: usize = 3;
+use unfinished::Record;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -76,7 +75,8 @@ pub(crate) struct Options {
     /// alias. An alias in --collection means the collection that has it now.
     #[arg(long)]
     missing: bool,
-    /// Where to keep the list of missing rows, which a resume of --missing needs. By default, in $TMPDIR or /var/tmp.
+    /// Where to record an unfinished restore, and the list of missing rows that a resume of --missing needs. By default, in $TMPDIR
+    /// or /var/tmp.
     #[arg(long, value_name = "DIR", env = "RUVECTOR_CLUSTER_WORK_DIR")]
     work_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -113,7 +113,7 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
     let read = async { Catalog::read(Store::open(&options.target, &options.store)?).await };
     let catalog = until_signal(read).await.map_err(refused)?;
     let (cluster, mut jobs) = until_signal(prepare(kind, &catalog, &options)).await.map_err(refused)?;
-    let result = until_signal(carry_out(&cluster, &mut jobs)).await;
+    let result = until_signal(carry_out(&cluster, &mut jobs, &options)).await;
     let choices = || jobs.iter().map(|job| &job.source.choice);
     let tally = result.map_err(|error| {
         let newest = choices().map(|choice| choice.folder).max_by_key(|folder| folder.header.sequence);
@@ -182,8 +182,9 @@ async fn prepare<'a>(
     obstacles.preview();
     let (mut jobs, mut has_rows) = (Vec::new(), false);
     for (choice, target, aliases) in planned {
-        let remedy =
-            choice.earlier.first().map(|older| format!("; `--backup {}` uses an older one", older.id));
+        let older =
+            choice.earlier.iter().rfind(|older| identity(older.record) == identity(&choice.saved.collection));
+        let remedy = older.map(|older| format!("; `--backup {}` uses an older one", older.id()));
         let explain = |error: anyhow::Error| match &remedy {
             Some(remedy) if error.is::<Damaged>() => anyhow!("{error:#}{remedy}"),
             Some(_) | None => error,
@@ -191,6 +192,10 @@ async fn prepare<'a>(
         let opened = Source::open(catalog, choice, options.pace, kind.noun()).await;
         has_rows |= !opened.as_ref().is_ok_and(|source| source.choice.totals.rows == 0);
         let Some(source) = obstacles.check(opened.map_err(explain))? else { continue };
+        print_fuller(&source);
+        if obstacles.check(unfinished::check_record(&cluster, &source.choice, options))?.is_none() {
+            continue;
+        }
         let list =
             obstacles.check(list_rows(&cluster, target.as_ref(), &source, options).await.map_err(explain))?;
         jobs.extend(target.zip(list).map(|(target, list)| Job { source, target, aliases, list }));
@@ -202,6 +207,25 @@ async fn prepare<'a>(
         ));
     }
     obstacles.into_result().map(|()| (cluster, jobs))
+}
+
+/// Warns of the peaks before large losses. Without any, names the newest backup that has more rows than the chosen one.
+fn print_fuller(Source { choice, noun, .. }: &Source<'_>) {
+    let mut fuller = choice.peaks();
+    let level = if fuller.is_empty() { "" } else { "warning: " };
+    if fuller.is_empty() {
+        fuller.extend(choice.earlier.iter().rfind(|earlier| earlier.rows > choice.totals.rows));
+    }
+    let scope = if choice.partition.is_some() { " of the partition" } else { "" };
+    for earlier in fuller {
+        print_line(&format!(
+            "{level}{}: an earlier backup has {}{scope} instead of {}: `--backup {}`",
+            choice.name,
+            counted(earlier.rows, noun),
+            choice.totals.rows,
+            earlier.id()
+        ));
+    }
 }
 
 /// Verifies the files, and lists what `target` lacks. It is `None` if the cluster can't take the collection.
@@ -268,21 +292,12 @@ fn choose<'a>(
     for warning in &selection.warnings {
         print_line(&format!("warning: {warning}"));
     }
-    for Choice { folder, name, totals, without_loss, fuller, is_far_smaller: is_far, .. } in
-        &selection.choices
-    {
+    for Choice { folder, name, totals, without_loss, .. } in &selection.choices {
         if folder.form == Form::Series {
             let end = totals.ended_at.map(|time| format!(" to {time}")).unwrap_or_default();
             print_line(&format!(
                 "{name}: using the backup {} of {}{end}",
                 folder.header.id, folder.header.began_at
-            ));
-        }
-        if let Some((id, rows)) = fuller {
-            let (rows, level) = (counted(*rows, kind.noun()), if *is_far { "warning: " } else { "" });
-            print_line(&format!(
-                "{level}{name}: an earlier backup has {rows} instead of {}: `--backup {id}`",
-                totals.rows
             ));
         }
         if totals.lost > 0 {
@@ -305,17 +320,22 @@ async fn list_rest(
     let (choice, nodes) = (&source.choice, Nodes::of(cluster, id).await?);
     let is_pinned = options.filter.backup.is_some();
     let mut list = List::temporary(options.work_dir.as_deref(), source.origin());
+    let saved = &choice.saved.collection;
+    // A restore of a collection that was dropped began with the backup of its predecessor.
+    let mut earlier = Vec::from_iter(choice.earlier.iter().rev());
+    earlier.retain(|one| identity(one.record) == identity(saved) || one.record.name == saved.name);
     match compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await {
         Err(error) if error.is::<TooOld>() && nodes.is_empty().await? => {
             return source.verify().await.map(|()| None);
         }
-        Err(error) if error.is::<OtherData>() && !is_pinned && !choice.earlier.is_empty() => {
+        Err(error) if error.is::<OtherData>() && !is_pinned && !earlier.is_empty() => {
             // A restore creates its collection, so the backups that list it are newer than the one that the restore began with.
-            let (mut earlier, target) = (choice.earlier.clone(), cluster.find(&choice.name));
-            earlier
-                .sort_by_key(|header| target.is_some_and(|target| header.had(&target.record) == Some(true)));
+            let target = cluster.find(&choice.name);
+            earlier.sort_by_key(|one| {
+                target.is_some_and(|target| one.folder.header.had(&target.record) == Some(true))
+            });
             let options = Vec::from_iter(
-                earlier.iter().take(NAMED_BACKUPS).map(|one| format!("`--backup {}`", one.id)),
+                earlier.iter().take(NAMED_BACKUPS).map(|one| format!("`--backup {}`", one.id())),
             );
             return Err(anyhow!(
                 "{error}; to resume a restore that began before the newest backup, name the one that it used, such as {}",
@@ -324,16 +344,9 @@ async fn list_rest(
         }
         listed => listed?,
     }
-    // A scheduled backup may have saved the half-filled collection. A resume must not take that for the whole.
-    let is_original = (&choice.folder.header.cluster_id, choice.saved.collection.id) == (&cluster.id, id);
-    if let Some((earlier, _)) = choice.fuller.filter(|_| choice.is_far_smaller && is_original && !is_pinned) {
-        ensure!(
-            !list.is_empty(),
-            "{} lacks nothing of its newest backup, but that is far smaller than an earlier one, and may have been made after a \
-             loss or during an unfinished restore: choose with `--backup {earlier}` or `--backup {}`",
-            choice.name,
-            choice.folder.header.id
-        );
+    let is_original = choice.folder.header.cluster_id == cluster.id && saved.id == id;
+    if is_original && !is_pinned && list.is_empty() {
+        unfinished::check_unchanged(cluster, choice, options)?;
     }
     Ok(Some(list))
 }
@@ -374,12 +387,17 @@ async fn list_missing(
     Ok(list)
 }
 
-async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>]) -> anyhow::Result<Tally> {
+async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>], options: &Options) -> anyhow::Result<Tally> {
     jobs.iter_mut().filter_map(|job| job.list.as_mut()).try_for_each(List::seal)?;
     let (mut ids, mut total) = (Vec::new(), Tally::default());
     for Job { source, target, .. } in &*jobs {
         let Choice { saved, name, .. } = &source.choice;
-        ids.push(target.create(cluster, saved, name).await.with_context(|| format!("cannot create {name}"))?);
+        let id =
+            target.create(cluster, saved, name).await.with_context(|| format!("cannot create {name}"))?;
+        if !options.missing {
+            Record::of(&cluster.id, id, &source.choice, options).write(&source.choice);
+        }
+        ids.push(id);
     }
     for (Job { source, list, aliases, .. }, id) in jobs.iter_mut().zip(&ids) {
         let nodes = Nodes::of(cluster, *id).await?;
@@ -398,7 +416,7 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>]) -> anyhow::Result<Ta
         }
         total += tally;
     }
-    for (job, id) in jobs.iter().zip(ids).filter(|(job, _)| !job.aliases.is_empty()) {
+    for (job, id) in jobs.iter().zip(&ids).filter(|(job, _)| !job.aliases.is_empty()) {
         let (to, name) = (format!("@{id}"), &job.source.choice.name);
         let changes: Vec<_> =
             job.aliases.iter().map(|alias| AliasChange::new(alias, None, Some(&to))).collect();
@@ -408,5 +426,10 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>]) -> anyhow::Result<Ta
     }
     // Until now, a resume needed even the lists of the finished collections, or it would have listed their rows again.
     jobs.iter_mut().filter_map(|job| job.list.take()).try_for_each(List::remove)?;
+    if total.unreadable == 0 && total.refused == 0 {
+        for (job, id) in jobs.iter().zip(ids) {
+            Record::of(&cluster.id, id, &job.source.choice, options).remove();
+        }
+    }
     Ok(total)
 }

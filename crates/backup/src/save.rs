@@ -26,10 +26,12 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod warnings;
 
 use std::num::NonZeroUsize;
 
 use anyhow::{Context, bail, ensure};
+use clap::builder::BoolishValueParser;
 use futures::{StreamExt, stream};
 use ruvector_cluster_process::arguments::duration_ms;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
@@ -68,9 +70,13 @@ pub(crate) struct Options {
     skip_lost: bool,
     /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection. Older ones are removed
     /// only once the new one is complete. If TARGET is too full for that, choose a directory to delete with `backups list`. The
-    /// last backup before each large loss of rows is spared.
+    /// largest and the last backup before each large loss of rows are spared. So are those of a schedule with a higher N.
     #[arg(long, value_name = "N", value_parser = keep)]
     keep: Option<NonZeroUsize>,
+    /// Apply --keep also to the backups that were made with a higher one. By default, they stay, since they may belong to another
+    /// schedule.
+    #[arg(long, env = "RUVECTOR_CLUSTER_LOWER_KEEP", value_parser = BoolishValueParser::new())]
+    lower_keep: bool,
     /// Remove the backups of purged collections once they are this old, such as 30d. By default, they stay.
     #[arg(long = "keep-purged", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
     keep_purged_ms: Option<u64>,
@@ -130,6 +136,7 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
         now: began_at,
         purged_ms: options.keep_purged_ms,
         spared_ms: options.keep_spared_ms,
+        lowers_keep: options.lower_keep,
         names_in_use: all().flat_map(names_of).cloned().collect(),
     };
     let header = Header {
@@ -141,6 +148,7 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
         requested,
         collections,
         others,
+        keep: options.keep,
         ..Header::default()
     };
     let on_lost = if options.skip_lost { OnLost::Skip } else { OnLost::Fail };
@@ -152,7 +160,7 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
         return single::back_up(run, scan, header).await;
     }
     let series = Series::open(run.store.clone(), scan, &header.cluster_id)?.with(limits);
-    series::back_up(run, series, header, options.keep, options.skip_recent_ms).await
+    series::back_up(run, series, header, options.skip_recent_ms).await
 }
 
 fn now() -> Time {

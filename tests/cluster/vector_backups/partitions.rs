@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::{row_files, shard, start, url_of};
+use super::{MANY, list, row_files, shard, start, url_of};
 use crate::cluster::collections::{create, point_alias, settled, split};
 use crate::support::kind::{Kind, keys};
 use crate::support::{Api, ControlCluster, DEADLINE, wait_for};
@@ -111,4 +111,41 @@ async fn partitioned_backup_restores_all_tenants_or_one() {
     fixture.restores_into_any_shape().await;
     fixture.restores_one_tenant_beside_others().await;
     fixture.reads_only_the_tenants_files().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_of_a_tenant_compares_only_that_tenants_counts() {
+    let (cluster, nodes) = start(KIND, &[0]).await;
+    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    let rows =
+        |tenant: &str, count| Vec::from_iter(keys(0..count).iter().map(|key| format!("{tenant}/{key}")));
+    let restore =
+        async |code, options: &str| KIND.run(code, "restore", &series, &format!("{url} {options}")).await;
+    let id = create(&cluster, "v1", json!({"num_shards": 1, "partition_separator": "/"})).await;
+    KIND.write(&api, "v1", &[rows("a", 100), rows("b", 10), rows("c", MANY)].concat(), "old").await;
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7")).await;
+    let whole = list(KIND, &series).await[0]["id"].as_str().unwrap().to_owned();
+
+    // The collection hardly shrinks.
+    KIND.delete(&api, "v1", &rows("a", 90)).await;
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7")).await;
+    let warning = format!("has 100 points of the partition instead of 10: `--backup {whole}`");
+    for (code, options) in [(1, ""), (0, "--missing"), (0, "--as copy")] {
+        let output = restore(code, &format!("--partition a {options}")).await;
+        assert!(output.contains(&warning), "{output}");
+    }
+
+    // The collection shrinks, but not `b`.
+    KIND.delete(&api, "v1", &rows("c", 6_000)).await;
+    KIND.delete(&api, "v1", &rows("a", 100)).await;
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7 --collection v1")).await;
+    assert!(!restore(0, "--collection v1 --partition b").await.contains("--backup"));
+    assert!(restore(1, "--collection v1 --partition a").await.contains(&whole));
+    assert!(restore(1, "--collection v1 --partition c").await.contains(&format!("has {MANY} points")));
+
+    for file in row_files(&series.join(&whole).join(id.to_string())) {
+        std::fs::remove_file(file).unwrap();
+    }
+    let output = restore(0, "--collection v1 --partition b").await;
+    assert!(output.contains(&format!("cannot tell whether the backup {whole}")), "{output}");
 }

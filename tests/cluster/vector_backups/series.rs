@@ -128,6 +128,35 @@ async fn series_keeps_the_last_good_backup_and_removes_nothing_without_a_flag() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn series_keeps_its_peak_through_a_loss_during_a_backup_and_a_second_schedule() {
+    let (cluster, nodes) = start(KIND, &[0]).await;
+    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    let back_up = async |options: &str| KIND.run(0, "backup", &series, &format!("{url} {options}")).await;
+    create(&cluster, "docs", json!({"num_shards": 1})).await;
+    KIND.write(&api, "docs", &keys(0..100), "old").await;
+    for _ in 0..3 {
+        back_up("--keep 3").await;
+    }
+    let pin = format!("--backup {}", list(KIND, &series).await[2]["id"].as_str().unwrap());
+    KIND.delete(&api, "docs", &keys(0..19)).await;
+    assert!(!back_up("--keep 3").await.contains("warning"));
+
+    KIND.delete(&api, "docs", &keys(0..100)).await;
+    let output = back_up("--keep 1").await;
+    assert!(output.contains(&pin) && output.contains("from a schedule with --keep 3"), "{output}");
+    assert_eq!(complete_backups(&series, "docs").await, [100, 100, 81, 0]);
+    let output = back_up("--keep 1 --lower-keep").await;
+    assert!(output.contains(&pin) && !output.contains("schedule"), "{output}");
+    assert_eq!(complete_backups(&series, "docs").await, [100, 81, 0]);
+    assert!(KIND.run(1, "restore", &series, &url).await.contains(&pin));
+
+    for _ in 0..2 {
+        back_up("").await;
+    }
+    assert!(back_up("--keep 1").await.contains("removes 3 backups of docs at once"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_that_meets_a_newer_backup_names_the_one_that_resumes_it() {
     let (cluster, nodes) = start(KIND, &[0]).await;
     let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));

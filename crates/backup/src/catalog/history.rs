@@ -1,9 +1,6 @@
 //! What retention and the choice of a backup agree on: which backups belong together, and what a large loss is. This module does
 //! no I/O. A *history* has the backups of one cluster, oldest first.
 
-use std::collections::BTreeSet;
-
-use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use super::identity;
@@ -61,20 +58,4 @@ pub(super) fn precedes_loss(history: &[&Folder], position: usize, entry: &Entry)
     let key = (history[position].header.id.clone(), record.id);
     later.iter().any(|folder| folder.header.before_losses.contains(&key))
         || by_name.chain(by_id).any(|(_, next)| is_far_smaller(next.rows, totals.rows))
-}
-
-/// Returns the `before_losses` of a new header. It keeps those of a backup that can't be read at the moment, since that may pass.
-pub(crate) fn before_losses(history: &[&Folder], unreadable: &[String]) -> BTreeSet<(String, CollectionId)> {
-    let mut found = BTreeSet::new();
-    for (position, folder) in history.iter().enumerate() {
-        let entries = folder.entries.iter().filter(|entry| precedes_loss(history, position, entry));
-        found.extend(entries.map(|entry| (folder.header.id.clone(), entry.saved.collection.id)));
-    }
-    let is_hidden = |(backup, id): &&(String, CollectionId)| {
-        let is_damaged = |folder: &&Folder| folder.damaged.iter().any(|(other, _)| other == id);
-        unreadable.contains(backup)
-            || history.iter().any(|folder| folder.header.id == *backup && is_damaged(folder))
-    };
-    found.extend(history.iter().flat_map(|folder| &folder.header.before_losses).filter(is_hidden).cloned());
-    found
 }

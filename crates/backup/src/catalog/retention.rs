@@ -2,14 +2,20 @@
 //!
 //! A complete backup expires once enough newer ones displace it, or by `--keep-purged`. It then still stays if it is
 //! - the newest under a name that the cluster uses, since the collection that has the name now has no backup yet;
-//! - the last before a large loss, or far larger than all that remain. Only `--keep-spared` ends that.
+//! - displaced only by the backups of a schedule with a lower `--keep`. Only `--lower-keep` ends that;
+//! - the last or the [peak](super::losses) before a large loss, or far larger than all that remain. Only `--keep-spared` ends that.
+//!
+//! Invariant: it removes no backup of a series that version 0.1.16 would leave in it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
+use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 
 use super::history::{backups_of, complete_backups, is_far_smaller, names_of, precedes_loss};
+use super::identity;
+use super::losses::losses_of;
 use crate::folder::{Entry, Folder};
 use crate::manifest::Totals;
 
@@ -21,16 +27,20 @@ pub(crate) struct Limits {
     pub(crate) purged_ms: Option<u64>,
     /// The value of `--keep-spared`.
     pub(crate) spared_ms: Option<u64>,
+    /// The value of `--lower-keep`.
+    pub(crate) lowers_keep: bool,
     /// The names and aliases of the cluster's collections.
     pub(crate) names_in_use: BTreeSet<String>,
 }
 
-/// Has positions of folders, ascending.
+/// What becomes of the expired backups. Positions are those of folders, and ascend.
 #[derive(Default)]
 pub(crate) struct Removal {
     pub(crate) removed: Vec<usize>,
-    /// The expired backups that stay because of a large loss.
+    /// Those that stay because of a large loss.
     pub(crate) spared: Vec<usize>,
+    /// For each that stays because its own schedule would keep it, that schedule's `--keep`.
+    pub(crate) other_schedules: Vec<NonZeroUsize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,25 +91,68 @@ pub(crate) fn plan_removal(
         let age_ms = u64::try_from((limits.now - ended_at).num_milliseconds()).ok();
         age_ms.zip(limit_ms).is_some_and(|(age_ms, limit_ms)| age_ms >= limit_ms)
     };
-    let mut expired = displaced(&Vec::from_iter(totals.iter().copied().map(State::of)), standing);
+    let states = Vec::from_iter(totals.iter().copied().map(State::of));
+    let mut expired = displaced(&states, standing);
     if matches!(standing, Standing::Purged) {
         expired =
             (0..backups.len()).filter(|at| expired.contains(at) || is_older(*at, limits.purged_ms)).collect();
     }
     let (larger, mut removal) = (far_larger(&totals, &expired), Removal::default());
+    let peaks = BTreeSet::from_iter(losses_of(history, record).iter().map(|loss| loss.peak.key()));
+    let keeps = keeps_of(history, &backups, standing, limits);
     for at in expired {
         let (position, entry) = backups[at];
         if is_last_under_a_name(&history[position + 1..], entry, limits) {
             continue;
         }
-        let is_before_loss = larger.contains(&at) || precedes_loss(history, position, entry);
-        if is_before_loss && !is_older(at, limits.spared_ms) {
+        let is_peak = peaks.contains(&(history[position].header.id.clone(), record.id));
+        let may_be_spared = !is_older(at, limits.spared_ms);
+        // `larger` comes after the schedules. In a steady decline, it would spare all backups of a slower one for good.
+        if may_be_spared && (is_peak || precedes_loss(history, position, entry)) {
+            removal.spared.push(position);
+        } else if is_kept_by_its_schedule(&states[at..], &keeps[at..]) {
+            removal.other_schedules.extend(keeps[at]);
+        } else if may_be_spared && larger.contains(&at) {
             removal.spared.push(position);
         } else {
             removal.removed.push(position);
         }
     }
     removal
+}
+
+/// Returns the `before_losses` of a new header. It keeps those of a backup that can't be read at the moment, since that may pass.
+pub(crate) fn before_losses(history: &[&Folder], unreadable: &[String]) -> BTreeSet<(String, CollectionId)> {
+    let mut found = BTreeSet::new();
+    for (position, folder) in history.iter().enumerate() {
+        let entries = folder.entries.iter().filter(|entry| precedes_loss(history, position, entry));
+        found.extend(entries.map(|entry| (folder.header.id.clone(), entry.saved.collection.id)));
+    }
+    let records: BTreeMap<_, _> =
+        complete_backups(history).map(|(record, _)| (identity(record), record)).collect();
+    for record in records.into_values() {
+        found.extend(losses_of(history, record).iter().map(|loss| loss.peak.key()));
+        for position in spared_by_last_run(history, record) {
+            found.insert((history[position].header.id.clone(), record.id));
+        }
+    }
+    let is_hidden = |(backup, id): &&(String, CollectionId)| {
+        let is_damaged = |folder: &&Folder| folder.damaged.iter().any(|(other, _)| other == id);
+        unreadable.contains(backup)
+            || history.iter().any(|folder| folder.header.id == *backup && is_damaged(folder))
+    };
+    found.extend(history.iter().flat_map(|folder| &folder.header.before_losses).filter(is_hidden).cloned());
+    found
+}
+
+/// Returns the positions that the run of a collection's newest complete backup has spared. A header records them, since
+/// [`far_larger`] finds them only until the collection grows again.
+fn spared_by_last_run(history: &[&Folder], record: &CollectionRecord) -> Vec<usize> {
+    let newest = backups_of(history, record).into_iter().rfind(|(_, entry)| entry.totals.is_some());
+    let Some(keep) = newest.and_then(|(position, _)| history[position].header.keep) else {
+        return Vec::new();
+    };
+    plan_removal(history, record, Standing::Saved { keep }, &Limits::default()).spared
 }
 
 /// Whether a complete backup has a name that is in use, and no `later` one that is as good has it.
@@ -134,6 +187,32 @@ fn displaced(backups: &[State], standing: Standing) -> Vec<usize> {
     removed
 }
 
+/// Returns the `--keep` of each backup's schedule, or `None` if the run ignores it. A backup that records none has that of the next.
+fn keeps_of(
+    history: &[&Folder],
+    backups: &[(usize, &Entry)],
+    standing: Standing,
+    limits: &Limits,
+) -> Vec<Option<NonZeroUsize>> {
+    let mut keeps = vec![None; backups.len()];
+    if let Standing::Saved { mut keep } = standing
+        && !limits.lowers_keep
+    {
+        for (at, (position, _)) in backups.iter().enumerate().rev() {
+            keep = history[*position].header.keep.unwrap_or(keep);
+            keeps[at] = Some(keep);
+        }
+    }
+    keeps
+}
+
+/// Takes a backup and the newer ones. Whether it is complete, and too few of those were made with as high a `--keep` to displace it.
+fn is_kept_by_its_schedule(states: &[State], keeps: &[Option<NonZeroUsize>]) -> bool {
+    let Some(keep) = keeps[0] else { return false };
+    let rivals = Vec::from_iter((0..states.len()).filter(|at| keeps[*at] >= Some(keep)).map(|at| states[at]));
+    states[0] != State::Unfinished && !displaced(&rivals, Standing::Saved { keep }).contains(&0)
+}
+
 /// Returns the `expired` backups that are far larger than each one that stays, and larger than each later good one. This finds a
 /// loss in several small steps, if their backups expire at once.
 fn far_larger(backups: &[Option<Totals>], expired: &[usize]) -> Vec<usize> {
@@ -155,7 +234,7 @@ mod tests {
 
     use super::State::{Good, Lossy, Unfinished};
     use super::*;
-    use crate::catalog::tests::{folder, record};
+    use crate::catalog::tests::{record, series_of};
 
     /// Each backup has its age as an id.
     type Backups = Vec<(usize, State)>;
@@ -196,12 +275,7 @@ mod tests {
 
     /// Each backup has one collection. Returns what is removed of the first backup's.
     fn removed(backups: &[(&str, u64)], standing: Standing, limits: &Limits) -> Vec<usize> {
-        let folder = |(position, (collection, rows)): (usize, &(&str, u64))| {
-            let mut folder = folder(&position.to_string(), &[*collection]);
-            folder.entries[0].totals = Some(Totals { rows: *rows, ..Totals::default() });
-            folder
-        };
-        let folders = Vec::from_iter(backups.iter().enumerate().map(folder));
+        let folders = series_of(backups);
         plan_removal(&Vec::from_iter(&folders), &record(backups[0].0), standing, limits).removed
     }
 
@@ -227,6 +301,15 @@ mod tests {
             (("3 logs", 100), Standing::Purged, Some(0)),
         ] {
             assert!(removed(&[old, next], standing, &limits(purged_ms)).is_empty(), "{next:?} {standing:?}");
+        }
+    }
+
+    #[test]
+    fn peak_of_a_purged_collection_stays_if_the_loss_ends_in_its_successor() {
+        let limits = Limits { purged_ms: Some(0), ..Limits::default() };
+        for successor in ["2 v2 docs", "2 v1"] {
+            let backups = [("1 v1 docs", 1000), ("1 v1 docs", 1000), ("1 v1 docs", 900), (successor, 750)];
+            assert_eq!(removed(&backups, Standing::Purged, &limits), [0, 2]);
         }
     }
 

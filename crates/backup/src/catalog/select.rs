@@ -13,10 +13,12 @@ use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use super::history::{backups_of, gained_aliases, has_same_names, is_far_smaller, names_of, share_a_name};
-use super::{complete_in, identity};
+use super::losses::{Backup, backups_where, losses};
+use super::{NAMED_BACKUPS, complete_in, identity};
 use crate::UsageError;
 use crate::folder::Folder;
 use crate::manifest::{Header, Other, Saved, Totals};
+use crate::progress::counted;
 
 #[derive(Default)]
 pub(crate) struct Request<'a> {
@@ -48,11 +50,8 @@ pub(crate) struct Choice<'a> {
     pub(crate) totals: Totals,
     /// The id of its newest complete backup without skipped rows.
     pub(crate) without_loss: Option<&'a str>,
-    /// The id and the row count of the newest backup that has far more rows under one of its names, or else that has more.
-    pub(crate) fuller: Option<(&'a str, u64)>,
-    pub(crate) is_far_smaller: bool,
-    /// The collection's earlier complete backups, newest first.
-    pub(crate) earlier: Vec<&'a Header>,
+    /// The earlier complete backups of the collection, and those under one of its names, oldest first.
+    pub(crate) earlier: Vec<Backup<'a>>,
     pub(crate) name: String,
     pub(crate) aliases: Vec<String>,
     /// If set, only its rows are restored.
@@ -81,7 +80,10 @@ pub(crate) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyho
                 if is_all
                     && record.id.is_default()
                     && choice.totals.rows == 0
-                    && record.aliases.is_empty() => {}
+                    && record.aliases.is_empty() =>
+            {
+                warnings.extend(choice.peaks().first().map(describe_emptied));
+            }
             Ok(Some(choice)) => choices.push(choice),
             Ok(None) | Err(_) if is_gone => {
                 warnings
@@ -173,6 +175,15 @@ fn unsaved_aliases(history: &[&Folder], current: &[CollectionRecord]) -> Vec<Str
         }
     }
     warnings
+}
+
+fn describe_emptied(peak: &Backup<'_>) -> String {
+    let rows = counted(peak.rows, "row");
+    format!(
+        "left out {}, which is empty, but an earlier backup has {rows}: `--backup {}`",
+        peak.record.name,
+        peak.id()
+    )
 }
 
 fn listed_records<'a>(history: &[&'a Folder]) -> impl DoubleEndedIterator<Item = &'a CollectionRecord> {
@@ -307,12 +318,8 @@ fn newest_complete<'a>(
     if let Some(header) = newer.iter().map(|folder| &folder.header).rfind(lacks_it) {
         warnings.push(format!("the backup {} lacks {name}, so its rows come from an older one", header.id));
     }
-    let mut related: Vec<(&'a str, u64)> = Vec::new();
-    for other in history[..position].iter().copied().rev() {
-        let entries = other.entries.iter().filter(|entry| share_a_name(record, &entry.saved.collection));
-        related.extend(entries.filter_map(|entry| Some((other.header.id.as_str(), entry.totals?.rows))));
-    }
-    let far_larger = related.iter().find(|(_, rows)| is_far_smaller(totals.rows, *rows));
+    let is_related =
+        |other: &CollectionRecord| identity(other) == identity(record) || share_a_name(record, other);
     let header_at = |position: usize| -> &'a Header { &history[position].header };
     Ok(Some(Choice {
         folder,
@@ -322,13 +329,24 @@ fn newest_complete<'a>(
             .clone()
             .find(|(.., all)| all.lost == 0)
             .map(|(at, ..)| header_at(at).id.as_str()),
-        fuller: far_larger.or_else(|| related.iter().find(|(_, rows)| *rows > totals.rows)).copied(),
-        is_far_smaller: far_larger.is_some(),
-        earlier: complete.skip(1).map(|(at, ..)| header_at(at)).collect(),
+        earlier: backups_where(&history[..position], is_related),
         name: name.clone(),
         aliases: record.aliases.clone(),
         partition: None,
     }))
+}
+
+impl<'a> Choice<'a> {
+    pub(crate) fn backup(&self) -> Backup<'a> {
+        Backup { folder: self.folder, record: &self.saved.collection, rows: self.totals.rows }
+    }
+
+    /// Returns the peaks of the latest large losses that have far more rows than the chosen backup, newest first.
+    pub(crate) fn peaks(&self) -> Vec<Backup<'a>> {
+        let all = Vec::from_iter(self.earlier.iter().copied().chain([self.backup()]));
+        let peaks = losses(&all).into_iter().rev().map(|loss| loss.peak);
+        peaks.filter(|peak| is_far_smaller(self.totals.rows, peak.rows)).take(NAMED_BACKUPS).collect()
+    }
 }
 
 impl Request<'_> {
@@ -391,7 +409,7 @@ fn names(records: &[CollectionRecord]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::{folder, record};
+    use crate::catalog::tests::{folder, record, series_of};
 
     fn outcome(folders: &[Folder], collections: &[&str], request: Request<'_>) -> String {
         let collections: Vec<String> = collections.iter().map(|name| (*name).to_owned()).collect();
@@ -449,8 +467,7 @@ mod tests {
             for (folder, rows) in series.iter_mut().zip([before, 100]) {
                 folder.entries[0].totals = Some(Totals { rows, ..Totals::default() });
             }
-            let choice = only_choice(&series);
-            assert_eq!((choice.fuller, choice.is_far_smaller), (Some(("a", before)), expected));
+            assert_eq!(!only_choice(&series).peaks().is_empty(), expected);
         }
     }
 
@@ -518,8 +535,28 @@ mod tests {
     fn backup_of_a_half_restored_collection_names_the_fuller_one() {
         let mut series = [folder("a", &["1 docs"]), folder("b", &["2 docs"])];
         series[0].entries[0].totals = Some(Totals { rows: 7, ..Totals::default() });
-        let choice = only_choice(&series);
-        assert_eq!(choice.fuller, Some(("a", 7)));
+        assert_eq!(Vec::from_iter(only_choice(&series).peaks().iter().map(Backup::id)), ["a"]);
+    }
+
+    #[test]
+    fn loss_in_several_steps_names_its_peaks() {
+        for (rows, expected) in
+            [([990, 1000, 1000, 810, 0], &["2"][..]), ([10, 1000, 500, 500, 0], &["3", "1"])]
+        {
+            let series = series_of(&rows.map(|rows| ("1 docs", rows)));
+            assert_eq!(Vec::from_iter(only_choice(&series).peaks().iter().map(Backup::id)), expected);
+        }
+    }
+
+    #[test]
+    fn emptied_default_is_not_left_out_silently() {
+        for (before, expected) in [(0, 0), (100, 1)] {
+            let series = series_of(&[("0 default", before), ("0 default", 0)]);
+            let request = Request { program: "vector-node", ..Request::default() };
+            let Selection { choices, warnings, .. } = select(&Vec::from_iter(&series), &request).unwrap();
+            assert!(choices.is_empty());
+            assert_eq!(warnings.iter().filter(|text| text.contains("`--backup 0`")).count(), expected);
+        }
     }
 
     #[test]

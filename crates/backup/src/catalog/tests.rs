@@ -1,6 +1,7 @@
 //! Tests the reading of both formats, and builds backups for the tests of `restore` and `backups`.
 
 mod model;
+mod released;
 
 use std::fs;
 use std::ops::Range;
@@ -57,6 +58,17 @@ pub(crate) fn folder(id: &str, collections: &[&str]) -> Folder {
     };
     let entries = header.collections.iter().map(entry).collect();
     Folder { entries, ..Folder::new(format!("{id}/"), header, Form::Series) }
+}
+
+/// Describes a series in which each backup has one collection, with so many rows. A backup's id is its position.
+pub(crate) fn series_of(backups: &[(&str, u64)]) -> Vec<Folder> {
+    let mut series = Vec::new();
+    for (position, (collection, rows)) in backups.iter().enumerate() {
+        let mut folder = folder(&position.to_string(), &[collection]);
+        folder.entries[0].totals = Some(Totals { rows: *rows, ..Totals::default() });
+        series.push(folder);
+    }
+    series
 }
 
 pub(crate) fn rows(numbers: Range<usize>) -> Vec<Row> {

@@ -126,12 +126,9 @@ impl List {
         // Each collection's list holds two files open.
         let maximum = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
-        let own = format!("ruvector-restore-{}", geteuid().as_raw());
-        let own = work_dir.map_or_else(default_work_dir, Path::to_owned).join(own);
-        let suffix =
-            origin.partition.as_ref().map(|partition| format!("-{}", partition.hash())).unwrap_or_default();
-        let directory = own.join(format!("{:016x}-{id}{suffix}", hash_of_key(cluster_id)));
-        create_private(&own).and_then(|()| create_private(&directory)).with_context(|| unusable(&own))?;
+        let directory = directory_of(work_dir, cluster_id, id, origin.partition.as_ref());
+        let own = directory.parent().unwrap_or(&directory);
+        create_private(own).and_then(|()| create_private(&directory)).with_context(|| unusable(own))?;
         let open = |name: &str| {
             let file = File::options()
                 .read(true)
@@ -277,6 +274,19 @@ impl Marks {
     }
 }
 
+/// Returns the place of a durable list. Its parent belongs to the user.
+pub(super) fn directory_of(
+    work_dir: Option<&Path>,
+    cluster_id: &str,
+    id: CollectionId,
+    partition: Option<&Partition>,
+) -> PathBuf {
+    let own = format!("ruvector-restore-{}", geteuid().as_raw());
+    let own = work_dir.map_or_else(default_work_dir, Path::to_owned).join(own);
+    let suffix = partition.map(|partition| format!("-{}", partition.hash())).unwrap_or_default();
+    own.join(format!("{:016x}-{id}{suffix}", hash_of_key(cluster_id)))
+}
+
 /// Prefers /var/tmp, since /tmp is often in memory, and emptied by a reboot.
 fn default_work_dir() -> PathBuf {
     let is_writable = rustix::fs::access("/var/tmp", rustix::fs::Access::WRITE_OK).is_ok();
@@ -285,7 +295,7 @@ fn default_work_dir() -> PathBuf {
 }
 
 /// Creates a directory that no other user can read or supply, since the keys are the users' data.
-fn create_private(path: &Path) -> anyhow::Result<()> {
+pub(super) fn create_private(path: &Path) -> anyhow::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let found = fs::symlink_metadata(path)?;
     ensure!(found.is_dir() && found.uid() == geteuid().as_raw(), "it is a link, or belongs to another user");
@@ -301,7 +311,7 @@ fn read_seal(directory: &Path, key_bytes: u64) -> anyhow::Result<Option<Seal>> {
     Ok(Some(seal))
 }
 
-fn sync(path: &Path) -> io::Result<()> {
+pub(super) fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 

@@ -19,6 +19,12 @@ pub(super) fn may_hold(parts: &[Part], lineages: &[Lineage], partition: &Partiti
     parts.is_empty() || parts.iter().any(is_candidate)
 }
 
+/// Whether a segment that consists of `parts` has only rows of `partition`.
+pub(super) fn is_within(parts: &[Part], partition: &Partition) -> bool {
+    let is_own = |cursor: &Option<String>| cursor.as_deref().is_some_and(|key| partition.contains(key));
+    !parts.is_empty() && parts.iter().all(|part| is_own(&part.after) && is_own(&part.next))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -53,5 +59,26 @@ mod tests {
             assert_eq!(may_hold(&shared, &lineages, &acme), expected, "{shared:?}");
         }
         assert!(may_hold(&[], &lineages, &acme));
+    }
+
+    #[test]
+    fn segment_is_within_a_partition_only_if_all_its_cursors_are() {
+        let acme = Partition::new("acme", "/".parse().unwrap()).unwrap();
+        let part = |after: Option<&str>, next: Option<&str>| Part {
+            piece: 0,
+            after: after.map(str::to_owned),
+            next: next.map(str::to_owned),
+        };
+        let inner = part(Some("acme/"), Some("acme/9"));
+        assert!(is_within(std::slice::from_ref(&inner), &acme));
+        for (after, next) in [
+            (None, Some("acme/9")),
+            (Some("acme/1"), None),
+            (Some("acme.com/1"), Some("acme/9")),
+            (Some("acme/1"), Some("acme0/")),
+        ] {
+            assert!(!is_within(&[inner.clone(), part(after, next)], &acme), "{after:?} {next:?}");
+        }
+        assert!(!is_within(&[], &acme));
     }
 }

@@ -2,18 +2,20 @@
 //!
 //! With `--partition`, no other rows leave this module, so the rest of a restore takes the partition for the whole backup.
 
+use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_protocol::hashing::{Lineage, Partition};
 use serde::de::IgnoredAny;
 
 use super::list::Origin;
-use super::partition::may_hold;
+use super::partition::{is_within, may_hold};
+use crate::catalog::losses::Backup;
 use crate::catalog::select::Choice;
-use crate::catalog::{Catalog, Part};
+use crate::catalog::{Catalog, Part, complete_in};
 use crate::kind::Row;
 use crate::manifest::{Plan, plan_name};
 use crate::pace::{Limiter, Pace};
-use crate::progress::Progress;
+use crate::progress::{Progress, print_line};
 
 /// A tenth of a node's limit, so that a request finishes well within the node's deadline of 10 s.
 pub(super) const BATCH_ROWS: usize = 1_000;
@@ -42,13 +44,14 @@ impl<'a> Source<'a> {
         let mut source = Self { catalog, choice, parts, parallel: pace.parallel, limiter, noun };
         if let Some(partition) = source.choice.partition.clone() {
             source.narrow_to(&partition).await?;
+            source.narrow_earlier_to(&partition).await;
         }
         Ok(source)
     }
 
-    async fn lineages(&self) -> anyhow::Result<Vec<Lineage>> {
-        let name = plan_name(self.choice.saved.collection.id);
-        let plan: Plan<IgnoredAny> = self.choice.folder.read(&self.catalog.store, &name).await?;
+    async fn lineages(&self, backup: Backup<'_>) -> anyhow::Result<Vec<Lineage>> {
+        let name = plan_name(backup.record.id);
+        let plan: Plan<IgnoredAny> = backup.folder.read(&self.catalog.store, &name).await?;
         Ok(plan.lineages)
     }
 
@@ -57,20 +60,60 @@ impl<'a> Source<'a> {
         if self.choice.saved.collection.partition_separator.is_none() {
             return Ok(false);
         }
-        let lineages = self.lineages().await?;
+        let lineages = self.lineages(self.choice.backup()).await?;
         let mut spread = lineages.iter().flat_map(|lineage| &lineage.sides).filter_map(|side| side.spread);
         Ok(spread.any(|hash| self.choice.partition.as_ref().is_none_or(|chosen| chosen.hash() == hash)))
     }
 
     /// Drops the parts that can't have rows of `partition`. Verifies the others, and counts those rows.
     async fn narrow_to(&mut self, partition: &Partition) -> anyhow::Result<()> {
-        let lineages = self.lineages().await?;
+        let lineages = self.lineages(self.choice.backup()).await?;
         self.parts.retain(|part| match part {
             Part::Segment(segment) => may_hold(&segment.parts, &lineages, partition),
             Part::Span(_) => true,
         });
         self.choice.totals.rows = self.count_rows().await?;
         Ok(())
+    }
+
+    /// Counts only the rows of `partition` in the earlier backups, since other partitions may have grown or shrunk meanwhile. A
+    /// backup that can't be counted must not prevent the restore of another.
+    async fn narrow_earlier_to(&mut self, partition: &Partition) {
+        let mut earlier = std::mem::take(&mut self.choice.earlier);
+        earlier.retain(|backup| {
+            backup.record.partition_separator == self.choice.saved.collection.partition_separator
+        });
+        let name = &self.choice.name;
+        let mut progress = Progress::start(&format!("{name}: compared")).counting("earlier backup");
+        for backup in earlier {
+            match self.count_in(backup, partition).await {
+                Ok(rows) => self.choice.earlier.push(Backup { rows, ..backup }),
+                Err(error) => print_line(&format!(
+                    "warning: {name}: cannot tell whether the backup {} has more of the partition: {error:#}",
+                    backup.id()
+                )),
+            }
+            progress.advance(1, None);
+        }
+    }
+
+    /// Reads only the segments that `partition` may share with others. The manifest has the counts of the rest.
+    async fn count_in(&self, backup: Backup<'_>, partition: &Partition) -> anyhow::Result<u64> {
+        let (saved, _) = complete_in(backup.folder, backup.record).context("it is incomplete")?;
+        let lineages = self.lineages(backup).await?;
+        let parts = self.catalog.parts(backup.folder, saved, &self.limiter).await?;
+        let count = async |part: &Part| match part {
+            Part::Segment(segment) if !may_hold(&segment.parts, &lineages, partition) => Ok(0),
+            Part::Segment(segment) if is_within(&segment.parts, partition) => Ok(segment.rows),
+            Part::Segment(_) | Part::Span(_) => {
+                self.limiter.take(part.bytes()).await;
+                let rows = self.catalog.rows(backup.folder, part).await?;
+                anyhow::Ok(rows.iter().filter(|row| partition.contains(&row.key)).count() as u64)
+            }
+        };
+        let counts: Vec<u64> =
+            stream::iter(&parts).map(count).buffer_unordered(self.parallel).try_collect().await?;
+        Ok(counts.into_iter().sum())
     }
 
     async fn count_rows(&self) -> anyhow::Result<u64> {

@@ -4,17 +4,16 @@
 //! nor deletes the backups of other clusters, or those whose manifests it can't read.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroUsize;
 
 use anyhow::{Context, ensure};
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 
 use super::removal::{leave_out, remove_collection, remove_if_empty};
 use super::run::{Outcome, Run};
-use super::snapshot;
-use crate::catalog::history::{backups_of, before_losses, gained_aliases, has_same_names, share_a_name};
+use super::{snapshot, warnings};
+use crate::catalog::history::{backups_of, gained_aliases, has_same_names, share_a_name};
 use crate::catalog::identity;
-use crate::catalog::retention::{Limits, Removal, Standing, plan_removal};
+use crate::catalog::retention::{Limits, Standing, before_losses, plan_removal};
 use crate::folder::{Entry, Folder, Form, Scan};
 use crate::manifest::{Header, RUN, Totals, content_name, encode};
 use crate::progress::{counted, print_line};
@@ -49,9 +48,9 @@ pub(super) async fn back_up(
     mut run: Run,
     mut series: Series,
     header: Header,
-    keep: Option<NonZeroUsize>,
     skip_recent_ms: Option<u64>,
 ) -> anyhow::Result<()> {
+    let keep = header.keep;
     // This comes first, since the leftovers may be what has filled the disk. A failure must not prevent the backup.
     let mut pruned =
         if keep.is_some() { series.remove_leftovers(|record| run.exists(record)).await } else { Ok(()) };
@@ -87,6 +86,11 @@ pub(super) async fn back_up(
         let outcome = run.save(&mut series.folders[position], record).await?;
         // In a bucket, a concurrent run may have removed the folder while that was still empty.
         write_header(&run.store, &series.folders[position]).await?;
+        if outcome == Outcome::Complete
+            && let Some(warning) = warnings::of_loss(&series.history(), position, record)
+        {
+            print_line(&format!("warning: {warning}"));
+        }
         match (outcome, keep) {
             // A restore goes by the newest header.
             (Outcome::LeftOut, _) if position != newest => {
@@ -241,17 +245,13 @@ impl Series {
         record: &CollectionRecord,
         standing: Standing,
     ) -> anyhow::Result<()> {
-        let Removal { removed, spared } = plan_removal(&self.history(), record, standing, &self.limits);
-        let name = &record.name;
-        if let Some(newest) = spared.last() {
-            let id = &self.folders[*newest].header.id;
-            print_line(&format!(
-                "warning: --keep spares {} of {name} from before a large loss: if data is missing, restore the latest with \
-                 `--backup {id}` and `--collection {name}`; --keep-spared limits their age",
-                counted(spared.len() as u64, "backup")
-            ));
+        let history = self.history();
+        let removal = plan_removal(&history, record, standing, &self.limits);
+        for warning in warnings::of_removal(&history, record, standing, &self.limits, &removal) {
+            print_line(&format!("warning: {warning}"));
         }
-        for position in removed {
+        let name = &record.name;
+        for position in removal.removed {
             let folder = &self.folders[position];
             let Some(at) = folder.entries.iter().position(|entry| entry.saved.collection.id == record.id)
             else {
