@@ -152,6 +152,6 @@ mod tests {
             );
             assert!(text.contains(&line), "{line}{text}");
         }
-        assert_eq!(text.matches("collection=\"docs\"").count(), 69, "monitoring.md has this number");
+        assert_eq!(text.matches("collection=\"docs\"").count(), 69, "metrics.md has this number");
     }
 }

@@ -13,7 +13,7 @@ use crate::storage::journaled::JOURNAL_SYNCS;
 use crate::store::ShardStore;
 
 impl<S: ShardStore> DataNode<S> {
-    /// Returns the response to `GET /metrics` (docs/operating/monitoring.md).
+    /// Returns the response to `GET /metrics` (docs/reference/metrics.md).
     pub fn metrics(&self, request: &HeaderMap) -> Response<Bytes> {
         self.metrics_with(request, |_| {})
     }

@@ -1,4 +1,4 @@
-//! Decides when a copy makes the cuts of its shard (docs/concepts/migration.md).
+//! Decides when a copy makes the cuts of its shard (docs/concepts/splits.md).
 //!
 //! The control cluster commits a cut while the shard serves. A node holds back the assignments of both halves ([`obstacle`]) until
 //! its copy has made the cut. To the copy, that is like a delayed assignment, which fencing tolerates. The steps are:

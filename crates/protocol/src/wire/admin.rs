@@ -35,10 +35,10 @@ pub struct RebalancePolicy {
     pub max_out_per_node: u32,
     /// Cluster-wide limit on the average copy rate, in bytes per second. 0 means unlimited.
     pub max_bytes_per_s: u64,
-    /// Balancing starts when the ratio of the fullest node to the mean exceeds this value.
+    /// Balancing starts when a node has more than this multiple of its share.
     /// It is at most 2. With 1.1, a node may be 10% from its share.
     pub start_imbalance: Thousandths,
-    /// Balancing stops when the ratio of the fullest node to the mean falls to this value.
+    /// Balancing stops when no node has more than this multiple of its share.
     /// It is from 1 to `start_imbalance`.
     pub stop_imbalance: Thousandths,
     /// How long a node must be down before its copies are rebuilt on other nodes.

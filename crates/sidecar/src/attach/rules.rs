@@ -1,5 +1,5 @@
 //! Decides, from a shard's assignment and state, what its server may serve, what it must do next, and what the control nodes are
-//! told. docs/internals/design.md, "Attached servers", gives the reasons.
+//! told. crates/sidecar/DESIGN.md, "Attached servers", gives the reasons.
 //!
 //! A plan is recomputed after each event, so no rule depends on having seen an earlier assignment.
 

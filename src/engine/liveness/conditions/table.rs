@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn manual_shows_the_table() {
-        let manual = include_str!("../../../../docs/reference/conditions.md");
+        let manual = include_str!("../../../../docs/internals/conditions.md");
         let rows = manual.lines().skip_while(|line| !line.starts_with("| Condition | Keep")).skip(2);
         let shown = rows.take_while(|line| line.starts_with('|')).map(|line| line.replace([' ', '*'], ""));
         let expected = TABLE.iter().map(|(cause, effects)| {
