@@ -51,15 +51,13 @@ fi
 
 build_programs vector-node ruvector-sidecar
 upgrade_tests() {
-    # The rolling restart and the stored data need no release's binaries. scripts/test.sh runs them.
-    run_program cargo test --locked --profile "$profile" --test exclusive -- \
-        --skip overload:: --skip rolling_restart --skip upgrade::stored "$@"
+    run_program cargo test --locked --profile "$profile" --test exclusive -- --skip overload:: --skip rolling_restart "$@"
 }
 if [ $# -gt 1 ]; then
     upgrade_tests --test-threads 1 --nocapture "${@:2}"
 else
-    # Only the rolling upgrades limit latency.
-    upgrade_tests --test-threads 3 --skip rolling::
+    # Only the rolling upgrades limit latency. The stored data needs no release's binaries, so scripts/test.sh opens it.
+    upgrade_tests --test-threads 3 --skip rolling:: --skip upgrade::stored
     upgrade_tests --test-threads 1 --nocapture rolling::
 fi
 status=0

@@ -54,9 +54,12 @@ if [ "$tier" != quick ]; then slow_tests=(); fi
 
 releases=${RELEASES:-${CARGO_TARGET_DIR:-target}/releases}
 if [ "$tier" = full ] && [ "$releases" = none ]; then fail "--full upgrades from every release, so it refuses RELEASES=none"; fi
-if [ "$tier" = ci ] && [ "$releases" != none ] && [ ! -d "$releases" ]; then
-    [ -z "${RELEASES-}" ] || fail "RELEASES names no directory: $RELEASES"
-    releases=none
+if [ "$tier" = ci ] && [ "$releases" != none ]; then
+    for released in $(released_commits); do
+        [ ! -d "$releases/$released" ] || continue
+        [ -z "${RELEASES-}" ] || fail "RELEASES lacks the folder $released: $RELEASES"
+        releases=none
+    done
 fi
 
 declare -A left_out=()

@@ -245,9 +245,8 @@ impl Resume {
         // Although it is refused, this request merges the data nodes' records of collections. The advice needs those.
         if before.resumed.missing.is_empty() && !before.resumed.unheld.is_empty() && !self.accept_data_loss {
             match write().await {
-                // An older control node names the collections only in its refusal.
                 Err(failure)
-                    if before.unheld_collections.is_empty() && failure.to_string().contains("--purge") =>
+                    if before.unheld_collections.is_empty() && failure.names_collections_to_purge() =>
                 {
                     return Err(failure);
                 }

@@ -10,6 +10,11 @@ impl Failure {
     pub(super) fn is_of_older_build(problem: &Problem) -> bool {
         problem.detail == "there is no such path" || problem.detail.starts_with("unknown query parameter")
     }
+
+    /// Returns whether a refused resume names the collections that lack copies. Newer builds list those in a field.
+    pub(super) fn names_collections_to_purge(&self) -> bool {
+        self.to_string().contains("--purge")
+    }
 }
 
 impl Named<'_> {

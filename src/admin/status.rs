@@ -39,21 +39,18 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
     for one in nodes.iter_mut().filter(|one| !status.from_leader && one.node.status == NodeStatus::Suspect) {
         one.node.status = NodeStatus::Alive;
     }
-    let mut summary = summary(&status, &nodes);
+    // If this request fails, health still names the collections that have problems.
+    let consistency = if status.from_leader { "linearizable" } else { "stale" };
+    let catalog = Catalog::fetch_with(&cluster, consistency).await.unwrap_or_default();
+    let mut summary = summary(&status, &nodes, &catalog);
     if status.health.reasons.iter().any(|reason| Code::ShardsSplitting.is_of(reason)) {
         // If this request fails, the health notice still names the shards.
         let call = Call::get("/v1/shards").query("splitting", true);
         let (_, shards) = all_shards(&cluster, &call).await.unwrap_or_default();
         summary.below.extend(shards.iter().filter_map(splits::line).take(MAX_NAMED));
     }
-    // If this request fails, health still names the collections that have problems.
-    let consistency = if status.from_leader { "linearizable" } else { "stale" };
-    let catalog = Catalog::fetch_with(&cluster, consistency).await.unwrap_or_default();
     if catalog.has_named() {
         json["collections"] = serde_json::json!(catalog.0);
-        if let Some(line) = summary.above.iter_mut().find(|line| line.starts_with("Settings:")) {
-            line.push_str(" (each named collection has its own factor)");
-        }
     }
     let views = [
         health::view(target, &status.health),
@@ -110,7 +107,7 @@ fn named_collections(target: &Target, catalog: Catalog) -> View {
     view
 }
 
-fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
+fn summary(status: &ClusterStatus, nodes: &[NodeDetails], catalog: &Catalog) -> View {
     if !status.from_leader {
         let (by, at) = (&status.answered_by, maybe(status.changed_at.map(time)));
         return View::text(&format!(
@@ -128,12 +125,13 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
     );
     lines.push(format!("Control nodes that may still fail: {}", status.health.failures_tolerated));
     let factor = status.replication_factor;
+    let own = if catalog.has_named() { " (each named collection has its own factor)" } else { "" };
     lines.extend(match nodes.first().and_then(|node| node.attached.as_ref()) {
         // They stop without a quorum, whatever the setting is.
         Some(storage) => Some(format!("Attached servers: storage={storage} replication_factor={factor}")),
         None => status
             .without_quorum
-            .map(|value| format!("Settings: without_quorum={value} replication_factor={factor}")),
+            .map(|value| format!("Settings: without_quorum={value} replication_factor={factor}{own}")),
     });
     lines.push(format!(
         "Last backup: {} (metadata)",
@@ -215,7 +213,7 @@ mod tests {
         let mut json = serde_json::to_value(ClusterStatus::default()).unwrap();
         json["from_leader"] = true.into();
         json.as_object_mut().unwrap().remove("vectors").unwrap();
-        let view = summary(&serde_json::from_value(json).unwrap(), &[]);
+        let view = summary(&serde_json::from_value(json).unwrap(), &[], &Catalog::default());
         assert_eq!(view.above[0], "Migrations: none");
     }
 }

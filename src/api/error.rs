@@ -219,12 +219,11 @@ impl HttpError {
         )
     }
 
+    pub(crate) const NO_LEADER: &str = "the cluster has no leader with a quorum at the moment";
+
     /// Creates a 503 error for a cluster without a leader.
     pub(crate) fn no_leader() -> Self {
-        Self::new(
-            ErrorCode::NoLeader,
-            "the cluster has no leader with a quorum at the moment; nothing was done",
-        )
+        Self::new(ErrorCode::NoLeader, format!("{}; nothing was done", Self::NO_LEADER))
     }
 
     /// Creates a 503 error for a node that is shutting down.

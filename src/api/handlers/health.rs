@@ -17,7 +17,7 @@ use ruvector_cluster_raft::{Phase, REMOVED};
 use tokio::time::Instant;
 
 use crate::api::app::App;
-use crate::api::error::HttpError;
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::handlers::collections;
 use crate::api::handlers::members;
 use crate::api::handlers::new_leader;
@@ -136,14 +136,8 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
     let links =
         ControlLinks(responses().map(|(id, report)| (id.clone(), report.round_trips.clone())).collect());
     let leader = leader.map_err(|error| {
-        leaderless(
-            app,
-            &format!(
-                "the control cluster is not responding: {}",
-                error.detail.trim_end_matches("; nothing was done")
-            ),
-            &links,
-        )
+        let why = if error.code == ErrorCode::NoLeader { HttpError::NO_LEADER } else { &error.detail };
+        leaderless(app, &format!("the control cluster is not responding: {why}"), &links)
     });
     let tls = responses().filter_map(|(id, report)| Some((id, report.tls.as_ref()?))).collect();
     let mut findings = self_report::local(app).findings;

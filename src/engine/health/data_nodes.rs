@@ -192,7 +192,7 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
          and any firewalls between the nodes",
         some(texts)
     );
-    Some(Issue::new(Code::NodesUnreachable, Degraded, detail).about(nodes))
+    Some(Issue::new(Code::NodesUnreachable, Degraded, Message::sentence(detail)).about(nodes))
 }
 
 /// Reports the nodes that can't reach others, unless `unreachable` names them already.
@@ -209,7 +209,7 @@ fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
         "data nodes that can't reach others, though all their heartbeats arrive: {}; check their routes and firewalls",
         some(texts)
     );
-    Some(Issue::new(Code::NodesCutOff, Degraded, detail).about(nodes))
+    Some(Issue::new(Code::NodesCutOff, Degraded, Message::sentence(detail)).about(nodes))
 }
 
 /// Offers a drain only if it can work. It can't copy from the finding's nodes.
@@ -233,7 +233,10 @@ fn broken_links(leader_view: &LeaderView) -> Option<Issue> {
     let detail =
         format!("some links between data nodes are failing, and either end may be at fault: {}", some(links));
     let advice = "Check their options, and the network between them. To see their addresses";
-    Some(Issue::new(Code::LinksBroken, Degraded, detail).remedy(advice, Remedy::ListNodesWide))
+    Some(
+        Issue::new(Code::LinksBroken, Degraded, Message::sentence(detail))
+            .remedy(advice, Remedy::ListNodesWide),
+    )
 }
 
 fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {

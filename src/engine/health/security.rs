@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::security::{NodeSecurityStatus, SecurityRepo
 
 use super::code::Code;
 use super::issue::Issue;
+use super::message::Message;
 use super::{Remedy, certificates};
 use crate::engine::metadata::view;
 
@@ -124,12 +125,12 @@ fn reasons(node: &str, report: &SecurityReport, day_ms: u64) -> Vec<Issue> {
             .remedy(advice, remedy)
         });
     let fault = report.fault.iter().map(|fault| {
-        notice(Code::SecurityFiles, format!("{node}: {fault}"))
+        notice(Code::SecurityFiles, Message::sentence(format!("{node}: {fault}")))
             .remedy("Fix the files. Then check", Remedy::ShowSecurity)
     });
     expiring.chain(fault).collect()
 }
 
-fn notice(code: Code, detail: String) -> Issue {
+fn notice(code: Code, detail: impl Into<Message>) -> Issue {
     Issue::new(code, HealthStatus::Healthy, detail)
 }

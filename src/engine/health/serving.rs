@@ -131,7 +131,8 @@ pub(super) fn findings(state: &Metadata, view: &LeaderView) -> Vec<Issue> {
             format!("{node} {} (shards {})", condition.sentence(), some(shards))
         });
         let detail = format!("assigned copies that don't serve: {}", some(texts));
-        let finding = Issue::new(Code::CopiesNotServing, Degraded, detail).about(by_node.into_keys());
+        let finding = Issue::new(Code::CopiesNotServing, Degraded, Message::sentence(detail))
+            .about(by_node.into_keys());
         findings.push(finding.remedy(advice, Remedy::WaitUntilHealthy));
     }
     findings
@@ -171,7 +172,7 @@ fn wrong_addresses(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let advice = "Clients may not reach them either. Check --advertise, and the address that the server listens on. To see \
                   the addresses";
     Some(
-        Issue::new(Code::AddressUnreachable, Healthy, detail)
+        Issue::new(Code::AddressUnreachable, Healthy, Message::sentence(detail))
             .about(nodes)
             .remedy(advice, Remedy::ListNodesWide),
     )
