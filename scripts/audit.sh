@@ -7,6 +7,7 @@ need_toolchain
 
 if ! command -v cargo-deny >/dev/null && [ ! -x "$HOME/.cargo/bin/cargo-deny" ]; then
     say "installing cargo-deny (the first run takes a few minutes)"
+    use_profile release
     cargo install --locked --quiet cargo-deny || fail "could not install cargo-deny"
 fi
 deny() { cargo deny --locked --workspace "$@"; }

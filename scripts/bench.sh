@@ -191,6 +191,7 @@ if [ "$part" = search ]; then
 fi
 if [ -z "$bin" ]; then
     need_toolchain
+    use_profile release
     say "building the release binaries (the first build takes several minutes)" >&2
     # Always the same packages, since another selection would enable other features and rebuild the dependencies.
     cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-sidecar -p ruvector-cluster-bench

@@ -8,6 +8,7 @@ bin=${1:+$(realpath -m -- "$1")}
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 need_toolchain
+use_profile release
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 programs=(ruvector-cluster vector-node ruvector-sidecar)
 

@@ -6,6 +6,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 need_toolchain
+use_profile dev
 
 begin_work embedded
 ended=0

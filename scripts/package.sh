@@ -13,6 +13,7 @@ case "${1:-}" in
     *) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; [ "$1" = --help ] && exit 0; exit 2 ;;
 esac
 need_toolchain
+use_profile dev
 
 begin_work package
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -33,11 +33,17 @@ need_toolchain() {
     done
 }
 
+# Cargo rebuilds the project's crates when the wrapper's path changes, so all scripts must spell it the same.
+rustc_wrapper=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)/.cargo/rustc-wrapper
+
 # use_profile NAME: selects Cargo's profile, also for the scripts that this one calls. Sets $profile, and $profile_dir to the
-# directory of its binaries.
+# directory of its binaries. A script that builds with another profile than $profile must call it first.
 use_profile() {
     export BUILD_PROFILE=$1
     profile=$1 profile_dir=${CARGO_TARGET_DIR:-target}/${1/#dev/debug}
+    # Cargo has no setting for the wrapper of one profile.
+    unset CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER
+    if [ "$1" = optimized ]; then export CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER=$rustc_wrapper; fi
 }
 use_profile "${BUILD_PROFILE:-optimized}"
 
