@@ -36,6 +36,7 @@ use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::AliasChange;
 
 use crate::catalog::history::is_far_smaller;
+use crate::catalog::losses::Backup;
 use crate::catalog::select::{self, Choice, Request};
 use crate::catalog::{Catalog, Filter, NAMED_BACKUPS, identity};
 use crate::client::{Endpoint, collection_name};
@@ -181,7 +182,7 @@ async fn prepare<'a>(
     }
     obstacles.preview();
     let (mut jobs, mut has_rows) = (Vec::new(), false);
-    for (choice, target, aliases) in planned {
+    for (mut choice, target, aliases) in planned {
         let older =
             choice.earlier.iter().rfind(|older| identity(older.record) == identity(&choice.saved.collection));
         let remedy = older.map(|older| format!("; `--backup {}` uses an older one", older.id()));
@@ -189,15 +190,22 @@ async fn prepare<'a>(
             Some(remedy) if error.is::<Damaged>() => anyhow!("{error:#}{remedy}"),
             Some(_) | None => error,
         };
+        if choice.partition.is_some() && options.filter.backup.is_some() {
+            // Counting a partition reads from each earlier backup, and the user has already chosen.
+            choice.earlier.clear();
+        }
         let opened = Source::open(catalog, choice, options.pace, kind.noun()).await;
         has_rows |= !opened.as_ref().is_ok_and(|source| source.choice.totals.rows == 0);
         let Some(source) = obstacles.check(opened.map_err(explain))? else { continue };
-        print_fuller(&source);
-        if obstacles.check(unfinished::check_record(&cluster, &source.choice, options))?.is_none() {
+        for peak in source.choice.peaks() {
+            print_line(&format!("warning: {}", describe_fuller(&source, &peak)));
+        }
+        if obstacles.check(unfinished::check_record(&source.choice, options))?.is_none() {
             continue;
         }
         let list =
             obstacles.check(list_rows(&cluster, target.as_ref(), &source, options).await.map_err(explain))?;
+        print_newest_fuller(&source, list.as_ref().and_then(Option::as_ref), options);
         jobs.extend(target.zip(list).map(|(target, list)| Job { source, target, aliases, list }));
     }
     if let Some(partition) = options.partition.as_ref().filter(|_| !has_rows && obstacles.is_empty()) {
@@ -209,23 +217,34 @@ async fn prepare<'a>(
     obstacles.into_result().map(|()| (cluster, jobs))
 }
 
-/// Warns of the peaks before large losses. Without any, names the newest backup that has more rows than the chosen one.
-fn print_fuller(Source { choice, noun, .. }: &Source<'_>) {
-    let mut fuller = choice.peaks();
-    let level = if fuller.is_empty() { "" } else { "warning: " };
-    if fuller.is_empty() {
-        fuller.extend(choice.earlier.iter().rfind(|earlier| earlier.rows > choice.totals.rows));
+/// Without a large loss, names the newest backup that has more rows than the chosen one. `list` has what the collection lacks.
+fn print_newest_fuller(source: &Source<'_>, list: Option<&List>, options: &Options) {
+    let choice = &source.choice;
+    let Some(fuller) = choice.earlier.iter().rfind(|earlier| earlier.rows > choice.totals.rows) else {
+        return;
+    };
+    if !choice.peaks().is_empty() {
+        return;
     }
-    let scope = if choice.partition.is_some() { " of the partition" } else { "" };
-    for earlier in fuller {
+    let line = describe_fuller(source, fuller);
+    if options.filter.backup.is_none() && list.is_some_and(List::is_empty) {
         print_line(&format!(
-            "{level}{}: an earlier backup has {}{scope} instead of {}: `--backup {}`",
-            choice.name,
-            counted(earlier.rows, noun),
-            choice.totals.rows,
-            earlier.id()
+            "warning: {line}; the newest has nothing to restore, and may have been made after a loss or during an unfinished restore"
         ));
+    } else {
+        print_line(&line);
     }
+}
+
+fn describe_fuller(Source { choice, noun, .. }: &Source<'_>, fuller: &Backup<'_>) -> String {
+    let scope = if choice.partition.is_some() { " of the partition" } else { "" };
+    format!(
+        "{}: an earlier backup has {}{scope} instead of {}: `--backup {}`",
+        choice.name,
+        counted(fuller.rows, noun),
+        choice.totals.rows,
+        fuller.id()
+    )
 }
 
 /// Verifies the files, and lists what `target` lacks. It is `None` if the cluster can't take the collection.

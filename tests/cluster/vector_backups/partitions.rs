@@ -148,4 +148,14 @@ async fn restore_of_a_tenant_compares_only_that_tenants_counts() {
     }
     let output = restore(0, "--collection v1 --partition b").await;
     assert!(output.contains(&format!("cannot tell whether the backup {whole}")), "{output}");
+
+    // Neither a pinned restore reads that backup, nor one that has found the peak among the newer ones.
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7 --collection v1")).await;
+    let newest = list(KIND, &series).await[3]["id"].as_str().unwrap().to_owned();
+    let output = restore(0, &format!("--collection v1 --partition b --backup {newest}")).await;
+    assert!(!output.contains("cannot tell"), "{output}");
+    KIND.delete(&api, "v1", &rows("b", 5)).await;
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7 --collection v1")).await;
+    let output = restore(1, "--collection v1 --partition b").await;
+    assert!(output.contains(&newest) && !output.contains("cannot tell"), "{output}");
 }

@@ -154,6 +154,12 @@ async fn series_keeps_its_peak_through_a_loss_during_a_backup_and_a_second_sched
         back_up("").await;
     }
     assert!(back_up("--keep 1").await.contains("removes 3 backups of docs at once"));
+
+    // A schedule with a higher number displaces the other's backup in its second run.
+    assert!(!back_up("--keep 2").await.contains("was made with"));
+    let output = back_up("--keep 2").await;
+    assert!(output.contains("removes a backup of docs that was made with --keep 1"), "{output}");
+    assert!(!back_up("--keep 2").await.contains("was made with"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,12 +28,22 @@ async fn repeated_restore_never_takes_a_backup_of_its_own_part_for_the_whole() {
         let output = KIND.run(1, "restore", &series, &format!("{url} {options}")).await;
         assert!(output.contains(&format!("resume it with `{pin}`")), "{options}: {output}");
     }
+    // New rows hide the gap from the counts.
+    KIND.write(&api, "v1", &keys(MANY..MANY + 10), "new").await;
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7")).await;
+    let output = KIND.run(1, "restore", &series, &url).await;
+    let record = output.split_once("elsewhere, delete ").and_then(|(_, rest)| rest.lines().next());
+    assert!(record.is_some_and(|path| std::path::Path::new(path).is_file()), "{output}");
+    KIND.delete(&api, "v1", &keys(MANY..MANY + 10)).await;
+    KIND.run(0, "backup", &series, &format!("{url} --keep 7")).await;
+
     KIND.run(0, "restore", &series, &format!("{url} {pin}")).await;
     assert_eq!(KIND.count(&api, "v1").await, MANY);
 
     // The same state after ordinary deletes is no obstacle.
     KIND.delete(&api, "v1", &keys(MANY - 10..MANY)).await;
-    KIND.run(0, "restore", &series, &url).await;
+    let output = KIND.run(0, "restore", &series, &url).await;
+    assert!(output.contains(&format!("warning: v1: an earlier backup has {MANY} points")), "{output}");
 }
 
 /// The restore of another machine has left no record.

@@ -2,6 +2,8 @@
 //!
 //! With `--partition`, no other rows leave this module, so the rest of a restore takes the partition for the whole backup.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_protocol::hashing::{Lineage, Partition};
@@ -9,6 +11,7 @@ use serde::de::IgnoredAny;
 
 use super::list::Origin;
 use super::partition::{is_within, may_hold};
+use crate::catalog::history::is_far_smaller;
 use crate::catalog::losses::Backup;
 use crate::catalog::select::Choice;
 use crate::catalog::{Catalog, Part, complete_in};
@@ -21,6 +24,9 @@ use crate::progress::{Progress, print_line};
 pub(super) const BATCH_ROWS: usize = 1_000;
 /// A batch ends with the row that takes it to this size. 1,000 vectors of 384 dimensions fit.
 const BATCH_BYTES: u64 = 2 << 20;
+
+/// The partition's rows in the segments that were counted, by their size and checksum. Backups of unchanged data repeat them.
+type Counts = BTreeMap<(u64, u32), u64>;
 
 pub(super) struct Source<'a> {
     catalog: &'a Catalog,
@@ -77,7 +83,7 @@ impl<'a> Source<'a> {
     }
 
     /// Counts only the rows of `partition` in the earlier backups, since other partitions may have grown or shrunk meanwhile. A
-    /// backup that can't be counted must not prevent the restore of another.
+    /// backup that can't be counted must not prevent the restore of another. Goes back only to the peak before a large loss.
     async fn narrow_earlier_to(&mut self, partition: &Partition) {
         let mut earlier = std::mem::take(&mut self.choice.earlier);
         earlier.retain(|backup| {
@@ -85,9 +91,18 @@ impl<'a> Source<'a> {
         });
         let name = &self.choice.name;
         let mut progress = Progress::start(&format!("{name}: compared")).counting("earlier backup");
-        for backup in earlier {
-            match self.count_in(backup, partition).await {
-                Ok(rows) => self.choice.earlier.push(Backup { rows, ..backup }),
+        let mut peak = None;
+        let mut known = Counts::new();
+        for backup in earlier.into_iter().rev() {
+            match self.count_in(backup, partition, &mut known).await {
+                Ok(rows) if peak.is_some_and(|peak| rows <= peak) => break,
+                Ok(rows) => {
+                    // It may have been made during the loss, so the one before it may have even more.
+                    if is_far_smaller(self.choice.totals.rows, rows) {
+                        peak = Some(rows);
+                    }
+                    self.choice.earlier.insert(0, Backup { rows, ..backup });
+                }
                 Err(error) => print_line(&format!(
                     "warning: {name}: cannot tell whether the backup {} has more of the partition: {error:#}",
                     backup.id()
@@ -98,21 +113,33 @@ impl<'a> Source<'a> {
     }
 
     /// Reads only the segments that `partition` may share with others. The manifest has the counts of the rest.
-    async fn count_in(&self, backup: Backup<'_>, partition: &Partition) -> anyhow::Result<u64> {
+    async fn count_in(
+        &self,
+        backup: Backup<'_>,
+        partition: &Partition,
+        known: &mut Counts,
+    ) -> anyhow::Result<u64> {
         let (saved, _) = complete_in(backup.folder, backup.record).context("it is incomplete")?;
         let lineages = self.lineages(backup).await?;
         let parts = self.catalog.parts(backup.folder, saved, &self.limiter).await?;
         let count = async |part: &Part| match part {
             Part::Segment(segment) if !may_hold(&segment.parts, &lineages, partition) => Ok(0),
             Part::Segment(segment) if is_within(&segment.parts, partition) => Ok(segment.rows),
+            Part::Segment(segment) if known.contains_key(&(segment.bytes, segment.crc32)) => {
+                Ok(known[&(segment.bytes, segment.crc32)])
+            }
             Part::Segment(_) | Part::Span(_) => {
                 self.limiter.take(part.bytes()).await;
                 let rows = self.catalog.rows(backup.folder, part).await?;
                 anyhow::Ok(rows.iter().filter(|row| partition.contains(&row.key)).count() as u64)
             }
         };
-        let counts: Vec<u64> =
-            stream::iter(&parts).map(count).buffer_unordered(self.parallel).try_collect().await?;
+        let counts: Vec<u64> = stream::iter(&parts).map(count).buffered(self.parallel).try_collect().await?;
+        for (part, rows) in parts.iter().zip(&counts) {
+            if let Part::Segment(segment) = part {
+                known.insert((segment.bytes, segment.crc32), *rows);
+            }
+        }
         Ok(counts.into_iter().sum())
     }
 

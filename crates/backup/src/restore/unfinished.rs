@@ -25,22 +25,10 @@ use crate::progress::print_line;
 #[derive(Serialize, Deserialize)]
 struct Goal {
     backup: String,
-    rows: u64,
-    aliases: Vec<String>,
 }
 
 /// The file with the goal of an unfinished restore into one collection.
 pub(super) struct Record(PathBuf);
-
-impl Goal {
-    /// Whether `backup` has fewer rows, or as many without an alias that the command would have to create.
-    fn is_missed_by(&self, backup: &Backup<'_>, cluster: &Cluster, options: &Options) -> bool {
-        let restores_aliases = options.new_name.is_none() && options.partition.is_none() && !options.missing;
-        let is_absent = |alias: &String| !backup.record.has_name(alias) && cluster.find(alias).is_none();
-        let lacks_alias = restores_aliases && self.aliases.iter().any(is_absent);
-        backup.rows < self.rows || (backup.rows == self.rows && lacks_alias)
-    }
-}
 
 impl Record {
     pub(super) fn of(cluster_id: &str, id: CollectionId, choice: &Choice<'_>, options: &Options) -> Self {
@@ -50,8 +38,7 @@ impl Record {
 
     /// A failure is only a warning, since a plain restore must work without a writable disk.
     pub(super) fn write(&self, choice: &Choice<'_>) {
-        let backup = choice.folder.header.id.clone();
-        let goal = Goal { backup, rows: choice.totals.rows, aliases: choice.aliases.clone() };
+        let goal = Goal { backup: choice.folder.header.id.clone() };
         if let Err(error) = self.try_write(&goal) {
             print_line(&format!(
                 "warning: cannot write {} ({error:#}): if the restore is interrupted, resume it with `--backup {}`",
@@ -84,23 +71,34 @@ impl Record {
     }
 }
 
-/// Fails if the chosen backup is of a collection that this machine was restoring, and falls short of that restore's goal.
-pub(super) fn check_record(cluster: &Cluster, choice: &Choice<'_>, options: &Options) -> anyhow::Result<()> {
+/// Fails if the chosen backup is of a collection that this machine was restoring from another. Counts can't show that it is
+/// whole, since the application may have written other rows.
+pub(super) fn check_record(choice: &Choice<'_>, options: &Options) -> anyhow::Result<()> {
     let chosen = choice.backup();
     let record = Record::of(&chosen.folder.header.cluster_id, chosen.record.id, choice, options);
     if options.filter.backup.is_none()
         && let Some(goal) = record.read()
-        && goal.is_missed_by(&chosen, cluster, options)
+        && goal.backup != chosen.id()
     {
         bail!(
-            "a restore of {} from the backup {earlier} is unfinished, and the newest backup has only a part of it: resume it \
-             with `--backup {earlier}`, or accept the part with `--backup {}`",
+            "a restore of {} from the backup {earlier} is unfinished, and the newest backup may have only a part of it: resume \
+             it with `--backup {earlier}`, or accept the newest with `--backup {}`; if the restore was finished elsewhere, \
+             delete {}",
             chosen.record.name,
             chosen.id(),
+            record.0.display(),
             earlier = goal.backup
         );
     }
     Ok(())
+}
+
+/// Whether `backup` has fewer rows than `goal`, or as many without an alias that the command would have to create.
+fn falls_short(backup: &Backup<'_>, goal: &Backup<'_>, cluster: &Cluster, options: &Options) -> bool {
+    let restores_aliases = options.new_name.is_none() && options.partition.is_none() && !options.missing;
+    let is_absent = |alias: &String| !backup.record.has_name(alias) && cluster.find(alias).is_none();
+    let lacks_alias = restores_aliases && goal.record.aliases.iter().any(is_absent);
+    backup.rows < goal.rows || (backup.rows == goal.rows && lacks_alias)
 }
 
 /// Fails if a collection that equals its own newest backup may still be incomplete.
@@ -115,10 +113,8 @@ pub(super) fn check_unchanged(
     let predecessor =
         choice.earlier.iter().rfind(|backup| backup.record.name == chosen.record.name && !is_own(backup));
     if let Some(last) = predecessor.filter(|last| !fuller.contains(&last.id())) {
-        let goal =
-            Goal { backup: last.id().to_owned(), rows: last.rows, aliases: last.record.aliases.clone() };
         let mut own = choice.earlier.iter().filter(is_own).chain([&chosen]);
-        if own.all(|backup| goal.is_missed_by(backup, cluster, options)) {
+        if own.all(|backup| falls_short(backup, last, cluster, options)) {
             fuller.push(last.id());
         }
     }

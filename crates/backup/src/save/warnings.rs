@@ -32,7 +32,7 @@ pub(super) fn of_loss(history: &[&Folder], position: usize, record: &CollectionR
     ))
 }
 
-/// Explains the backups that stay beyond `--keep`, and a removal of more backups than it keeps.
+/// Explains the backups that stay beyond `--keep`, and a removal of what may be another schedule's.
 pub(super) fn of_removal(
     history: &[&Folder],
     record: &CollectionRecord,
@@ -64,6 +64,14 @@ pub(super) fn of_removal(
             "--keep {keep} leaves {} of {name} from a schedule with --keep {highest}: give each schedule a target of its own, or \
              add --lower-keep if you have lowered the number",
             counted(higher.len() as u64, "older backup")
+        ));
+    }
+    let complete = removal.removed.iter().filter(|position| rows_at(position).is_some());
+    let mut keeps = complete.filter_map(|position| history[*position].header.keep);
+    if let Some(other) = keeps.find(|other| *other < keep || (*other > keep && !limits.lowers_keep)) {
+        warnings.push(format!(
+            "--keep {keep} removes a backup of {name} that was made with --keep {other}: unless you have changed the number, give \
+             each schedule a target of its own"
         ));
     }
     // Older releases don't record their `--keep`, so only the number suggests that it was higher.
