@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import unittest
 from typing import Any, Callable, Union
 from unittest import mock
 
 from ruvector_cluster import AsyncClient, ClientClosed, ConfigError, Point, hashing
-from ruvector_cluster.aio.lanes import Lane, Lanes
+from ruvector_cluster.aio.lanes import UNROUTED, Lane, Lanes
+from ruvector_cluster.aio.workers import Workers
 from support.scripted import SILENCE, Asked, Reply
 from support.waiting import DEADLINE_S
 from test_collections import in_map, record
@@ -43,6 +45,33 @@ class Shares(unittest.TestCase):
         self.assertEqual(order, "aba")
 
 
+class Threads(unittest.IsolatedAsyncioTestCase):
+    def setUp(self) -> None:
+        self.workers, self.release = Workers(4), threading.Event()
+        self.addCleanup(self.workers.close)
+        self.addCleanup(self.release.set)
+
+    async def test_threads_start_only_for_jobs_that_may_start(self) -> None:
+        started = threading.Barrier(5, timeout=DEADLINE_S)
+        for _ in range(4):
+            self.workers.start(lambda: (started.wait(), self.release.wait()))
+        queued = [self.workers.start(lambda: None) for _ in range(20)]
+        started.wait()
+        self.assertEqual(self.workers._threads, 4)
+        self.release.set()
+        await asyncio.wait_for(queued[-1].ended(), DEADLINE_S)
+
+    async def test_call_stops_waiting_for_a_map_that_lacks_its_collection(self) -> None:
+        for _ in range(20):
+            self.workers.start(self.release.wait, UNROUTED)
+        # The lane has no room until the call queues.
+        start = self.workers.start
+        with mock.patch.object(self.workers, "start", lambda work, lane: self.release.set() or start(work, lane)):
+            self.assertEqual(await asyncio.wait_for(self.workers.run(lambda: 7, lambda: UNROUTED), DEADLINE_S), 7)
+
+
+# On a busy machine, the map may take longer than a call waits for it.
+@mock.patch("ruvector_cluster.aio.workers._MAP_PAUSES_S", [0.05] * 1_000)
 class DeadShards(Scripted, unittest.IsolatedAsyncioTestCase):
     """Of the 32 shards of `docs`, d1 has the first two, and d2 the others. Only the first responds."""
 

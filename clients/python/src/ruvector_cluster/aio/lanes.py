@@ -43,6 +43,7 @@ class Lanes(Generic[T]):
     """The waiting and running jobs of a pool of `threads`. Not thread-safe."""
 
     def __init__(self, threads: int) -> None:
+        self._threads = threads
         self._free = threads
         # The lane whose turn is next comes first. No queue is empty.
         self._waiting: dict[Lane, deque[T]] = {}
@@ -55,6 +56,13 @@ class Lanes(Generic[T]):
     def has_waiting(self) -> bool:
         return bool(self._waiting)
 
+    def has_ready(self) -> bool:
+        """Whether `take` would return a job."""
+        return any(map(self.may_start, self._waiting))
+
+    def running(self) -> int:
+        return self._threads - self._free
+
     def has_room(self, lane: Lane) -> bool:
         """Whether a further job could start as soon as the lane's waiting ones have."""
         waiting = len(self._waiting.get(lane, ()))
@@ -62,7 +70,7 @@ class Lanes(Generic[T]):
 
     def take(self) -> Optional[tuple[Lane, T]]:
         """Returns a job that may start, and counts it as running until `release`."""
-        lane = next(filter(self._may_start, self._waiting), None) if self._free else None
+        lane = next(filter(self.may_start, self._waiting), None) if self._free else None
         if lane is None:
             return None
         queue = self._waiting.pop(lane)
@@ -79,7 +87,7 @@ class Lanes(Generic[T]):
         _decrement(self._running, lane)
         _decrement(self._running_at, lane.nodes)
 
-    def _may_start(self, lane: Lane) -> bool:
+    def may_start(self, lane: Lane) -> bool:
         return self._running[lane] < self._free and self._running_at[lane.nodes] < _NODE_FACTOR * self._free
 
 

@@ -19,9 +19,8 @@ T = TypeVar("T")
 
 #: An idle thread exits after this many seconds.
 _IDLE_S = 10.0
-#: How often a call that waits for its collection's map looks for it, in seconds. The interval doubles from the first to the second.
-_FIRST_LOOK_S = 0.01
-_LAST_LOOK_S = 1.0
+#: The pauses of a call that waits for its collection's map, in seconds. They add up to 1 s, since the collection may not exist.
+_MAP_PAUSES_S = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.4)
 
 
 class Job(Generic[T]):
@@ -103,11 +102,11 @@ class Workers:
     async def run(self, work: Callable[[], T], find_lane: Callable[[], Lane] = lambda: CONTROL) -> T:
         """Runs `work` on a worker thread. Cancelling the task cancels `work`. Raises ClientClosed, and any error of `work`."""
         lane = find_lane()
-        look_s = _FIRST_LOOK_S
         # Earlier calls are loading the map. Without it, this call could queue behind those to a dead shard.
-        while lane == UNROUTED and not self._has_room(lane):
-            await asyncio.sleep(look_s)
-            look_s = min(2 * look_s, _LAST_LOOK_S)
+        for pause_s in _MAP_PAUSES_S:
+            if lane != UNROUTED or self._has_room(lane):
+                break
+            await asyncio.sleep(pause_s)
             lane = find_lane()
         job = self.start(work, lane)
         try:
@@ -128,13 +127,18 @@ class Workers:
         with self._changed:
             if self._is_closed:
                 raise ClientClosed("the client is closed")
-            if self._threads <= len(self._jobs) and self._threads < self._max_threads:
-                threading.Thread(target=self._serve, name="ruvector-cluster-call", daemon=True).start()
-                self._threads += 1
+            if self._lanes.may_start(lane):
+                self._ensure_free_thread()
             self._jobs.add(job)
             self._lanes.add(lane, job)
             self._changed.notify()
         return job
+
+    def _ensure_free_thread(self) -> None:
+        """One is enough, since a thread that takes a job does the same for the next."""
+        if self._threads == self._lanes.running():
+            threading.Thread(target=self._serve, name="ruvector-cluster-call", daemon=True).start()
+            self._threads += 1
 
     def _serve(self) -> None:
         while self._serve_one():
@@ -151,8 +155,10 @@ class Workers:
             if self._is_closed:
                 # The other threads may have waited for this job to leave the queue.
                 self._changed.notify_all()
-            elif self._lanes.has_waiting():
-                # The end of one job may let several lanes start one.
+            if self._lanes.has_ready():
+                # Without a further thread, the job waits for a running one.
+                with suppress(RuntimeError):
+                    self._ensure_free_thread()
                 self._changed.notify()
         lane, job = taken
         job.run()
