@@ -224,7 +224,7 @@ impl World {
 
     /// A short id with the separator looks like a whole one. It counts as whole only if it spares a point.
     async fn check_short_ids_that_are_paths(&mut self) {
-        self.write("site", ["guide/1", "guide/2", "site/3"].map(str::to_owned).to_vec()).await;
+        self.write("site", ["guide/1", "guide/2", "site/3", "blog/4"].map(str::to_owned).to_vec()).await;
         self.write("guide", vec!["1".to_owned()]).await;
         self.send("update", json!({"partition": "site", "set": {"tenant": "site"}})).await;
         for fields in [
@@ -233,14 +233,21 @@ impl World {
             json!({"filter": {"tenant": "site", "$id": {"$nin": ["guide/1"]}}}),
             json!({"filter": {"$id": {"$gte": "site/", "$nin": ["guide/1"]}}}),
             json!({"partition": "site", "filter": {"$not": {"$id": "site/3"}}}),
+            // There is no partition `blog`.
+            json!({"filter": {"tenant": "site", "$not": {"$id": {"$gte": "blog/", "$lt": "blog0"}}}}),
+            json!({"filter": {"tenant": "site", "$id": {"$gt": "blog/4"}}}),
         ] {
             for (route, body) in [("delete", json!({})), ("update", json!({"set": {"n": 1}}))] {
                 let response = post(&self.nodes[0], "docs", route, merged(body, &fields)).await;
                 assert_eq!(response.status, 422, "{route} {fields}: {response:?}");
             }
         }
+        let ambiguous = json!({"filter": {"tenant": "site", "$id": {"$ne": "guide/1"}}});
+        let response = format!("{:?}", post(&self.nodes[0], "docs", "delete", ambiguous).await);
+        assert!(response.contains("where it spares no point"), "{response}");
         for (filter, deleted) in [
-            (json!({"tenant": "site", "$id": {"$nin": ["site/guide/1", "site/gone"]}}), 2),
+            (json!({"tenant": "site", "$id": {"$nin": ["site/guide/1", "site/gone"]}}), 3),
+            (json!({"$id": {"$gte": "site/", "$lt": "site0"}}), 4),
             (json!({"$id": {"$ne": "guide/1"}}), self.points.len() - 1),
         ] {
             let response = self.send("delete", json!({"filter": filter, "dry_run": true})).await;

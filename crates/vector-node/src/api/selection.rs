@@ -1,9 +1,10 @@
 //! Selects the points of a delete or an update: by their ids, by a filter, or all. A partition narrows each of these.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_server::http::{ApiError, Batch, List, Scroll};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -17,6 +18,8 @@ use crate::value;
 
 /// The number of matching points that are found at a time.
 const PAGE_POINTS: usize = 2_048;
+/// Up to this many left-out ids are read at once, with their metadata, which may save a pass over the matching points.
+const FEW_IDS: usize = 100;
 
 pub(super) enum Selection {
     Ids(Batch),
@@ -77,14 +80,22 @@ pub(super) async fn reject_mistaken_filter<S: Store>(
     let node = shards.node;
     let short_ids =
         node.partition_separator().and_then(|separator| ShortIds::of(filter, separator, node.partition()));
-    let Some(short_ids) = short_ids else { return Ok(()) };
+    let Some(mut short_ids) = short_ids else { return Ok(()) };
+    for span in std::mem::take(&mut short_ids.spans) {
+        if !has_points(shards, &span.partitions).await? {
+            short_ids.spans.push(span);
+        }
+    }
+    if let Some(ids) = short_ids.sole_doubts().filter(|ids| ids.len() <= FEW_IDS)
+        && find_whole(shards, filter, ids.iter().copied().map(Key::from).collect()).await?.len() == ids.len()
+    {
+        return Ok(());
+    }
     let mut after = None;
     loop {
         let (page, last) = next_page(shards, after, Some(filter)).await?;
-        if let Some(id) = find_meant_to_be_spared(shards, filter, &short_ids, &page).await? {
-            return Err(ApiError::invalid(format!(
-                "the filter selects a point {}, because an id in `$id` lacks the partition: start each id with its \
-                 partition and the separator", ID.in_parentheses(id))).nothing_was(verb));
+        if let Some((id, mistake)) = find_meant_to_be_spared(shards, filter, &short_ids, &page).await? {
+            return Err(ApiError::invalid(describe_mistake(id, &mistake)).nothing_was(verb));
         }
         after = last;
         if after.is_none() {
@@ -93,33 +104,75 @@ pub(super) async fn reject_mistaken_filter<S: Store>(
     }
 }
 
+fn describe_mistake(id: &Key, mistake: &Mistake<'_>) -> String {
+    let why = match mistake {
+        Mistake::Certain => {
+            "because an id in `$id` lacks the partition: start each id with its partition and the separator".to_owned()
+        }
+        Mistake::UnlessWhole(operand) => format!(
+            "although `$id` leaves out {operand:?}, which is that id without its partition: to spare the point, write its \
+             whole id; otherwise remove {operand:?} from `$id`, where it spares no point"
+        ),
+        Mistake::EmptyBound => "because a bound in `$id` starts with no partition that has points: start each bound with its \
+             partition and the separator, or, for a range of partitions, use their names without the separator"
+            .to_owned(),
+    };
+    format!("the filter selects a point {}, {why}", ID.in_parentheses(id))
+}
+
+/// Whether any of `partitions` has a point.
+async fn has_points<S: Store>(
+    shards: &mut Shards<'_, S>,
+    partitions: &[Partition],
+) -> Result<bool, ApiError> {
+    for partition in partitions {
+        let scroll = Scroll::new(Some(partition.prefix().into()), 1);
+        let (first, _) = shards.scroll(scroll, None, With::default()).await?;
+        if first.keys().any(|id| partition.contains(id)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns a point of `page` that the filter leaves out by its short id.
 async fn find_meant_to_be_spared<'a, S: Store>(
     shards: &mut Shards<'_, S>,
     filter: &Filter,
-    short_ids: &ShortIds<'_>,
+    short_ids: &ShortIds<'a>,
     page: &'a [Write],
-) -> Result<Option<&'a Key>, ApiError> {
+) -> Result<Option<(&'a Key, Mistake<'a>)>, ApiError> {
     // The selected points, by the operand that is their short id.
     let mut doubtful = BTreeMap::new();
     for point in page {
         match short_ids.mistake_about(&point.key) {
-            Some(Mistake::Certain) => return Ok(Some(&point.key)),
-            Some(Mistake::UnlessWhole(operand)) => {
-                doubtful.insert(Key::from(operand), &point.key);
+            Some(mistake @ Mistake::UnlessWhole(operand)) => {
+                doubtful.insert(Key::from(operand), (&point.key, mistake));
             }
+            Some(mistake) => return Ok(Some((&point.key, mistake))),
             None => {}
         }
     }
-    let with = With { vector: false, metadata: true };
-    for (operand, point) in shards.get(doubtful.keys().cloned().collect(), with).await? {
-        // An operand that spares a point is a whole id. A lost point can't show that.
-        let Some(Ok((_, metadata))) = point.value.as_deref().map(value::parts) else { continue };
-        if filter.matches_if_unlisted(&operand, metadata) {
-            doubtful.remove(&operand);
-        }
+    for operand in find_whole(shards, filter, doubtful.keys().cloned().collect()).await? {
+        doubtful.remove(&operand);
     }
     Ok(doubtful.into_values().next())
+}
+
+/// Returns the `operands` that spare a point, and so are whole ids. A lost point can't show that.
+async fn find_whole<S: Store>(
+    shards: &mut Shards<'_, S>,
+    filter: &Filter,
+    operands: BTreeSet<Key>,
+) -> Result<Vec<Key>, ApiError> {
+    let mut whole = Vec::new();
+    for (operand, point) in shards.get(operands, With { vector: false, metadata: true }).await? {
+        let Some(Ok((_, metadata))) = point.value.as_deref().map(value::parts) else { continue };
+        if filter.matches_if_unlisted(&operand, metadata) {
+            whole.push(operand);
+        }
+    }
+    Ok(whole)
 }
 
 /// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client

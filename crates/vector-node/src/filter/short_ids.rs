@@ -3,7 +3,7 @@
 //! that it names. This module does no I/O.
 //!
 //! A short id may contain the separator, as the path `guide/a.md` does, and then looks like a whole id. Only the data can tell
-//! them apart: it is whole if it spares a point that exists.
+//! them apart: it is whole if it spares a point that exists, and a bound is whole if its partition has points.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included};
@@ -23,6 +23,17 @@ pub(crate) enum Mistake<'a> {
     Certain,
     /// The filter leaves out the point's short id, which may be the whole id of another point.
     UnlessWhole(&'a str),
+    /// A range would spare the point by its short id, and its bounds name only partitions without points.
+    EmptyBound,
+}
+
+/// The bounds of one `$id`, in a request without a partition.
+pub(crate) struct Span<'a> {
+    bounds: Vec<&'a KeyRange>,
+    /// Whether the filter selects the ids inside it, or those outside.
+    selects: bool,
+    /// Those that the bounds name, if they are whole ids. Never empty.
+    pub(crate) partitions: Vec<Partition>,
 }
 
 /// The conditions of a filter whose operands may be short ids.
@@ -33,6 +44,8 @@ pub(crate) struct ShortIds<'a> {
     spared: BTreeSet<&'a str>,
     /// Each with whether the filter selects the ids inside it, or those outside.
     ranges: Vec<(&'a KeyRange, bool)>,
+    /// The caller removes those that name a partition with points.
+    pub(crate) spans: Vec<Span<'a>>,
 }
 
 impl<'a> ShortIds<'a> {
@@ -42,20 +55,53 @@ impl<'a> ShortIds<'a> {
         separator: Separator,
         partition: Option<&'a Partition>,
     ) -> Option<Self> {
-        let mut found = Self { separator, partition, spared: BTreeSet::new(), ranges: Vec::new() };
+        let mut found =
+            Self { separator, partition, spared: BTreeSet::new(), ranges: Vec::new(), spans: Vec::new() };
         found.collect(filter.root(), true);
-        (!found.spared.is_empty() || !found.ranges.is_empty()).then_some(found)
+        (!found.spared.is_empty() || !found.ranges.is_empty() || !found.spans.is_empty()).then_some(found)
+    }
+
+    /// Returns the ids that the filter leaves out, unless a range is in doubt too, or one of them can't be a whole id.
+    pub(crate) fn sole_doubts(&self) -> Option<&BTreeSet<&'a str>> {
+        let has_ranges = !self.ranges.is_empty() || !self.spans.is_empty();
+        (!has_ranges && self.spared.iter().all(|id| self.may_be_whole(id))).then_some(&self.spared)
+    }
+
+    fn may_be_whole(&self, operand: &str) -> bool {
+        match self.partition {
+            Some(own) => own.contains(operand),
+            None => self.separator.partition_of(operand).is_ok(),
+        }
+    }
+
+    /// Joins the bounds among `parts`, since `guide0` means the end of a partition only beside `guide/`.
+    fn collect_span(&mut self, parts: &'a [Condition], selects: bool) {
+        let mut span = Span { bounds: Vec::new(), selects, partitions: Vec::new() };
+        for part in parts {
+            if let Condition::IdWithin(
+                range @ ((Included(id) | Excluded(id), _) | (_, Included(id) | Excluded(id))),
+            ) = part
+            {
+                span.bounds.push(range);
+                span.partitions.extend(Partition::of_key(id, self.separator));
+            }
+        }
+        // Across partitions, a text without the separator is a meaningful bound.
+        if self.partition.is_none() && !span.partitions.is_empty() {
+            self.spans.push(span);
+        }
     }
 
     /// `selects` is false inside an odd number of negations.
     fn collect(&mut self, condition: &'a Condition, selects: bool) {
         match condition {
-            Condition::All(parts) | Condition::Any(parts) => {
+            Condition::All(parts) => {
+                self.collect_span(parts, selects);
                 parts.iter().for_each(|part| self.collect(part, selects));
             }
+            Condition::Any(parts) => parts.iter().for_each(|part| self.collect(part, selects)),
             Condition::Not(part) => self.collect(part, !selects),
             Condition::IdIn(ids) if !selects => self.spared.extend(ids.iter().map(|id| &**id)),
-            // Across partitions, any text is a meaningful bound.
             Condition::IdWithin(
                 range @ ((Included(id) | Excluded(id), _) | (_, Included(id) | Excluded(id))),
             ) => {
@@ -82,12 +128,13 @@ impl<'a> ShortIds<'a> {
         if self.ranges.iter().any(is_mistaken) {
             return Some(Mistake::Certain);
         }
+        let selects =
+            |span: &Span<'_>, id: &Key| span.bounds.iter().all(|bound| bound.contains(id)) == span.selects;
+        if self.spans.iter().any(|span| selects(span, id) && !selects(span, &Key::from(short))) {
+            return Some(Mistake::EmptyBound);
+        }
         let operand = *self.spared.get(short)?;
-        let may_be_whole = match self.partition {
-            Some(own) => own.contains(operand),
-            None => self.separator.partition_of(operand).is_ok(),
-        };
-        Some(if may_be_whole { Mistake::UnlessWhole(operand) } else { Mistake::Certain })
+        Some(if self.may_be_whole(operand) { Mistake::UnlessWhole(operand) } else { Mistake::Certain })
     }
 }
 
@@ -101,7 +148,7 @@ impl Filter {
 
 #[cfg(test)]
 mod tests {
-    use super::Mistake::{Certain, UnlessWhole};
+    use super::Mistake::{Certain, EmptyBound, UnlessWhole};
     use super::*;
 
     #[test]
@@ -125,6 +172,9 @@ mod tests {
             (r#"{"$id":{"$lt":"doc-5"}}"#, "acme/doc-7", [Some(Certain), None]),
             (r#"{"$not":{"$id":{"$gte":"doc-5"}}}"#, "acme/doc-7", [Some(Certain), None]),
             (r#"{"$id":{"$gt":"5"}}"#, "acme/3", [Some(Certain), None]),
+            (r#"{"$id":{"$lt":"dir/5"}}"#, "acme/dir/7", [Some(Certain), Some(EmptyBound)]),
+            (r#"{"$not":{"$id":{"$gte":"a/","$lt":"a0"}}}"#, "acme/a/7", [Some(Certain), Some(EmptyBound)]),
+            (r#"{"$not":{"$id":{"$gte":"a/","$lt":"a0"}}}"#, "acme/7", [Some(Certain), None]),
             (r#"{"$id":{"$lt":"doc-5"}}"#, "acme/doc-3", [None, None]),
             (r#"{"$id":{"$gte":"acme","$lt":"acme0"}}"#, "acme/doc", [None, None]),
             (r#"{"$id":{"$nin":["globex/doc","other"]}}"#, "acme/doc", [None, None]),
