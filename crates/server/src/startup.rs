@@ -4,6 +4,8 @@
 //! systemd is notified after the check, so that `systemctl start` fails if the check finds a wrong option. systemd is notified
 //! before the node joins, so that `systemctl start` does not hang while the control nodes are unreachable.
 
+mod compat;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +23,8 @@ use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_security::OwnCertificate;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
+
+pub use compat::with_option_names;
 
 /// How long a node tries to join with a systemd credential before it exits. systemd copies credentials only when a unit starts, so
 /// the node would never see a new join token.
@@ -137,25 +141,6 @@ pub async fn serve<S: ShardStore>(
     let credentials = node.credentials();
     let server = serve_started(listener, routes(node), credentials, task.closing());
     Ok(task.run(shutdown, server).await.map_err(with_option_names)?)
-}
-
-/// Rewrites a rejected registration to name this program's options instead of the API's fields.
-#[must_use]
-pub fn with_option_names(mut error: node::NodeError) -> node::NodeError {
-    const OPTIONS: [(&str, &str); 6] = [
-        ("set accept_data_loss", "start the node once with --accept-data-loss"),
-        ("field `addr`", "--advertise"),
-        ("field `labels`", "--label"),
-        ("field `zone`", "--zone"),
-        ("field `rack`", "--rack"),
-        ("field `capacity`", "--capacity"),
-    ];
-    if let node::NodeError::Agent(AgentError::Refused(ControlError::Refused(problem))) = &mut error {
-        for (field, option) in OPTIONS {
-            problem.detail = problem.detail.replace(field, option);
-        }
-    }
-    error
 }
 
 /// Notifies systemd, and opens the node with `opening`. At its first start in a secure cluster, that waits for a certificate.

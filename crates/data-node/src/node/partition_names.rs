@@ -2,8 +2,19 @@
 //!
 //! Caveat: an error is free text. Only keys in double quotes are recognized, which is how this project's errors show them.
 
+mod compat;
+
 use ruvector_cluster_protocol::hashing::{PartitionHash, Separator, hash_of_key};
 use ruvector_cluster_protocol::wire::CopyIntegrity;
+
+/// The text of an error that shows a key.
+struct Quotation<'a> {
+    before: &'a str,
+    /// Still escaped, and with its closing quote unless it is truncated.
+    key: &'a str,
+    /// Ends before the cause.
+    after: &'a str,
+}
 
 /// Replaces the partition of each id by its hash, and removes any key from the finding.
 pub(super) fn conceal_in_damage(copy: &mut CopyIntegrity, separator: Separator) {
@@ -20,21 +31,23 @@ pub(super) fn conceal_in_damage(copy: &mut CopyIntegrity, separator: Separator) 
 /// Replaces the first quoted text, which may be truncated, by a hash. Health can then still tell whether two copies fail on the
 /// same row. Also removes the cause that follows, which may repeat the key.
 pub(super) fn conceal_in_error(error: &mut String) {
-    let Some((before, quoted)) = error.split_once('"') else { return };
-    let mut rest = quoted.chars();
-    while let Some(letter) = rest.next().filter(|letter| *letter != '"') {
-        if letter == '\\' {
-            rest.next();
-        }
-    }
-    let hash = hash_of_key(&quoted[..quoted.len() - rest.as_str().len()]);
-    let after = rest.as_str().split([':', '"']).next().unwrap_or_default();
+    let Some(Quotation { before, key, after }) = Quotation::of_sentence(error) else { return };
+    let hash = hash_of_key(key);
     *error = format!("{before}\"<{hash:016x}>\"{after}: see the node's log");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::damage::Damage;
+
+    #[test]
+    fn key_is_found_in_the_error_of_a_damaged_row() {
+        let mut error = Damage::Row { key: "acme/1".into(), why: "acme".to_owned() }.to_string();
+        conceal_in_error(&mut error);
+        let hash = hash_of_key("acme/1\"");
+        assert_eq!(error, format!("the row of \"<{hash:016x}>\" is damaged: see the node's log"));
+    }
 
     #[test]
     fn report_of_damage_names_no_partition() {

@@ -43,8 +43,29 @@ const MARKERS: [&str; 15] = [
 const NAMED_MONTHS: [&str; 3] = ["%d %B %Y", "%d-%B-%Y", "%B %d, %Y"];
 /// A text column gets a warning if one in this many of its values fits another type.
 const MIXED_RATIO: usize = 10;
-/// DuckDB writes a list of strings as `[hr, legal team]`, which can't be split without a guess.
-const IF_NESTED: &str = "if it has lists or objects, save the table as JSON Lines or Parquet";
+
+/// A form of values that can't be converted without a guess.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    DottedDate,
+    OtherDate,
+    Amount,
+    /// DuckDB writes a list of strings as `[hr, legal team]`.
+    Nested,
+}
+
+impl Form {
+    fn advice(self) -> &'static str {
+        match self {
+            Self::DottedDate => "if it has dates, pass their format, such as --date-format '%d.%m.%Y'",
+            Self::OtherDate => "if it has dates, pass their format, such as --date-format '%d/%m/%Y'",
+            Self::Amount => {
+                "if it has numbers, save them without units, and without commas between thousands; see also --decimal-comma"
+            }
+            Self::Nested => "if it has lists or objects, save the table as JSON Lines or Parquet",
+        }
+    }
+}
 
 /// What the cells of one column have been.
 #[derive(Default)]
@@ -62,8 +83,8 @@ pub(super) struct Evidence {
     /// The number of values such as `12`, `1,5` or `1.250,5`.
     european_numbers: usize,
     pub(super) nested_timestamp: Option<String>,
-    /// The advice that applies to all values.
-    advice: Option<&'static str>,
+    /// The form that all values have.
+    form: Option<Form>,
 }
 
 #[derive(Default)]
@@ -84,7 +105,7 @@ impl Evidence {
             self.markers.insert(marker);
             return;
         }
-        self.advice = advice_for(text).filter(|advice| self.values == 0 || self.advice == Some(*advice));
+        self.form = form_of(text).filter(|form| self.values == 0 || self.form == Some(*form));
         self.values += 1;
         self.quoted_numbers += usize::from(cell.is_quoted && is_number(text));
         self.european_numbers += usize::from(is_european_number(text));
@@ -122,13 +143,13 @@ impl Evidence {
             format!(
                 "if it has numbers such as 1,5 or 1.250,5, pass --decimal-comma {number}, but remove commas between thousands"
             )
-        } else if fit.count * MIXED_RATIO >= self.values && self.advice != Some(IF_NESTED) {
+        } else if fit.count * MIXED_RATIO >= self.values && self.form != Some(Form::Nested) {
             let (declared, any) = (type_option(name, kind), type_option(name, Type::Any));
             format!(
                 "other cells have the type {kind}, so correct it, pass {declared}, or pass {any} for a type per cell"
             )
         } else {
-            self.advice?.to_owned()
+            self.form?.advice().to_owned()
         };
         Some(format!(
             "{location}: `{misfit}` makes the column `{}` text: {advice}; {} confirms it",
@@ -149,7 +170,7 @@ impl Evidence {
 }
 
 /// Recognizes a value that can't be converted without a guess.
-fn advice_for(text: &str) -> Option<&'static str> {
+fn form_of(text: &str) -> Option<Form> {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let first_word = text.split(' ').next()?;
     let parts =
@@ -161,15 +182,13 @@ fn advice_for(text: &str) -> Option<&'static str> {
     };
     let amount = text.trim_matches(['-', '$', '€', '£', '%', ' ', '\u{a0}']);
     if is_date && first_word.contains('.') {
-        Some("if it has dates, pass their format, such as --date-format '%d.%m.%Y'")
+        Some(Form::DottedDate)
     } else if is_date {
-        Some("if it has dates, pass their format, such as --date-format '%d/%m/%Y'")
+        Some(Form::OtherDate)
     } else if text.contains([',', '$', '€', '£', '%']) && amount.split([',', '.']).all(is_digits) {
-        Some(
-            "if it has numbers, save them without units, and without commas between thousands; see also --decimal-comma",
-        )
+        Some(Form::Amount)
     } else if text.starts_with(['[', '{']) && text.ends_with([']', '}']) {
-        Some(IF_NESTED)
+        Some(Form::Nested)
     } else {
         None
     }
