@@ -32,7 +32,7 @@ impl Arrivals {
         self.0.get(node)?.1
     }
 
-    pub(super) fn observe(&mut self, metadata: &Metadata, now_ms: u64) {
+    pub(super) fn observe(&mut self, metadata: &Metadata, boot_ms: u64) {
         if metadata.attached_storage() != Some(AttachedStorage::Shared) {
             return self.0.clear();
         }
@@ -42,7 +42,7 @@ impl Arrivals {
             let is_known = self.0.get(&row.id).is_some_and(|(known, _)| *known == row.incarnation);
             // A down server may return at any moment, so its entry is kept up to date.
             if row.is_down() || !(is_known || is_new_leader) {
-                let arrival = Arrival { at_ms: now_ms, primaries: metadata.primaries_of(&row.id) };
+                let arrival = Arrival { at_ms: boot_ms, primaries: metadata.primaries_of(&row.id) };
                 self.0.insert(row.id.clone(), (row.incarnation, Some(arrival)));
             } else if is_new_leader {
                 self.0.insert(row.id.clone(), (row.incarnation, None));
