@@ -16,6 +16,7 @@ impl ControlClient {
         let deadline = begun + Duration::from_millis(deadline_ms);
         let mut backoff = Backoff::new(50, 2_000);
         let mut last = String::from("none was made");
+        let mut last_response: Option<String> = None;
         let (mut tries, mut rounds) = (0_u32, 0_u32);
         let mut late = LateAttempts::default();
         while Instant::now() < deadline {
@@ -36,6 +37,7 @@ impl ControlClient {
                     Attempt::Refused(problem) => return Err(ControlError::Refused(problem)),
                     Attempt::Retryable { why, retry_after_ms: wait, leader_url } => {
                         last = format!("{}: {why}", self.url_of(by));
+                        last_response = Some(last.clone());
                         tracing::debug!(last, path = call.path, "trying the next control node");
                         retry_after_ms = retry_after_ms.max(wait);
                         inner.endpoints.note_failure(by);
@@ -45,13 +47,14 @@ impl ControlClient {
                         responsive = responsive.or(Some(by));
                     }
                     Attempt::NoResponse { why } => {
-                        // An attempt that the deadline cut short must not hide why the one before it failed.
+                        // A silent node must not hide what another has responded. Nor must an attempt that the deadline
+                        // cut short hide why the one before it failed.
                         let is_cut_short = tries > 1 && Instant::now() >= deadline;
                         let failure = format!("{}: {why}", self.url_of(by));
-                        last = if is_cut_short && failure != last {
-                            format!("{last}; then {failure}")
-                        } else {
-                            failure
+                        last = match &last_response {
+                            Some(response) => format!("{response}; then {failure}"),
+                            None if is_cut_short && failure != last => format!("{last}; then {failure}"),
+                            None => failure,
                         };
                         tracing::debug!(last, path = call.path, "trying the next control node");
                         inner.endpoints.note_failure(by);

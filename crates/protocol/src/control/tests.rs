@@ -41,6 +41,20 @@ async fn call_fails_over_on_503_timeout_and_refused_connection() {
 }
 
 #[tokio::test]
+async fn silent_node_does_not_hide_the_response_of_another() {
+    let unready = Scripted::start(|_| problem(503, "unready")).await;
+    let silent = Scripted::start(|_| Response::Silence).await;
+    let last = Scripted::start(|_| Response::Silence).await;
+    let mut options =
+        ControlOptions::new([&unready, &silent, &last].map(|node| node.addr.to_string()).into());
+    options.attempt_timeout_ms = 2_000;
+    options.deadline_ms = 3_000;
+    let client = ControlClient::new(options).unwrap();
+    let error = client.send::<u64>(&Call::get("/v1/x").at(0)).await.unwrap_err().to_string();
+    assert!(error.contains("unready") && error.contains(&last.addr.to_string()), "{error}");
+}
+
+#[tokio::test]
 async fn write_retries_reuse_the_idempotency_key() {
     let count = AtomicU32::new(0);
     let node = Scripted::start(move |request| match request.path() {
