@@ -33,6 +33,8 @@ async fn printed_commands_replace_and_remove_dead_voters() {
     world.reason("control_nodes_gone", false).await;
 
     world.cluster.kill(2);
+    // A node that joins before the leader has noticed would become a fourth voter.
+    world.until("health", 3, &["members remove n3"]).await;
     let spare = world.cluster.add();
     world.cluster.spawn(spare);
     world.until("health", 3, &["members add n5 --replaces n3"]).await;
