@@ -60,7 +60,8 @@ fn steps(server: &str, url: &str, security_dir: Option<&str>) -> String {
     let security = match security_dir {
         Some(_) => format!(
             "The cluster enforces security, even if the backup did not; `security enforce --off` turns that off.\n\
-             All admin and operator tokens are revoked. Create a new admin token:\n  \
+             All admin and operator tokens are revoked. Create a new admin token. Its file keeps the addresses in --url, so add\n\
+             those of the other control nodes:\n  \
              ruvector-cluster tokens create admin --role admin{secure} --url {address} > restored-admin.json"
         ),
         None => "If the cluster became secure after the backup, add --security-dir DIR to every command here. Its admin and\n\

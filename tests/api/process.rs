@@ -37,20 +37,27 @@ async fn dev_prints_its_url_first_and_ends_with_grace() {
     drop(watch);
 }
 
-/// Starts `dev` under what `limits` says to a shell; answers it once it serves, and what it logged until then.
+/// A running `dev`. It is killed when this is dropped, so it can't delete its own directory.
 #[cfg(target_os = "linux")]
-fn dev_under(limits: &str, ports: &PortPair) -> (Process, String) {
+struct Dev {
+    process: Process,
+    _temporary: tempfile::TempDir,
+}
+
+/// Starts `dev` after the shell command `limits`. Returns it once it serves, with what it has logged until then.
+#[cfg(target_os = "linux")]
+fn dev_under(limits: &str, ports: &PortPair) -> (Dev, String) {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let mut command = Command::new("sh");
     let script = format!("{limits} && exec \"$0\" dev --listen \"$1\"");
     command.args(["-c", &script, PROGRAM, &ports.addr()]).stdout(Stdio::piped());
-    command.stderr(std::fs::File::create(&log).unwrap());
-    let mut running = Process::start_without_log(command).unwrap();
+    command.env("TMPDIR", folder.path()).stderr(std::fs::File::create(&log).unwrap());
+    let mut process = Process::start_without_log(command).unwrap();
     let mut line = String::new();
-    BufReader::new(running.take_stdout().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(process.take_stdout().unwrap()).read_line(&mut line).unwrap();
     assert!(line.starts_with("http://"), "{line}");
-    (running, std::fs::read_to_string(&log).unwrap())
+    (Dev { process, _temporary: folder }, std::fs::read_to_string(&log).unwrap())
 }
 
 #[cfg(target_os = "linux")]
@@ -58,7 +65,7 @@ fn dev_under(limits: &str, ports: &PortPair) -> (Process, String) {
 fn the_limit_of_open_files_is_raised_and_a_low_one_is_told() {
     let ports = PortPair::reserve();
     let (running, log) = dev_under("ulimit -Sn 256 && ulimit -Hn 5000", &ports);
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", running.id())).unwrap();
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", running.process.id())).unwrap();
     let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let soft_and_hard: Vec<&str> = files.split_whitespace().skip(3).take(2).collect();
     assert_eq!(soft_and_hard, ["5000", "5000"]);
@@ -89,7 +96,7 @@ const IDLE_KIB: u64 = 48 << 10;
 fn a_control_node_that_does_nothing_takes_little_memory() {
     let ports = PortPair::reserve();
     let (running, _) = dev_under("true", &ports);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", running.id())).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", running.process.id())).unwrap();
     let own = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     let own: u64 = own.trim().strip_suffix(" kB").unwrap().parse().unwrap();
     assert!(own < IDLE_KIB, "{own} KiB");

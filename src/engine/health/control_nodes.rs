@@ -122,7 +122,8 @@ pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Issue> {
     let detail = format!(
         "the command version stays {in_force} instead of {COMMAND_VERSION} because of --upgrade manual, so you can still downgrade"
     );
-    let advice = "Features that need the new version wait. Once all nodes run well, finish the upgrade, which is final";
+    let advice = "Features that need the new version wait. First upgrade all control nodes and data nodes, and see that they run \
+                  well. Only then finish the upgrade, which is final";
     let finding = Issue::new(Code::UpgradePending, Healthy, detail).remedy(advice, Remedy::FinishUpgrade);
     Some(finding).filter(|_| !state.has_version_of_bootstrap())
 }
