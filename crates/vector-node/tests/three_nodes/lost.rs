@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_server::raw::MissingRow;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::*;
 
@@ -20,38 +19,45 @@ fn files_under(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_under(&path) } else { vec![path] }).collect()
 }
 
-/// Returns the databases that contain the marker, and its offset in each.
-fn marked_databases(cluster: &Cluster) -> Vec<(PathBuf, u64)> {
+/// Returns the databases that contain `marker`, and its offset in each.
+fn marked_databases(cluster: &Cluster, marker: &str) -> Vec<(PathBuf, u64)> {
     let is_database = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("database-");
     let find = |path: PathBuf| {
         let bytes = std::fs::read(&path).ok()?;
-        let offset = bytes.windows(MARKER.len()).position(|window| window == MARKER.as_bytes())?;
+        let offset = bytes.windows(marker.len()).position(|window| window == marker.as_bytes())?;
         Some((path, offset as u64))
     };
     files_under(cluster.dir.path()).into_iter().filter(is_database).filter_map(find).collect()
 }
 
 fn damage(cluster: &Cluster) {
-    for (path, offset) in marked_databases(cluster) {
+    for (path, offset) in marked_databases(cluster, MARKER) {
         std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"M", offset).unwrap();
     }
 }
 
-/// Writes the points "intact" and "victim", and damages both copies of the latter. Returns once a read has noticed that.
-async fn with_damaged_point() -> Cluster {
+/// Writes the point "victim" and one more to its shard. Returns once neither copy has the victim in memory.
+///
+/// A copy keeps a point in memory until its flush has ended, and would repair the other copy from there. A flush has ended
+/// once the next one shows in the file.
+async fn with_flushed_point() -> Cluster {
     let cluster = Cluster::start().await;
-    let metadata = Some(BTreeMap::from([("text".to_owned(), json!(MARKER))]));
-    let victim = IdPoint { id: "victim".to_owned(), metadata, ..point(1) };
-    cluster.write("d1", vec![victim, IdPoint { id: "intact".to_owned(), ..point(2) }]).await;
-    cluster.until("the point in both databases", |cluster| marked_databases(cluster).len() == 2).await;
+    let is_neighbor = |id: &String| shard_of_key(id, SHARDS as u32) == shard_of_key("victim", SHARDS as u32);
+    let neighbor = (0..u32::MAX).map(|n| format!("neighbor-{n}")).find(is_neighbor).unwrap();
+    for (id, marker) in [("victim".to_owned(), MARKER), (neighbor, "marker of the next flush")] {
+        let metadata = Some(BTreeMap::from([("text".to_owned(), json!(marker))]));
+        cluster.write("d1", vec![IdPoint { id, metadata, ..point(1) }]).await;
+        cluster.until(marker, |cluster| marked_databases(cluster, marker).len() == 2).await;
+    }
+    cluster
+}
+
+/// Damages both copies of the point "victim". Returns once a read has noticed that.
+async fn with_damaged_point() -> Cluster {
+    let cluster = with_flushed_point().await;
     damage(&cluster);
-    // A copy reads the point from memory until its flush has ended.
     for node in NODES {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while get_one(&cluster, node, "?consistency=stale").await.0 == 200 {
-            assert!(Instant::now() < deadline, "{node} still serves the point");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        assert_eq!(get_one(&cluster, node, "?consistency=stale").await.0, 503, "{node}");
     }
     cluster
 }
@@ -83,7 +89,8 @@ async fn lost_point_is_listed_and_replaced_only_at_its_stamp() {
     let states = cluster.states("d1", &["victim"]).await;
     assert_eq!(states[0]["state"], "lost");
     let stamp: Position = serde_json::from_value(states[0]["stamp"].clone()).unwrap();
-    let next = Position { n: stamp.n + 1, ..stamp };
+    // The stamp of the shard's next write, which follows the neighbor's.
+    let next = Position { n: stamp.n + 2, ..stamp };
     for node in NODES {
         assert_eq!(cluster.states(node, &["victim"]).await, states);
         for wrong in [None, Some(Position::default()), Some(next)] {
@@ -103,6 +110,7 @@ async fn lost_point_is_listed_and_replaced_only_at_its_stamp() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_for_a_lost_point_name_it_without_waiting() {
     let cluster = with_damaged_point().await;
+    cluster.write("d1", vec![IdPoint { id: "intact".to_owned(), ..point(2) }]).await;
     let ids = json!(["intact", "victim", "absent"]);
     for node in NODES {
         for query in ["", "?consistency=stale"] {
@@ -124,13 +132,11 @@ async fn requests_for_a_lost_point_name_it_without_waiting() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_for_an_unrepaired_point_wait_and_then_name_it() {
-    let mut cluster = Cluster::start().await;
-    let metadata = Some(BTreeMap::from([("text".to_owned(), json!(MARKER))]));
-    cluster.write("d1", vec![IdPoint { id: "victim".to_owned(), metadata, ..point(1) }]).await;
-    cluster.until("the point in both databases", |cluster| marked_databases(cluster).len() == 2).await;
+    let mut cluster = with_flushed_point().await;
     // The replica may have the point intact, so the primary can't declare it lost while the replica is away.
     let has_copy = |node: &&str| {
-        marked_databases(&cluster).iter().any(|(path, _)| path.starts_with(cluster.dir.path().join(node)))
+        let dir = cluster.dir.path().join(node);
+        marked_databases(&cluster, MARKER).iter().any(|(path, _)| path.starts_with(&dir))
     };
     let away = NODES.into_iter().find(has_copy).unwrap();
     let stamp = first_stamp(&cluster);
@@ -139,12 +145,7 @@ async fn requests_for_an_unrepaired_point_wait_and_then_name_it() {
     let cluster = &cluster;
     let check = async |node: &str| {
         let get = json!({"ids": ["victim"]});
-        let both = async || tokio::join!(get_one(cluster, node, ""), cluster.post(node, "/v1/get", &get));
-        let (deadline, (mut single, mut batch)) = (Instant::now() + Duration::from_secs(30), both().await);
-        // A copy reads the point from memory until its flush has ended.
-        while (single.0 == 200 || batch.0 == 200) && Instant::now() < deadline {
-            (single, batch) = both().await;
-        }
+        let (single, batch) = tokio::join!(get_one(cluster, node, ""), cluster.post(node, "/v1/get", &get));
         for (status, problem) in [single, batch] {
             let is_named = problem["detail"].as_str().is_some_and(|detail| detail.starts_with(UNREPAIRED));
             assert!(status == 503 && is_named, "{node}: {problem}");
