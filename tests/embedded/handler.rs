@@ -98,6 +98,14 @@ async fn handler_panic_is_reported() {
     cluster.stop().await.unwrap();
 }
 
+/// Returns the index and the id of the one of three nodes that has no copy of `shard`. The first assignment may have
+/// preceded the start of any node, so no particular node is sure to lack a shard.
+async fn node_without(cluster: &Cluster, shard: ShardId) -> (usize, String) {
+    let row = cluster.shard(shard).await.unwrap();
+    let mut nodes = (0..3).map(|index| (index, format!("node-{}", index + 1)));
+    nodes.find(|(_, id)| row.primary != *id && !row.replicas.contains(id)).unwrap()
+}
+
 /// Regression: the old copy was retained for the failure timeout, since nothing reported that the new primary has one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_to_a_node_whose_handler_lists_no_copies_does_not_wait_for_the_failure_timeout() {
@@ -105,15 +113,8 @@ async fn a_move_to_a_node_whose_handler_lists_no_copies_does_not_wait_for_the_fa
     let failure_timeout = DEADLINE * 10;
     let config = |node| ClusterConfig { replication_factor: 2, failure_timeout, ..layout.config(node) };
     let clusters = settled((0..3).map(config)).await;
-    let mut shard = ShardId(0);
-    loop {
-        let row = clusters[0].shard(shard).await.unwrap();
-        if row.primary != "node-3" && !row.replicas.iter().any(|node| node == "node-3") {
-            break;
-        }
-        shard = ShardId(shard.0 + 1);
-    }
-    let moved = tokio::time::timeout(DEADLINE, clusters[0].migrate_shard(shard, &"node-3".to_owned())).await;
+    let (_, target) = node_without(&clusters[0], ShardId(0)).await;
+    let moved = tokio::time::timeout(DEADLINE, clusters[0].migrate_shard(ShardId(0), &target)).await;
     moved.expect("the move waits for the failure timeout").unwrap();
     for cluster in &clusters {
         cluster.stop().await.unwrap();
@@ -127,24 +128,25 @@ async fn handler_receives_its_shards_and_copies_those_that_move_to_it() {
     let config = |node: usize| ClusterConfig {
         shard_handler: handlers[node].clone(),
         replication_factor: 2,
-        // The first assignment waits two heartbeat intervals for more nodes, and must include all three.
         heartbeat_interval: std::time::Duration::from_secs(1),
         failure_timeout: std::time::Duration::from_secs(5),
         ..layout.config(node)
     };
     let clusters = settled((0..3).map(config)).await;
-    let shard = (0..16).map(ShardId).find(|shard| !handlers[2].roles.lock().unwrap().contains_key(shard));
-    let shard = shard.expect("of 16 shards with two copies one is not on the third node");
-    clusters[0].migrate_shard(shard, &"node-3".to_owned()).await.unwrap();
-    assert_eq!(*handlers[2].copied.lock().unwrap(), [shard]);
+    let shard = ShardId(0);
+    let (index, target) = node_without(&clusters[0], shard).await;
+    // A node that missed the first assignment may have copied other shards.
+    handlers[index].copied.lock().unwrap().clear();
+    clusters[0].migrate_shard(shard, &target).await.unwrap();
+    assert_eq!(*handlers[index].copied.lock().unwrap(), [shard]);
     let moved = clusters[1].shard(shard).await.unwrap();
-    assert_eq!(moved.primary, "node-3");
+    assert_eq!(moved.primary, target);
     let led: Vec<ShardId> = {
-        let roles = handlers[2].roles.lock().unwrap();
+        let roles = handlers[index].roles.lock().unwrap();
         roles.iter().filter(|(_, role)| **role == Role::Primary).map(|(shard, _)| *shard).collect()
     };
     for shard in led {
-        assert_eq!(clusters[2].shard(shard).await.unwrap().primary, "node-3");
+        assert_eq!(clusters[index].shard(shard).await.unwrap().primary, target);
     }
     for cluster in &clusters {
         cluster.stop().await.unwrap();
