@@ -42,6 +42,12 @@ impl Gate {
         self.0.1.notify_all();
     }
 
+    /// Blocks searches again, and restarts their count.
+    fn close(&self) {
+        let mut passing = self.0.0.lock().unwrap();
+        (passing.open, passing.begun) = (false, 0);
+    }
+
     fn begun(&self) -> usize {
         self.0.0.lock().unwrap().begun
     }
@@ -190,6 +196,10 @@ impl Drop for Running {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excess_searches_are_rejected_and_block_nothing() {
     let running = Running::start().await;
+    // The counts below hold only for a node that already serves all its shards.
+    running.gate.open();
+    running.node.try_search(()).await.unwrap();
+    running.gate.close();
     let (cores, before) = (cores(), running.standing());
     let searches = (0..HELD_SEARCHES_PER_CORE * cores + 8).map(|_| {
         let node = running.node.clone();
