@@ -41,7 +41,7 @@ if [ "$releases" = none ]; then
     say "left out: systemd: the upgrade, since RELEASES=none"
 else
     # The release's binaries, with this checkout's units.
-    newest=$(released_commits | tail -n 1)
+    newest=$(last_release)
     for program in ruvector-cluster vector-node ruvector-sidecar; do
         xz -dc "$releases/$newest/$program.xz" >"$work/$program"
         chmod +x "$work/$program"

@@ -1,51 +1,34 @@
 #!/usr/bin/env bash
-# Runs each release's binaries and clients beside this build. No request may fail or stall during a rolling upgrade.
-#   scripts/test-upgrade.sh [--sample SEED] RELEASES [TEST...]
-# RELEASES has a directory for each release, with its binaries. `scripts/released-binaries.sh RELEASES` builds them.
-# Each is named after its commit, from which the release's clients are built.
-# --sample runs only two releases: the newest, and an older one that the number SEED chooses.
+# Runs the last release's binaries and clients beside this build. No request may fail or stall during a rolling upgrade.
+#   scripts/test-upgrade.sh RELEASES [TEST...]
+# RELEASES/COMMIT has the release's binaries. `scripts/released-binaries.sh RELEASES` builds them.
+# The release's clients are built from the git history.
 # The test limits request latency, so run it on an idle machine.
 set -euo pipefail
-seed=""
-if [ "${1-}" = --sample ] && [[ ${2-} =~ ^[0-9]+$ ]]; then seed=$2 && shift 2; fi
 releases=${1:+$(realpath -m -- "$1")}
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
-[ -d "$releases" ] || fail "usage: scripts/test-upgrade.sh [--sample SEED] RELEASES [TEST...]"
+[ -d "$releases" ] || fail "usage: scripts/test-upgrade.sh RELEASES [TEST...]"
 need_toolchain
 need_python
 command -v xz >/dev/null || apt_install xz-utils
 
-mapfile -t commits < <(released_commits)
-for commit in "${commits[@]}"; do
-    [ -d "$releases/$commit" ] || fail "$releases lacks the release $commit: run scripts/released-binaries.sh $releases"
-done
-if [ -n "$seed" ]; then
-    older=("${commits[@]:0:${#commits[@]}-1}")
-    # The mask keeps a seed of 64 bits from being negative.
-    chosen=$(((10#$seed & 0xffffffff) % ${#older[@]}))
-    commits=("${older[chosen]}" "${commits[-1]}")
-    unset "older[chosen]"
-    say "left out: rolling upgrades, mixed clusters and clients of the releases ${older[*]}"
-fi
-export RUVECTOR_CLUSTER_TEST_SAMPLE="${commits[*]}"
+commit=$(last_release)
+[ -d "$releases/$commit" ] || fail "$releases lacks the release $commit: run scripts/released-binaries.sh $releases"
 
 begin_work upgrade
-for commit in "${commits[@]}"; do
-    mkdir "$work/$commit"
-    for file in "$releases/$commit"/{ruvector-*,vector-node}.xz; do
-        binary=$work/$commit/$(basename "$file" .xz)
-        xz -dc "$file" >"$binary"
-        chmod +x "$binary"
-    done
+mkdir "$work/$commit"
+for program in ruvector-cluster vector-node ruvector-sidecar; do
+    xz -dc "$releases/$commit/$program.xz" >"$work/$commit/$program"
+    chmod +x "$work/$commit/$program"
 done
-export RUVECTOR_CLUSTER_TEST_RELEASES=$work
+export RUVECTOR_CLUSTER_TEST_RELEASE=$work/$commit
 
 # In a shallow clone, the test of the clients reports that it was skipped.
-if git rev-list --quiet --no-walk "${commits[@]}" -- 2>/dev/null; then
-    scripts/released-clients.sh "${commits[@]}"
-    RUVECTOR_CLUSTER_TEST_CLIENTS=$(realpath -m "${CARGO_TARGET_DIR:-target}")/released
+if git cat-file -e "$commit^{commit}" 2>/dev/null; then
+    scripts/released-clients.sh
+    RUVECTOR_CLUSTER_TEST_CLIENTS=$(realpath -m "${CARGO_TARGET_DIR:-target}")/released/$commit
     export RUVECTOR_CLUSTER_TEST_CLIENTS
 fi
 

@@ -53,13 +53,10 @@ slow_tests=(
 if [ "$tier" != quick ]; then slow_tests=(); fi
 
 releases=${RELEASES:-${CARGO_TARGET_DIR:-target}/releases}
-if [ "$tier" = full ] && [ "$releases" = none ]; then fail "--full upgrades from every release, so it refuses RELEASES=none"; fi
-if [ "$tier" = ci ] && [ "$releases" != none ]; then
-    for released in $(released_commits); do
-        [ ! -d "$releases/$released" ] || continue
-        [ -z "${RELEASES-}" ] || fail "RELEASES lacks the folder $released: $RELEASES"
-        releases=none
-    done
+if [ "$tier" = full ] && [ "$releases" = none ]; then fail "--full upgrades from the last release, so it refuses RELEASES=none"; fi
+if [ "$tier" = ci ] && [ "$releases" != none ] && [ ! -d "$releases/$(last_release)" ]; then
+    [ -z "${RELEASES-}" ] || fail "RELEASES lacks the folder $(last_release): $RELEASES"
+    releases=none
 fi
 
 declare -A left_out=()
@@ -73,8 +70,6 @@ choose_long_checks() {
     while read -r name; do left_out[$name]=yes; done <<<"$names"
     # A rolling upgrade covers the same steps.
     if [ "$releases" != none ]; then left_out["rolling restart"]=yes; fi
-    # The check of the exports runs the same lints on the released crates.
-    left_out["documentation of unreleased crates"]=yes
 }
 fewest=()
 if [ "$tier" = ci ]; then choose_long_checks; fi
@@ -221,18 +216,16 @@ compiling_steps() {
     if runs "default rustls"; then features=(--features=ruvector-cluster-interop/rustls); fi
     check lints cargo clippy --workspace --all-targets --locked --profile "$profile" "${features[@]}" -- -D warnings
     # The same features as for the lints, whose dependencies it reuses.
-    RUSTDOCFLAGS="-D warnings" check "documentation of unreleased crates" \
+    RUSTDOCFLAGS="-D warnings" check documentation \
         cargo doc --workspace --no-deps --locked --profile "$profile" "${features[@]}"
-    check "export check" verify/released/test_exports.py
-    check exports scripts/exports.sh "${features[@]}"
     check packages scripts/package.sh --no-build
 }
 
 other_checks() {
-    local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
+    local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}")
     check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
     save_cache
-    if [ "$tier" = full ]; then check "build of the releases" scripts/released-binaries.sh "$releases"; fi
+    if [ "$tier" = full ]; then check "build of the release" scripts/released-binaries.sh "$releases"; fi
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps compiling_steps
@@ -243,8 +236,7 @@ other_checks() {
     check systemd scripts/test-systemd.sh "$built" "$releases"
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
-    if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi
-    if [ "$releases" != none ]; then check upgrades scripts/test-upgrade.sh "${sample[@]}" "$releases"; fi
+    if [ "$releases" != none ]; then check upgrades scripts/test-upgrade.sh "$releases"; fi
     save_cache
 }
 
@@ -264,7 +256,7 @@ summarize() {
     [ ! -e "$logs/failed" ] || print_failures
     [ "$tier" = quick ] || [ ${#skipped[@]} = 0 ] || fail "--$tier allows no skipped test"
     if [ "$tier" = ci ] && [ "$releases" = none ]; then
-        say "rolling upgrades were NOT tested: they need the releases' binaries, which scripts/test.sh --full builds"
+        say "rolling upgrades were NOT tested: they need the last release's binaries, which scripts/test.sh --full builds"
     fi
     say "passed in $SECONDS s"
 }
@@ -281,7 +273,7 @@ trap 'kill -- "${lanes[@]/#/-}" 2>/dev/null || true; find "$logs" -name "*.lane"
 trap 'exit 130' INT TERM HUP
 
 say "seed $seed"
-# The programs in verify/released are built too, so a break of a released API fails here.
+# The programs in verify/released are built too, so a break of the documented API fails here.
 step build cargo_test --no-run
 save_cache
 in_parallel library_tests control_node_tests

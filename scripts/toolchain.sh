@@ -77,8 +77,8 @@ build_revision() {
     revision_dir=$target/${its_profile/#dev/debug}
 }
 
-# released_commits: prints the commit of each release, oldest first.
-released_commits() { sed -n '/^const RELEASES/,/^$/p' tests/upgrade.rs | grep -oE '[0-9a-f]{7,}'; }
+# last_release: prints the commit of the last release.
+last_release() { sed -n '/^const RELEASES/,/^$/p' tests/upgrade.rs | grep -oE '[0-9a-f]{7,}' | tail -n 1; }
 
 # need_python [MINOR]: Python 3.MINOR or newer, by default 3.9, that can create virtual environments.
 # shellcheck disable=SC2120
@@ -86,4 +86,13 @@ need_python() {
     local has="import sys, venv, ensurepip; sys.exit(sys.version_info < (3, ${1:-9}))"
     python3 -c "$has" 2>/dev/null || apt_install python3 python3-venv
     python3 -c "$has" || fail "python3 is older than 3.${1:-9}, or cannot create virtual environments"
+}
+
+# need_node: Node.js 26 or newer, with npm. It installs nothing, since Debian's packages are older.
+need_node() {
+    local major
+    major=$(node -p 'parseInt(process.versions.node)' 2>/dev/null) || major=0
+    if [ "$major" -lt 26 ] || ! command -v npm >/dev/null; then
+        fail "please install Node.js 26 or newer, with npm: see https://nodejs.org/en/download"
+    fi
 }

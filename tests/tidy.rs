@@ -519,10 +519,10 @@ fn check_real_paths(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Only `compat` modules, re-exports of released paths and verify/released import from a `compat` module.
+/// Only `compat` modules and re-exports of released paths import from a `compat` module.
 fn check_compat_imports(source: &Source) -> Vec<String> {
     let is_compat = source.path.split(['/', '.']).any(|name| name == "compat");
-    if is_compat || source.path.starts_with("verify/released/") {
+    if is_compat {
         return Vec::new();
     }
     let code = code_of(&source.text);
@@ -1324,7 +1324,6 @@ fn import_from_a_compat_module_is_refused() {
         "mod compat;\n#[allow(deprecated)]\npub use compat::{A, b};",
     );
     assert_accepted(check_compat_imports, "src/api/compat/error.rs", "use crate::compat::soft;");
-    assert_accepted(check_compat_imports, "verify/released/src/api.rs", "use control::compat::soft;");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Tests upgrades from each release. All data that the release stored is readable, and no request fails or stalls during a
-//! rolling upgrade under load. Released clients work across splits, and data nodes that can't split are kept out of them.
+//! Tests the two promises to users of a release. What any release stored is readable. The last release's nodes and clients work
+//! beside this build, and no request fails or stalls during a rolling upgrade from it.
 //!
-//! The modules `stored*` need only the archives in tests/golden/releases/. The others need the releases' binaries:
+//! The modules `stored*` need only the archives in tests/golden/releases/. The others need the last release's binaries:
 //! scripts/test-upgrade.sh unpacks those and runs the tests alone, since some bound the time of writes.
 
 mod attached;
@@ -10,7 +10,6 @@ mod clients;
 mod collections;
 mod downgrade;
 mod mixed;
-mod partitions;
 mod rolling;
 mod sidecar;
 mod splits;
@@ -25,9 +24,16 @@ use std::path::{Path, PathBuf};
 
 use ruvector_cluster_local::skip;
 
-/// Each release's commit and its command version, oldest first. scripts/toolchain.sh reads the commits from here.
-const RELEASES: [(&str, u32); 6] =
-    [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9), ("12ee7d1", 10), ("4d09a5e", 11)];
+/// Each release's commit and its command version, oldest first. scripts/toolchain.sh reads the last commit from here.
+const RELEASES: [(&str, u32); 7] = [
+    ("1089ecb", 2),
+    ("443464f", 4),
+    ("296cfed", 7),
+    ("ed5a948", 9),
+    ("12ee7d1", 10),
+    ("4d09a5e", 11),
+    ("8619dec", 12),
+];
 
 /// Has a directory for each release, named after its commit.
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/releases");
@@ -38,23 +44,13 @@ fn stored_releases() -> impl Iterator<Item = PathBuf> {
     RELEASES.iter().map(|(commit, _)| Path::new(ARCHIVES).join(commit))
 }
 
-/// Returns the directory of each release's binaries. Without them, reports the test as skipped and returns none.
-fn releases() -> Vec<PathBuf> {
-    let Some(dir) = std::env::var_os("RUVECTOR_CLUSTER_TEST_RELEASES") else {
-        skip::for_lack_of("the releases: run scripts/test-upgrade.sh");
-        return Vec::new();
-    };
-    RELEASES.iter().map(|(commit, _)| Path::new(&dir).join(commit)).collect()
-}
-
-/// Returns the releases whose binaries and clients run: all, unless `scripts/test-upgrade.sh --sample` has chosen some.
-fn sampled_releases() -> Vec<PathBuf> {
-    let mut releases = releases();
-    if let Ok(sample) = std::env::var("RUVECTOR_CLUSTER_TEST_SAMPLE") {
-        releases.retain(|release| sample.split(' ').any(|commit| release.ends_with(commit)));
-        assert_eq!(releases.len(), sample.split(' ').count(), "unknown release in {sample:?}");
+/// Returns the directory of the last release's binaries. Without it, reports the test as skipped.
+fn last_release() -> Option<PathBuf> {
+    let dir = std::env::var_os("RUVECTOR_CLUSTER_TEST_RELEASE").map(PathBuf::from);
+    if dir.is_none() {
+        skip::for_lack_of("the last release: run scripts/test-upgrade.sh");
     }
-    releases
+    dir
 }
 
 fn command_version(release: &Path) -> u32 {
@@ -67,18 +63,9 @@ fn has_without_quorum(release: &Path) -> bool {
     command_version(release) >= 6
 }
 
-/// Whether the release's data nodes filter, count and scroll.
-fn can_filter(release: &Path) -> bool {
-    command_version(release) >= 7
-}
-
+/// Whether the release can split shards. It then also has `stored-split`.
 fn can_split(release: &Path) -> bool {
     command_version(release) >= 7
-}
-
-/// Whether the release's data nodes use this build's directory format.
-fn has_current_format(release: &Path) -> bool {
-    command_version(release) >= 8
 }
 
 /// Whether the release has named collections. It then also has `ruvector-sidecar` and `stored-collections`.
@@ -86,7 +73,7 @@ fn has_collections(release: &Path) -> bool {
     command_version(release) >= 9
 }
 
-/// Whether the release has partitioned collections. It then also has conditional writes, and `stored-partitions`.
+/// Whether the release has partitioned collections. It then also has `stored-partitions`.
 fn has_partitions(release: &Path) -> bool {
     command_version(release) >= 10
 }

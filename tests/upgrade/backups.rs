@@ -29,17 +29,10 @@ async fn back_up_at_each_step_of_an_upgrade(kind: Kind, release: &Path) {
         kind.run(0, "restore", &backup, &format!("{options} --as copy-{step}")).await;
         assert_eq!(kind.read_all(&api, &format!("copy-{step}")).await, rows);
         let (copy, missing) = (format!("copy-{step}"), format!("{options} --as copy-{step} --missing"));
-        if super::has_partitions(release) {
-            kind.delete(&api, &copy, &keys(0..50)).await;
-            kind.run(0, "restore", &backup, &missing).await;
-            assert_eq!(kind.read_all(&api, &copy).await, rows);
-        }
         kind.delete(&api, &copy, &keys(0..50)).await;
-        if !super::has_partitions(release) {
-            // A released primary has no conditional write, so it must get no write at all.
-            let output = kind.run(1, "restore", &backup, &missing).await;
-            assert!(output.contains("upgrade"), "{output}");
-        }
+        kind.run(0, "restore", &backup, &missing).await;
+        assert_eq!(kind.read_all(&api, &copy).await, rows);
+        kind.delete(&api, &copy, &keys(0..50)).await;
         assert_eq!(kind.count(&api, &copy).await, 150);
 
         if step == 0 {
@@ -71,9 +64,8 @@ async fn back_up_at_each_step_of_an_upgrade(kind: Kind, release: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_and_restore_work_on_released_and_mixed_clusters() {
-    for release in super::sampled_releases().into_iter().filter(|release| super::has_collections(release)) {
-        for kind in Kind::both() {
-            back_up_at_each_step_of_an_upgrade(kind, &release).await;
-        }
+    let Some(release) = super::last_release() else { return };
+    for kind in Kind::both() {
+        back_up_at_each_step_of_an_upgrade(kind, &release).await;
     }
 }

@@ -35,26 +35,21 @@ fn python(cluster: &ControlCluster, name: &str, source: &Path, mode: &str, named
     Process::spawn(&name, Path::new("env"), &args, &cluster.folder().join(format!("{name}.log")))
 }
 
-/// Starts the programs with each release's clients, and the Python program also with the current client.
+/// Starts the programs with the release's clients, and the Python program also with the current client.
 pub(super) fn start_programs(
     cluster: &ControlCluster,
     built: &Path,
     suffix: &str,
     named_shards: u32,
 ) -> Vec<Process> {
-    let mut programs =
-        vec![python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow", named_shards)];
-    for release in super::sampled_releases() {
-        let commit = release.file_name().unwrap().to_str().unwrap();
-        let name = format!("{commit}-{suffix}");
-        programs.extend(
-            ["follow", "poll"].map(|mode| python(cluster, &name, &built.join(commit), mode, named_shards)),
-        );
-        let (name, binary) = (format!("rust-{name}"), built.join(commit).join("routing"));
-        let log = cluster.folder().join(format!("{name}.log"));
-        programs.push(Process::spawn(&name, &binary, &[cluster.addr(0), name.clone()], &log));
-    }
-    programs
+    let current =
+        python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow", named_shards);
+    let name = format!("released-{suffix}");
+    let [follow, poll] = ["follow", "poll"].map(|mode| python(cluster, &name, built, mode, named_shards));
+    let name = format!("rust-{name}");
+    let log = cluster.folder().join(format!("{name}.log"));
+    let rust = Process::spawn(&name, &built.join("routing"), &[cluster.addr(0), name.clone()], &log);
+    vec![current, follow, poll, rust]
 }
 
 fn rounds(program: &Process) -> usize {

@@ -1,5 +1,4 @@
-//! Released clients and data nodes keep working on `default` while a named collection is created, split and purged.
-//! Data nodes of a release that has collections also hold its copies.
+//! The last release's clients and data nodes keep working while a named collection is created, split and purged.
 
 use serde_json::{Value, json};
 
@@ -50,57 +49,27 @@ async fn purge_docs(cluster: &ControlCluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_data_nodes_serve_default_beside_a_collection() {
-    for release in super::sampled_releases().into_iter().filter(|release| !super::has_collections(release)) {
-        let options = Options { count: 1, ..Options::default() }.shards(2);
-        let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
-        let (mut old, new) =
-            (start_released(&cluster, "released", &release), DataNode::start(&cluster, "current", None));
-        cluster.wait_for_healthy(2).await;
-        let id = create_docs(&cluster, &new, 1).await;
-        // This split neither waits for a node that can't split, nor locks it out.
-        split(&cluster.any(), id).await;
-        old.stop().await;
-        old.spawn_program(&release.join("vector-node"), &[]);
-        for n in 0..20 {
-            let (key, vector) = (format!("v{n}"), [n as f32; 4]);
-            wait_for("a write", DEADLINE, async || old.write(&key, vector).await).await;
-            assert_eq!(new.read(&key).await, Ok(vector.to_vec()));
-        }
-        cluster.wait_for_healthy(2).await;
-        let held: Value = cluster.any().get_as("/v1/shards?node=released&collection=docs").await.unwrap();
-        assert_eq!(held["shards"], json!([]));
-        let count: Value = new.api().post_as("/v1/collections/docs/count", &json!({})).await.unwrap();
-        assert_eq!(count["count"], 20);
-
-        purge_docs(&cluster, id).await;
-        assert_eq!(old.read("v7").await, Ok(vec![7.0; 4]));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn released_and_current_data_nodes_replicate_and_split_a_collection() {
-    for release in super::sampled_releases().into_iter().filter(|release| super::has_collections(release)) {
-        let options = Options { count: 1, ..Options::default() }.shards(2);
-        let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
-        let mut nodes =
-            [start_released(&cluster, "released", &release), DataNode::start(&cluster, "current", None)];
-        cluster.wait_for_healthy(2).await;
-        nodes[0].write("v7", [7.0; 4]).await.unwrap();
-        let id = create_docs(&cluster, &nodes[0], 2).await;
-        split(&cluster.any(), id).await;
+    let Some(release) = super::last_release() else { return };
+    let options = Options { count: 1, ..Options::default() }.shards(2);
+    let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
+    let mut nodes =
+        [start_released(&cluster, "released", &release), DataNode::start(&cluster, "current", None)];
+    cluster.wait_for_healthy(2).await;
+    nodes[0].write("v7", [7.0; 4]).await.unwrap();
+    let id = create_docs(&cluster, &nodes[0], 2).await;
+    split(&cluster.any(), id).await;
 
-        // Each build serves alone in turn.
-        for (stopped, build) in [release.join("vector-node"), program("vector-node")].iter().enumerate() {
-            cluster.wait_for_healthy(2).await;
-            nodes[stopped].stop().await;
-            assert_has_docs(&nodes[1 - stopped]).await;
-            nodes[stopped].spawn_program(build, &[]);
-            assert_has_docs(&nodes[stopped]).await;
-        }
-        purge_docs(&cluster, id).await;
-        assert_eq!(nodes[1].read("v7").await, Ok(vec![7.0; 4]));
+    // Each build serves alone in turn.
+    for (stopped, build) in [release.join("vector-node"), program("vector-node")].iter().enumerate() {
+        cluster.wait_for_healthy(2).await;
+        nodes[stopped].stop().await;
+        assert_has_docs(&nodes[1 - stopped]).await;
+        nodes[stopped].spawn_program(build, &[]);
+        assert_has_docs(&nodes[stopped]).await;
     }
+    purge_docs(&cluster, id).await;
+    assert_eq!(nodes[1].read("v7").await, Ok(vec![7.0; 4]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

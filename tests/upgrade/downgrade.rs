@@ -1,12 +1,11 @@
-//! A release with this build's command version serves everything that this build has stored, so a whole cluster can go back.
+//! Until the command version switches, the last release serves everything that this build has stored. So a whole cluster can go back.
 //!
-//! This build creates all directories. There is one control node, and each shard has one copy, so no other node can make up
-//! for a file that doesn't open. Once the command version rises, these tests have no release to run until the next one.
+//! The release only bootstraps the cluster; this build creates everything else. There is one control node, and each shard has one
+//! copy, so no other node can make up for a file that doesn't open.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use ruvector_cluster::metadata::COMMAND_VERSION;
 use serde_json::{Value, json};
 
 use crate::support::kind::{Kind, post};
@@ -31,14 +30,15 @@ enum Ending {
     Kill,
 }
 
-fn releases() -> impl Iterator<Item = PathBuf> {
-    super::sampled_releases().into_iter().filter(|release| super::command_version(release) == COMMAND_VERSION)
-}
-
-/// Starts a control node of this build, and changes its failure timeout.
-async fn start_control_node(shards: u32) -> ControlCluster {
+/// Starts a control node of this build at the release's command version, and changes its failure timeout.
+async fn start_control_node(release: &Path, shards: u32) -> ControlCluster {
     let options = Options { count: 1, ..Options::default() }.shards(shards);
-    let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "1"])).await;
+    let mut cluster = ControlCluster::prepare(options.flags(&["--replication-factor", "1"]));
+    cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
+    wait_for("/readyz", DEADLINE, async || cluster.api(0).get_as::<Value>("/readyz").await).await;
+    cluster.kill(0);
+    cluster.spawn_with(0, &["--upgrade", "manual"]);
+    cluster.wait_for_leader().await;
     patch(&cluster.any(), "/v1/settings", &json!({ "failure_timeout_ms": FAILURE_TIMEOUT_MS })).await;
     cluster
 }
@@ -142,7 +142,7 @@ async fn assert_indexed(node: &Api) {
 
 async fn downgrade_with_collections(kind: Kind, release: &Path, ending: Ending) {
     println!("{kind:?} after {ending:?}");
-    let mut cluster = start_control_node(2).await;
+    let mut cluster = start_control_node(release, 2).await;
     let mut node = DataNode::prepare(&cluster, "d1");
     let control = cluster.any();
     let api = node.api();
@@ -180,19 +180,18 @@ async fn downgrade_with_collections(kind: Kind, release: &Path, ending: Ending) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn release_with_the_same_command_version_serves_the_collections_of_this_build() {
-    for release in releases() {
-        for kind in Kind::both() {
-            for ending in [Ending::Stop, Ending::Kill] {
-                downgrade_with_collections(kind, &release, ending).await;
-            }
+async fn the_release_serves_the_collections_of_this_build() {
+    let Some(release) = super::last_release() else { return };
+    for kind in Kind::both() {
+        for ending in [Ending::Stop, Ending::Kill] {
+            downgrade_with_collections(kind, &release, ending).await;
         }
     }
 }
 
 async fn downgrade_with_attached_servers(release: &Path, ending: Ending) {
     println!("attached servers after {ending:?}");
-    let mut cluster = start_control_node(4).await;
+    let mut cluster = start_control_node(release, 4).await;
     let control = cluster.any();
     let nodes = AttachedNode::start_both(&program("ruvector-sidecar"), cluster.folder(), &cluster.addrs());
     let tokens = wait_for_tokens(&nodes).await;
@@ -216,10 +215,9 @@ async fn downgrade_with_attached_servers(release: &Path, ending: Ending) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn release_with_the_same_command_version_serves_the_attached_servers_of_this_build() {
-    for release in releases() {
-        for ending in [Ending::Stop, Ending::Kill] {
-            downgrade_with_attached_servers(&release, ending).await;
-        }
+async fn the_release_serves_the_attached_servers_of_this_build() {
+    let Some(release) = super::last_release() else { return };
+    for ending in [Ending::Stop, Ending::Kill] {
+        downgrade_with_attached_servers(&release, ending).await;
     }
 }

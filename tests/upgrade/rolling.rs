@@ -36,20 +36,13 @@ fn this_build() -> PathBuf {
 
 async fn upgrade_control_nodes(cluster: &mut ControlCluster, traffic: &mut Traffic) {
     restart_control_nodes(cluster, traffic, &this_build(), &[]).await;
-    // A release with this command version has already recorded the event, when it bootstrapped the cluster.
+    // After a restart of this build, the event is that of the bootstrap.
     wait_for("the newest command version", DEADLINE, async || {
         let events: Value = cluster.any().get_as("/v1/events?kind=upgraded").await?;
         let newest = format!("version {COMMAND_VERSION}");
         if events.to_string().contains(&newest) { Ok(()) } else { Err(events.to_string()) }
     })
     .await;
-}
-
-async fn maintenance(cluster: &ControlCluster, node: &DataNode, span: &[&str]) {
-    let mut command = Command::new(program("ruvector-cluster"));
-    command.args(["nodes", "maintenance", node.name(), "--url", &cluster.addrs()]).args(span);
-    let output = command.output().await.unwrap();
-    assert!(output.status.success(), "{output:?}");
 }
 
 async fn restart_data_nodes(
@@ -59,18 +52,10 @@ async fn restart_data_nodes(
     dir: &Path,
 ) {
     for node in nodes {
-        // A node of 1089ecb, which has no /readyz, keeps its primaries when it stops.
-        let keeps_primaries = node.api().get("/readyz").await.unwrap().status == 404;
-        if keeps_primaries {
-            maintenance(cluster, node, &["10m", "--wait"]).await;
-        }
         traffic.expect_restart_of(&node.api());
         node.stop().await;
         node.spawn_program(&dir.join("vector-node"), &[]);
         wait_for("/readyz", DEADLINE, async || node.api().get_as::<Value>("/readyz").await).await;
-        if keeps_primaries {
-            maintenance(cluster, node, &["end"]).await;
-        }
         let health: Health = cluster.any().get_as("/v1/health?wait_for=healthy&wait_ms=15000").await.unwrap();
         assert_eq!((health.status, health.healthy_nodes), (HealthStatus::Healthy, 3), "{health:?}");
         traffic.check(&format!("data node {}", node.name())).await;
@@ -135,7 +120,7 @@ async fn migrate(cluster: &ControlCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
-    let Some(old) = super::releases().pop() else { return };
+    let Some(old) = super::last_release() else { return };
     let (_alone, version) = (crate::ALONE.lock().await, super::command_version(&old));
     if version == COMMAND_VERSION {
         return ruvector_cluster_local::skip::for_lack_of("a release with an older command version");
@@ -194,11 +179,9 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_upgrade_from_each_release_fails_and_stalls_no_request() {
-    for release in super::sampled_releases() {
-        let expected = if super::has_without_quorum(&release) { "serve" } else { "stop" };
-        assert_eq!(upgrade_from(&release).await, expected);
-    }
+async fn a_rolling_upgrade_from_the_release_fails_and_stalls_no_request() {
+    let Some(release) = super::last_release() else { return };
+    assert_eq!(upgrade_from(&release).await, "serve");
 }
 
 #[tokio::test(flavor = "multi_thread")]

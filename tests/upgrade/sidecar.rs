@@ -44,40 +44,39 @@ pub(super) async fn assert_rows(node: &PortPair, count: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_and_current_sidecars_replicate_split_and_replace_each_other() {
-    for release in super::sampled_releases().into_iter().filter(|release| super::has_collections(release)) {
-        let options = Options { count: 1, ..Options::default() }.shards(2);
-        let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
-        let (released, current) = (release.join("ruvector-sidecar"), program("ruvector-sidecar"));
-        let ports = [PortPair::reserve(), PortPair::reserve()];
-        let stored = Stored::unpack(&release, "stored-collections");
-        let sums = stored.path("sidecar/sums.py");
-        let spawn = |node: usize, binary: &Path| {
-            let flags = format!(
-                "--node-id d{node} --listen {} --coordinators {}",
-                ports[node].addr(),
-                cluster.addrs()
-            );
-            spawn_sidecar(binary, &flags, &cluster.folder().join(format!("d{node}")), &sums)
-        };
-        let mut nodes = [spawn(0, &released), spawn(1, &current)];
-        cluster.wait_for_healthy(2).await;
-        post(&ports[0], "/v1/rows", json!({"rows": rows(0..20)})).await;
-        post(&ports[1], "/v1/rows", json!({"rows": rows(20..40)})).await;
-        split(&cluster.any(), 0).await;
+    let Some(release) = super::last_release() else { return };
+    let options = Options { count: 1, ..Options::default() }.shards(2);
+    let mut cluster = ControlCluster::prepare(options.flags(&["--replication-factor", "2"]));
+    // A node can go back only while the cluster has the release's command version.
+    cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
+    cluster.wait_for_leader().await;
+    let (released, current) = (release.join("ruvector-sidecar"), program("ruvector-sidecar"));
+    let ports = [PortPair::reserve(), PortPair::reserve()];
+    let stored = Stored::unpack(&release, "stored-collections");
+    let sums = stored.path("sidecar/sums.py");
+    let spawn = |node: usize, binary: &Path| {
+        let flags =
+            format!("--node-id d{node} --listen {} --coordinators {}", ports[node].addr(), cluster.addrs());
+        spawn_sidecar(binary, &flags, &cluster.folder().join(format!("d{node}")), &sums)
+    };
+    let mut nodes = [spawn(0, &released), spawn(1, &current)];
+    cluster.wait_for_healthy(2).await;
+    post(&ports[0], "/v1/rows", json!({"rows": rows(0..20)})).await;
+    post(&ports[1], "/v1/rows", json!({"rows": rows(20..40)})).await;
+    split(&cluster.any(), 0).await;
 
-        // Each build serves alone, and then brings the other up to date. Then one node is upgraded, and one downgraded.
-        let mut count = 40;
-        for (node, binary) in [(0, &released), (1, &current), (0, &current), (1, &released)] {
-            cluster.wait_for_healthy(2).await;
-            nodes[node].stop(DEADLINE).await;
-            post(&ports[1 - node], "/v1/rows", json!({"rows": rows(count..count + 20)})).await;
-            count += 20;
-            assert_rows(&ports[1 - node], count).await;
-            nodes[node] = spawn(node, binary);
-            assert_rows(&ports[node], count).await;
-        }
+    // Each build serves alone, and then brings the other up to date. Then one node is upgraded, and one downgraded.
+    let mut count = 40;
+    for (node, binary) in [(0, &released), (1, &current), (0, &current), (1, &released)] {
         cluster.wait_for_healthy(2).await;
-        nodes[0].stop(DEADLINE).await;
-        assert_rows(&ports[1], count).await;
+        nodes[node].stop(DEADLINE).await;
+        post(&ports[1 - node], "/v1/rows", json!({"rows": rows(count..count + 20)})).await;
+        count += 20;
+        assert_rows(&ports[1 - node], count).await;
+        nodes[node] = spawn(node, binary);
+        assert_rows(&ports[node], count).await;
     }
+    cluster.wait_for_healthy(2).await;
+    nodes[0].stop(DEADLINE).await;
+    assert_rows(&ports[1], count).await;
 }

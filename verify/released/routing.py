@@ -1,7 +1,7 @@
-"""An application written against the released Python clients. tests/upgrade/clients.rs runs it with each of them.
+"""An application written against the released Python client. tests/upgrade/clients.rs runs it with that and with this build's.
 
 Usage: routing.py CONTROL_NODE PREFIX follow|poll. It prints a line after each round of requests, and exits at the first wrong result.
-It routes its own requests, and retries them only after a stale epoch. With a client that has vector calls, it also uses those.
+It routes its own requests, and retries them only after a stale epoch. It also uses the client's vector calls.
 """
 
 from __future__ import annotations
@@ -104,9 +104,8 @@ def main(seed: str, prefix: str, mode: str) -> None:
         application = Application(client, prefix)
         for turn in itertools.count():
             application.use_routes(turn)
-            if hasattr(client, "vectors"):
-                application.use_vectors(turn)
-                asyncio.run(application.use_asyncio(seed))
+            application.use_vectors(turn)
+            asyncio.run(application.use_asyncio(seed))
             application.read_control_nodes()
             print(f"passed round {turn}", flush=True)
             time.sleep(0.01)

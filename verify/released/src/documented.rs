@@ -1,25 +1,16 @@
-//! The public paths that the library documentation and clients/rust/README.md name.
+//! The names that the library's documentation and clients/rust/README.md show.
 
 use std::path::{Path, PathBuf};
 
 use ruvector_cluster::client::{
-    agent, chance, clock, control, copies, fail_point, gossip, handler, hashing, ids, map, node, replica,
-    router, testing, watch, wire,
+    agent, control, handler, hashing, ids, map, node, replica, router, testing, watch, wire,
 };
 use ruvector_cluster::{
     Cluster, ClusterConfig, ClusterError, ClusterHealth, ClusterWatch, HealthStatus, NodeStatus,
     ShardHandler, ShardId, ShardStatus,
 };
-use ruvector_cluster::{
-    api, backup, cli, client, cluster, config, coordinator, liveness, load, machine, metadata, metrics,
-    migration, placement, proposer, restore, server, soft,
-};
 
-// Types that have other names today.
-use load::Told;
-use soft::{Soft, SoftNode};
-
-use node::{DataNode, GatewayError, Kept, NodeConfig, NodeTask, Row, ShardStore, Stamp, StoreFault, View};
+use node::{DataNode, Kept, NodeConfig, NodeTask, Row, ShardStore, Stamp, StoreFault, View};
 use replica::{Key, Value};
 
 /// A database that does what the page advises to one with an index.
@@ -63,9 +54,7 @@ async fn data_node(dir: PathBuf) -> Result<(), Box<dyn std::error::Error>> {
     let mut config = NodeConfig::new("d1".parse()?, "127.0.0.1:7101", ["127.0.0.1:7001"], &dir);
     config.gossip = None;
     let (node, _task) = DataNode::<Indexed>::open_under(coordinator.client()?, config, 3).await?;
-    match node.read(&"key".into(), None).await {
-        Ok(_) | Err(GatewayError::StaleEpoch(_) | GatewayError::Unavailable(_) | GatewayError::Unknown) => {}
-    }
+    let _: (ids::Epoch, Option<Value>) = node.try_read(&"key".into(), None).await?;
     let _: (Kept<Indexed>, replica::memory::MemoryStore) = (Kept::open(dir, 3), Default::default());
     Ok(())
 }

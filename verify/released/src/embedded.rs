@@ -1,9 +1,9 @@
-//! Three processes on this machine, each with a control node inside, that form one cluster: no server to install.
+//! Three local processes, each with an embedded control node, form one cluster. No separate server is needed.
 //!
 //!     scripts/embedded.sh        (or, as any example: cargo run --example embedded)
 //!
-//! The first process then looks around and moves a shard. Everything ends by itself, or by Ctrl-C, and
-//! the files go with it. With three addresses (`-- 127.0.0.1:7001 ...`) it uses those; their ports + 1000 are for Raft.
+//! The first process then inspects the cluster and moves a shard. All processes exit by themselves or on Ctrl-C, and their files
+//! are deleted. Pass three addresses (`-- 127.0.0.1:7001 ...`) to override the defaults. Raft uses each port + 1000.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -15,55 +15,53 @@ use ruvector_cluster::{Cluster, ClusterConfig, NodeStatus};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-type Done<T = ()> = Result<T, Box<dyn Error>>;
+type AnyResult<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Argument that makes a process one node: its number, the folder, the addresses of all.
+/// The flag that runs a process as one node. It is followed by the node's number, the directory and all addresses.
 const NODE: &str = "--node";
 const DEFAULT_ADDRS: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
 
 #[tokio::main]
-async fn main() -> Done {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+async fn main() -> AnyResult {
+    let args: Vec<String> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into()).collect();
     match args.as_slice() {
-        [flag, number, folder, addrs @ ..] if flag == NODE => {
-            node(number.parse()?, Path::new(folder), addrs).await
-        }
+        [flag, number, dir, addrs @ ..] if flag == NODE => node(number.parse()?, Path::new(dir), addrs).await,
         [] => three_processes(&DEFAULT_ADDRS.map(str::to_owned)).await,
         [_, _, _] => three_processes(&args).await,
-        _ => Err("give three addresses, or none".into()),
+        _ => Err("expected three addresses or none".into()),
     }
 }
 
-async fn three_processes(addrs: &[String]) -> Done {
-    let folder = tempfile::tempdir()?;
+async fn three_processes(addrs: &[String]) -> AnyResult {
+    let dir = tempfile::tempdir()?;
     let start = |number: usize| {
         let mut process = Command::new(std::env::current_exe()?);
-        process.args([NODE, &number.to_string()]).arg(folder.path()).args(addrs);
-        // A node ends when its input does, so that none is left behind, whatever happens to this process.
+        process.args([NODE, &number.to_string()]).arg(dir.path()).args(addrs);
+        // A node exits when its stdin closes, so none is left behind if this process dies.
         process.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
     };
     let mut nodes = [start(0)?, start(1)?, start(2)?];
     tokio::select! {
-        ran = direct(&mut nodes) => ran?,
+        ran = supervise(&mut nodes) => ran?,
         // The nodes get the signal too, and stop.
         interrupted = tokio::signal::ctrl_c() => interrupted?,
     }
     for mut node in nodes {
         let ended = node.wait().await?;
         if !ended.success() {
-            return Err(format!("a node ended with {ended}").into());
+            return Err(format!("a node exited with {ended}").into());
         }
     }
     Ok(())
 }
 
-/// Waits until all are ready, then lets the first look around, and the others end behind it.
-async fn direct(nodes: &mut [Child]) -> Done {
+/// Waits until all nodes are ready, then stops them in order. The first one inspects the cluster before it stops.
+async fn supervise(nodes: &mut [Child]) -> AnyResult {
     let mut echoes = Vec::new();
     for node in &mut *nodes {
-        let output = node.stdout.take().ok_or("no output")?;
+        let output = node.stdout.take().ok_or("the node's stdout is not piped")?;
         let mut lines = BufReader::new(output).lines();
-        println!("{}", lines.next_line().await?.ok_or("a node ended before it was ready")?);
+        println!("{}", lines.next_line().await?.ok_or("a node exited before it was ready")?);
         echoes.push(tokio::spawn(async move {
             while let Ok(Some(line)) = lines.next_line().await {
                 println!("{line}");
@@ -71,21 +69,21 @@ async fn direct(nodes: &mut [Child]) -> Done {
         }));
     }
     for (node, echo) in nodes.iter_mut().zip(echoes) {
-        // Its input ends.
+        // `wait` closes the node's stdin, which makes it stop.
         node.wait().await?;
         echo.await?;
     }
     Ok(())
 }
 
-/// One process.
-async fn node(number: usize, folder: &Path, addrs: &[String]) -> Done {
+/// Runs one node.
+async fn node(number: usize, dir: &Path, addrs: &[String]) -> AnyResult {
     let seeds = addrs.iter().map(|addr| addr.parse()).collect::<Result<Vec<SocketAddr>, _>>()?;
     let node_id = format!("node-{}", number + 1);
     let config = ClusterConfig {
-        listen_addr: *seeds.get(number).ok_or("no address of its own")?,
+        listen_addr: *seeds.get(number).ok_or("no address for this node")?,
         seeds,
-        data_dir: Some(folder.join(&node_id)),
+        data_dir: Some(dir.join(&node_id)),
         node_id: node_id.clone(),
         heartbeat_interval: Duration::from_millis(300),
         failure_timeout: Duration::from_secs(2),
@@ -103,10 +101,10 @@ async fn node(number: usize, folder: &Path, addrs: &[String]) -> Done {
         () = end_of_input() => {}
         interrupted = tokio::signal::ctrl_c() => interrupted?,
     }
-    let told = if number == 0 { look_around(&cluster).await } else { Ok(()) };
+    let inspected = if number == 0 { inspect_cluster(&cluster).await } else { Ok(()) };
     cluster.stop().await?;
     println!("{node_id}: stopped");
-    told
+    inspected
 }
 
 async fn end_of_input() {
@@ -118,7 +116,7 @@ async fn end_of_input() {
     end.await.ok();
 }
 
-async fn look_around(cluster: &Cluster) -> Done {
+async fn inspect_cluster(cluster: &Cluster) -> AnyResult {
     let shard = cluster.get_shard_for_key("vector-123")?;
     let hosts = cluster.get_shard_nodes(shard).await?;
     let names: Vec<&str> = hosts.iter().map(|node| node.id.as_str()).collect();

@@ -1,19 +1,19 @@
-//! Programs written against the releases, which must keep compiling. `api` uses every public item from 443464f on,
-//! and `routing` and `partitioned` also run with the released clients. The other modules are the examples of 1089ecb, unchanged.
+//! The programs that the user docs of the last release show, unchanged. They must keep compiling.
 //!
 //! If one no longer compiles, fix the library and not the program.
 
-#![allow(deprecated, reason = "released programs use superseded forms")]
 #![allow(dead_code, unused_imports, reason = "nothing here runs")]
 #![allow(clippy::let_underscore_must_use, clippy::unwrap_used, reason = "the copies stay as they are")]
 
-mod api;
 /// examples/data-node/src/main.rs
 mod data_node;
 mod documented;
+mod embed_cluster;
+mod embed_handler;
 /// examples/embedded.rs
 mod embedded;
 mod origin;
-mod partitioned;
+#[rustfmt::skip]
 mod readme;
+#[allow(deprecated, reason = "clients/rust/README.md shows `ControlClient::map`")]
 mod routing;

@@ -2,7 +2,8 @@
 //! different builds can run in one cluster.
 //!
 //! The files in `tests/golden/log/` are never regenerated. Commit 1089ecb applied versions 1 and 2, commit 296cfed
-//! version 7, commit ed5a948 versions 8 and 9, commit 12ee7d1 version 10, and commit 4d09a5e version 11.
+//! version 7, commit ed5a948 versions 8 and 9, commit 12ee7d1 version 10, commit 4d09a5e version 11, and commit 8619dec
+//! version 12.
 //! `properties/record.rs` records a new one.
 //!
 //! `begin` starts a new log, `restored as` restores its state under a cluster id, and `index` gives the next entry's
@@ -18,7 +19,7 @@ use super::super::*;
 use super::properties::Coverage;
 
 /// The highest command version of each log.
-const VERSIONS: [u32; 7] = [1, 2, 7, 8, 9, 10, 11];
+const VERSIONS: [u32; 8] = [1, 2, 7, 8, 9, 10, 11, 12];
 
 pub(super) fn path_of(version: u32) -> String {
     format!("{}/tests/golden/log/version-{version}.log", env!("CARGO_MANIFEST_DIR"))
