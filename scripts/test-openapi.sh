@@ -13,7 +13,7 @@ tools="${CARGO_TARGET_DIR:-target}/openapi"
 [ -x "$tools/bin/python" ] || python3 -m venv "$tools"
 # The versions are pinned, since other versions generate different requests.
 "$tools/bin/python" -m pip install --quiet --disable-pip-version-check \
-    schemathesis==4.32.5 hypothesis==6.177.3 openapi-spec-validator==0.9.0 openapi-python-client==0.29.1 jsonschema==4.26.0
+    schemathesis==4.32.5 hypothesis==6.179.0 openapi-spec-validator==0.9.0 openapi-python-client==0.29.1 jsonschema==4.26.0
 
 begin_work openapi
 PATH="$(cd "$tools/bin" && pwd):$PATH" RUVECTOR_CLUSTER_BIN=$(cd "$1" && pwd)

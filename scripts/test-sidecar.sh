@@ -16,7 +16,7 @@ shift
 cd "$root"
 
 need_python 11
-command -v node >/dev/null || apt_install nodejs
+need_node
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/sidecar")
 [ -x "$tools/bin/python" ] || python3 -m venv "$tools"
 "$tools/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile \
@@ -44,7 +44,6 @@ fi
 # install_packages EXAMPLE: installs the example's npm packages outside the source tree.
 install_packages() {
     local prefix=$tools/npm-${1##*/}
-    command -v npm >/dev/null || apt_install npm
     install -D -m 644 -t "$prefix" "$1/package.json"
     npm install --prefix "$prefix" --no-package-lock --ignore-scripts --no-audit --no-fund --loglevel=error
     export NODE_PATH="$prefix/node_modules${NODE_PATH:+:$NODE_PATH}"

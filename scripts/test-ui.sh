@@ -21,8 +21,7 @@ if [ -n "${UI_SHOTS:-}" ]; then UI_SHOTS=$(realpath -m "$UI_SHOTS"); fi
 cd "$root"
 
 PATH="$PATH:/usr/sbin"
-command -v npm >/dev/null || apt_install nodejs npm
-[ "$(node -p 'parseInt(process.versions.node)')" -ge 20 ] || fail "the dashboard's tests need Node.js 20 or newer"
+need_node
 
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/ui")
 mkdir -p "$tools"

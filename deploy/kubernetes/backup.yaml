@@ -40,7 +40,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: metadata
-              image: ruvector-cluster:0.1.17
+              image: ruvector-cluster:0.1.18
               command: [/bin/sh, -ec]
               args:
                 - |
@@ -61,7 +61,7 @@ spec:
                 - {name: security, mountPath: /run/secrets/backup, readOnly: true}
             # Delete this container if the data nodes are neither vector-nodes nor sidecars.
             - name: data
-              image: vector-node:0.1.17  # kustomization.yaml names the real image
+              image: vector-node:0.1.18  # kustomization.yaml names the real image
               command: [vector-node, backup]  # or [ruvector-sidecar, backup]
               args:
                 - /var/lib/ruvector-cluster-backup/data  # or s3://BUCKET/PREFIX

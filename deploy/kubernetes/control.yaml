@@ -78,7 +78,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: ruvector-cluster}
       containers:
         - name: ruvector-cluster
-          image: ruvector-cluster:0.1.17
+          image: ruvector-cluster:0.1.18
           command: [ruvector-cluster]
           args:
             - server

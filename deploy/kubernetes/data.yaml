@@ -64,7 +64,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: vector-node}
       containers:
         - name: vector-node
-          image: vector-node:0.1.17  # kustomization.yaml names the real image
+          image: vector-node:0.1.18  # kustomization.yaml names the real image
           command: [vector-node]
           args:
             - --node-id=$(POD)

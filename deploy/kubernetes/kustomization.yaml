@@ -11,7 +11,7 @@ resources:
 images:
   - name: ruvector-cluster  # control nodes
     newName: ruvector-cluster  # where you pushed the image
-    newTag: 0.1.17
+    newTag: 0.1.18
   - name: vector-node  # data nodes
     newName: ruvector-cluster  # the same image
-    newTag: 0.1.17
+    newTag: 0.1.18

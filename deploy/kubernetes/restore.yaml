@@ -25,7 +25,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: restore
-          image: ruvector-cluster:0.1.17  # where you pushed the image
+          image: ruvector-cluster:0.1.18  # where you pushed the image
           command: [vector-node, restore]  # or [ruvector-sidecar, restore]
           # Add options such as --collection=docs, --as=docs-copy or --missing.
           args:

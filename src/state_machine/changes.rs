@@ -43,7 +43,7 @@ const PATH_BYTES: usize = 4 << 10;
 pub struct Logged {
     revision: Revision,
     /// Most entries have one change, which then needs no allocation of its own.
-    changes: SmallVec<[Noted; 1]>,
+    changes: SmallVec<Noted, 1>,
     /// Whether any of them shows in the shard map.
     changes_map: bool,
     bytes: usize,
@@ -214,7 +214,7 @@ impl ChangeLog {
             bytes = bytes.saturating_add(bytes_of(state, change));
             Some(noted)
         });
-        let changes: SmallVec<_> = captured.collect();
+        let changes: SmallVec<_, _> = captured.collect();
         if changes.is_empty() {
             return;
         }

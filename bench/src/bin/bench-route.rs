@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ruvector_cluster_bench::figures::{Spread, median, mib, percentile};
 use ruvector_cluster_bench::machine::resident_bytes;
 use ruvector_cluster_protocol::hashing;

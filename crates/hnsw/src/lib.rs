@@ -153,7 +153,7 @@ impl Links {
         let is_done: Vec<AtomicBool> = labels.clone().map(|_| AtomicBool::new(false)).collect();
         let done = |label: Label| is_done.get(label.checked_sub(labels.start)? as usize);
         let work = || {
-            while let Ok(label) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
+            while let Ok(label) = next.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
                 // usearch links a node from its top level down. Another insertion that descended through an unfinished node would
                 // find no links below, and its own node would be unreachable. So such a node counts as far away.
                 let is_unfinished =

@@ -18,7 +18,7 @@ use std::time::Duration;
 use std::{fmt, fs, io, thread};
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use ruvector_cluster_server::process::EXIT_USAGE;
 
 use crate::command_line::CheckFlags;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
 use ruvector_cluster_data_node::copies::{BlockingStore as _, Idle};
 use ruvector_cluster_data_node::node::{Kept, Row, SearchFault, ShardIndex as _, ShardStore as _};

@@ -3,7 +3,7 @@
 use axum::body::{Body, Bytes};
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
 use axum::{Json, Router, http::HeaderMap, http::StatusCode, middleware, response::Response, routing};
-use redb::{Database, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use ruvector_cluster_client::{node::*, replica::Key, replica::Value};
 use ruvector_cluster_process::data_node::{Process, serve};
 
@@ -31,8 +31,8 @@ impl ShardStore for Vectors {
         Ok(stamps)
     }
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
-        let row = self.0.begin_read()?.open_table(ROWS)?.get(key)?;
-        Ok(row.map(|row| Value::copy_from_slice(row.value().1)))
+        let rows = self.0.begin_read()?.open_table(ROWS)?;
+        Ok(rows.get(key)?.map(|row| Value::copy_from_slice(row.value().1)))
     }
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         let mut writing = self.0.begin_write()?;

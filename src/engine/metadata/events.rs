@@ -155,7 +155,7 @@ impl Edit {
         ];
         let added = new.labels.keys().filter(|key| !old.labels.contains_key(*key));
         let edited = old.labels.iter().filter(|(key, value)| new.labels.get(*key) != Some(*value));
-        let mut keys: SmallVec<[&String; MAX_LABELS]> = edited.map(|(key, _)| key).chain(added).collect();
+        let mut keys: SmallVec<&String, MAX_LABELS> = edited.map(|(key, _)| key).chain(added).collect();
         keys.sort_unstable();
         let short = |value: Option<&String>| match value.map_or("", String::as_str) {
             value if value.len() > MAX_LABEL_BYTES => {

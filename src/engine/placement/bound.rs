@@ -58,7 +58,7 @@ fn kept(layout: &Layout<'_>, shard: usize) -> usize {
     let problem = layout.problem;
     let is_still_there = |copy: &Copy| layout.copies[shard].iter().any(|now| now.node == copy.node);
     // Per rack: (zone, rack, copies that may stay, copies that do stay).
-    let mut places: SmallVec<[(usize, usize, usize, usize); 4]> = SmallVec::new();
+    let mut places: SmallVec<(usize, usize, usize, usize), 4> = SmallVec::new();
     let mut stuck = 0;
     for copy in &problem.shards[shard].copies {
         let spec = &problem.nodes[copy.node];
@@ -72,7 +72,7 @@ fn kept(layout: &Layout<'_>, shard: usize) -> usize {
             None => places.push((problem.zone_of_rack[spec.rack], spec.rack, 1, still)),
         }
     }
-    let mut zones: SmallVec<[(usize, usize, usize); 4]> = SmallVec::new();
+    let mut zones: SmallVec<(usize, usize, usize), 4> = SmallVec::new();
     for (zone, _, may, do_stay) in places {
         let in_rack = may.min(layout.caps(shard).rack.max(do_stay));
         match zones.iter_mut().find(|(of, _, _)| *of == zone) {

@@ -10,13 +10,13 @@ use smallvec::SmallVec;
 use super::problem::{Copy, NodeIndex, Places, Problem, outside_any_one};
 
 /// Some of a shard's nodes.
-pub(super) type Nodes = SmallVec<[NodeIndex; 4]>;
+pub(super) type Nodes = SmallVec<NodeIndex, 4>;
 
 /// How one shard's copies change.
 #[derive(Debug, Default)]
 pub(super) struct Change {
     /// Moves, as source and target.
-    pub(super) pairs: SmallVec<[(NodeIndex, NodeIndex); 2]>,
+    pub(super) pairs: SmallVec<(NodeIndex, NodeIndex), 2>,
     /// Nodes that gain a copy without a paired source.
     pub(super) added: Nodes,
     /// Nodes that lose a copy without a paired target.

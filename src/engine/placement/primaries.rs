@@ -62,7 +62,7 @@ struct Balancer<'l, 'a, 's> {
     shares: &'s Shares,
     upto: u64,
     /// Each node's shards whose primary may change. In a large cluster, a node has only a few of each collection.
-    held: Vec<SmallVec<[usize; 4]>>,
+    held: Vec<SmallVec<usize, 4>>,
     over: BTreeSet<(Reverse<i128>, NodeIndex)>,
     under: BTreeSet<(i128, NodeIndex)>,
     is_closed: Vec<bool>,

@@ -15,10 +15,10 @@ use super::space::{Size, Space};
 pub(crate) type NodeIndex = usize;
 
 /// A shard's copies. They almost always fit inline, so 100,000 shards need a single allocation.
-pub(crate) type Copies = SmallVec<[Copy; 4]>;
+pub(crate) type Copies = SmallVec<Copy, 4>;
 
 /// Racks or zones of a shard's copies.
-pub(crate) type Places = SmallVec<[usize; 4]>;
+pub(crate) type Places = SmallVec<usize, 4>;
 
 /// Returns how many copies survive the loss of the rack or zone that holds the most.
 pub(crate) fn outside_any_one(places: &Places) -> usize {

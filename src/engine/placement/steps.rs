@@ -102,7 +102,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     let mut steps = Vec::new();
     let leads_to = after.first().map(|copy| copy.node);
     let mut primary = spec.copies.first().filter(|_| spec.has_primary).map(|copy| copy.node);
-    let mut moves: SmallVec<[(Why, NodeIndex, NodeIndex); 2]> = SmallVec::new();
+    let mut moves: SmallVec<(Why, NodeIndex, NodeIndex), 2> = SmallVec::new();
     for (from, to) in change.pairs.iter().copied() {
         moves.push((why_moved(layout, shard, from), from, to));
     }

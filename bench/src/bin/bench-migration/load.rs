@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use ruvector_cluster_witness::requests::{FailedAttempt, Kind};
 use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::task::JoinSet;

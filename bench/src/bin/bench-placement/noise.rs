@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use rand::SeedableRng;
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use ruvector_cluster_bench::figures::table;
 
 use crate::goals::Goals;
@@ -16,7 +16,7 @@ const SEEDS_PER_DAY: u64 = 10;
 
 /// Runs with noisy reports, and returns the number of moves.
 fn moves_in(simulation: &mut Simulation, duration_ms: u64, seed: u64) -> f64 {
-    simulation.noise.get_or_insert_with(|| StdRng::seed_from_u64(seed));
+    simulation.noise.get_or_insert_with(|| SmallRng::seed_from_u64(seed));
     simulation.tally = Tally::default();
     simulation.run_for(duration_ms);
     simulation.tally.moves as f64

@@ -13,7 +13,7 @@ mod transfers;
 
 use std::collections::BTreeMap;
 
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use ruvector_cluster::coordinator::plan_split_steps;
 use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::load::SHORT_MS;
@@ -68,7 +68,7 @@ pub(crate) struct Simulation {
     /// The true sizes and rates.
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     /// If set, heartbeats report sizes and rates with random errors.
-    pub(crate) noise: Option<StdRng>,
+    pub(crate) noise: Option<SmallRng>,
     pub(crate) tally: Tally,
     transfers: Transfers,
     planned: PlannedTransfers,

@@ -5,7 +5,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::simulation::Simulation;
 use crate::usage::{DISK, Demand, LOAD, MEMORY, Usage};

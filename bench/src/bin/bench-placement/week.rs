@@ -4,8 +4,8 @@
 use std::f64::consts::TAU;
 use std::ops::Range;
 
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::rngs::{SmallRng, StdRng};
+use rand::{RngExt, SeedableRng};
 use ruvector_cluster_bench::figures::table;
 
 use crate::goals::Goals;
@@ -58,7 +58,8 @@ fn row(seed: u64, goals: &mut Goals) -> Vec<String> {
     advance(&mut simulation, &trends, 0);
     simulation.settle();
     goals.require_settled("the start of the week", seed, simulation.tally);
-    (simulation.tally, simulation.noise) = (Tally::default(), Some(rng));
+    simulation.tally = Tally::default();
+    simulation.noise = Some(SmallRng::from_rng(&mut rng));
 
     let (stored_bytes, mut elapsed_ms, mut worst_memory) = (simulation.stored_bytes(), 0, 0.0_f64);
     while elapsed_ms < WEEK_MS {

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ruvector_cluster::unstable;
 use ruvector_cluster_bench::figures::table;
 use ruvector_cluster_protocol::wire::{NewNodes, WhatIfRequest};

@@ -2,7 +2,7 @@
 //! holds one copy of every shard.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ruvector_cluster_bench::random::log_normal;
 
 pub(crate) const GIB: f64 = (1_u64 << 30) as f64;

@@ -144,7 +144,7 @@ from .sidecar_rows import Rows
 from .vectors import Vectors
 from .watch import Watch
 
-__version__ = "0.1.17"
+__version__ = "0.1.18"
 
 __all__ = [
     "Access",

@@ -162,7 +162,7 @@ impl Agent {
 impl Session<'_> {
     /// Retries the collections that have an error, and releases those that have left the node. Never returns.
     pub(super) async fn maintain_collections(&self) -> Infallible {
-        let Some(host) = &self.agent.collections else { return std::future::pending().await };
+        let Some(host) = &self.agent.collections else { std::future::pending().await };
         let (interval, mut purged) =
             (Duration::from_millis(self.heartbeat_interval_ms), self.purged.subscribe());
         loop {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom as _;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
@@ -58,7 +58,7 @@ impl Model {
     }
 
     /// Changes the rows, and returns the changes. Some batches are repeated.
-    pub(super) fn random_batches(&mut self, count: usize, rng: &mut impl Rng) -> Vec<Batch> {
+    pub(super) fn random_batches(&mut self, count: usize, rng: &mut impl RngExt) -> Vec<Batch> {
         let mut batches = Vec::new();
         for _ in 0..count {
             let batch: Batch =
@@ -68,7 +68,7 @@ impl Model {
         batches
     }
 
-    fn change(&mut self, rng: &mut impl Rng) -> (String, Option<Version>) {
+    fn change(&mut self, rng: &mut impl RngExt) -> (String, Option<Version>) {
         let number = rng.random_range(0..self.values);
         let key = format!("{}{number}{}", self.prefix, KEY_SUFFIXES[number % KEY_SUFFIXES.len()]);
         let is_free =

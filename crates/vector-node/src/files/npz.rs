@@ -118,7 +118,8 @@ fn unpack(archive: impl Read + Seek) -> anyhow::Result<Vec<Member>> {
     let mut members = Vec::new();
     for index in 0..archive.len() {
         let mut entry = archive.by_index(index).context("cannot read the ZIP archive")?;
-        let name = entry.name().strip_suffix(".npy").map(str::to_owned).context(
+        let file_name = entry.name().context("cannot read the ZIP archive")?;
+        let name = file_name.strip_suffix(".npy").map(str::to_owned).context(
             "the file is a ZIP archive, but no .npz: unzip it, and import the files in it; save a spreadsheet as CSV",
         )?;
         ensure!(

@@ -35,7 +35,7 @@ use crate::engine::metadata::state::Metadata;
 type Touched = BTreeMap<NodeId, Roles>;
 
 /// In a large cluster, a batch touches thousands of nodes, and each only a few times.
-type Roles = SmallVec<[(ShardId, Option<Role>); 4]>;
+type Roles = SmallVec<(ShardId, Option<Role>), 4>;
 
 /// The part of a shard that appears in the assignments of each node with a copy.
 #[derive(PartialEq)]

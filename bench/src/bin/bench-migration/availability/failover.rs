@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_protocol::ids::ShardId;
@@ -74,8 +74,8 @@ async fn measure_round(testbed: Testbed<'_>, round: usize, signal: Signal) -> Re
     let replicated = (0..).map(ShardId).zip(&map.shards).filter_map(|(id, shard)| {
         (shard.primary.as_ref() != Some(victim) && shard.in_sync.contains(victim)).then_some(id)
     });
-    let replicated = replicated.choose_multiple(&mut rand::rng(), PROBED_SHARDS);
-    let led = shards_led_by(&map, victim).into_iter().choose_multiple(&mut rand::rng(), PROBED_SHARDS);
+    let replicated = replicated.sample(&mut rand::rng(), PROBED_SHARDS);
+    let led = shards_led_by(&map, victim).into_iter().sample(&mut rand::rng(), PROBED_SHARDS);
     ensure!(!led.is_empty() && !replicated.is_empty(), "{victim} is not both a primary and a replica");
 
     let signalled = Instant::now();

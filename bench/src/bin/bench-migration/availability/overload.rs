@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Result;
-use rand::Rng;
+use rand::RngExt;
 use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_local::progress::{format_count, format_duration};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};

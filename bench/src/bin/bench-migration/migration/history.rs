@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use ruvector_cluster_check::history::{DataAct, Event};
 use ruvector_cluster_check::wgl::{self, Bounds};
 use ruvector_cluster_protocol::ids::ShardId;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rand::Rng;
+use rand::RngExt;
 use ruvector_cluster::metadata::{Answer, Command, Metadata, ShardRow};
 use ruvector_cluster::unstable::{Heartbeat, Observed, handle_heartbeat};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};

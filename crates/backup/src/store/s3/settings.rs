@@ -226,14 +226,14 @@ impl Variables<'_> {
         let get = |name: &str| self.get(&name.to_lowercase()).or_else(|| self.get(name)).unwrap_or_default();
         let exceptions = get("NO_PROXY");
         if exceptions == "*" {
-            return Matcher::builder().build();
+            return Matcher::builder().build_lossy();
         }
         Matcher::builder()
             .all(get("ALL_PROXY"))
             .http(get("HTTP_PROXY"))
             .https(get("HTTPS_PROXY"))
             .no(format!("{NEVER_PROXIED},{exceptions}"))
-            .build()
+            .build_lossy()
     }
 }
 

@@ -6,7 +6,7 @@
 //! sent it a grant. Once the faults end, the shard must serve again, although the servers' [`Habits`] remain.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::unstable::AttachedStorage::{self, Local, ReadOnly, Shared};
 use ruvector_cluster_protocol::wire::Role;

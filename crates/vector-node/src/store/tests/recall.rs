@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use ruvector_cluster_matrix::Precision;
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
