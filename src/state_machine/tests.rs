@@ -109,7 +109,7 @@ fn history_before_a_restore_is_compacted() {
 }
 
 #[test]
-#[should_panic(expected = "run a build whose `command_version` (GET /version) is at least 13")]
+#[should_panic(expected = "run a build whose `command_version` (GET /version) is at least 14")]
 fn an_entry_of_a_newer_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetPaused { paused: true };
@@ -120,10 +120,10 @@ fn an_entry_of_a_newer_version_stops_the_process() {
 
 /// The panic must name the version that supports the command, not only the decoding error.
 #[test]
-#[should_panic(expected = "command version 13")]
+#[should_panic(expected = "command version 14")]
 fn unknown_command_of_newer_version_reports_the_version() {
     let (mut state_machine, _, _) = founded();
-    let newer = serde_json::json!({ "version": 13, "actor": "client", "command": { "type": "levitate" } });
+    let newer = serde_json::json!({ "version": 14, "actor": "client", "command": { "type": "levitate" } });
     state_machine.apply(2, 20, &encode(&newer).unwrap(), true);
 }
 
@@ -182,8 +182,9 @@ fn state_of_newer_command_version_is_rejected() {
     version(2, "10").unwrap();
     version(2, "11").unwrap();
     version(2, "12").unwrap();
-    let refused = version(2, "13").unwrap_err().to_string();
-    assert!(refused.contains("uses command version 13"), "{refused}");
+    version(2, "13").unwrap();
+    let refused = version(2, "14").unwrap_err().to_string();
+    assert!(refused.contains("uses command version 14"), "{refused}");
 }
 
 /// Rows from an older build or a snapshot would otherwise stay beside the new format, and be loaded again at each start.

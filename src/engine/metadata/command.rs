@@ -47,7 +47,7 @@ pub const FIRST_VERSION: u32 = 1;
 ///   may be attached servers. The copies that a new store brings along are kept.
 /// - Version 12: a data node that is down, and in no in-sync set, gets its turn in maintenance at once. It waits again
 ///   if it returns while a neighbour has its turn.
-pub const COMMAND_VERSION: u32 = 12;
+pub const COMMAND_VERSION: u32 = 13;
 
 /// An Idempotency-Key and the fingerprint of its request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,7 @@
 //! The leader proposes a command of version N only when all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The log
 //! entry carries N, so a control node that doesn't support N stops instead of applying the entry.
 //!
-//! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a
-//! new variant to a new field: other programs construct the released variants, and a new field would break their code.
+//! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version.
 
 use super::attached::KNOWS_ATTACHED;
 use super::brought::KNOWS_BROUGHT;
