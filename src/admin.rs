@@ -28,6 +28,7 @@ mod policy;
 mod probe;
 mod rebalance;
 mod repeated;
+mod revocation;
 mod route;
 mod security;
 mod settings;

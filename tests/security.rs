@@ -9,6 +9,7 @@ mod embedded;
 mod limited_tokens;
 mod remedies;
 mod restored;
+mod revocation;
 mod roles;
 mod rotation;
 mod tokens;

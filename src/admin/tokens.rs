@@ -10,11 +10,10 @@ use ruvector_cluster_protocol::wire::security::{
 };
 use ruvector_cluster_security::{Access, Role, Token, now_ms};
 
-use super::caveats;
 use super::failure::{Exit, Failure};
 use super::output::{View, time};
-use super::repeated::Removal;
 use super::target::Target;
+use super::{caveats, revocation};
 use crate::config::parse_duration_ms;
 
 #[derive(clap::Subcommand)]
@@ -39,10 +38,13 @@ Examples:
     },
     /// List the tokens
     List,
-    /// Revoke a token and close its watches; once the last admin token is revoked, creating one requires --security-dir
+    /// Revoke a token, and wait until each data node knows; without an admin token, creating one requires --security-dir
     Revoke {
         /// The token's name
         name: String,
+        /// How long to wait for the data nodes; then names those that may still accept the token, and exits with code 3
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "15s")]
+        timeout: u64,
     },
 }
 
@@ -56,7 +58,7 @@ pub(super) struct Tokens {
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         // Not checked by clap, whose error would quote a token that was pasted in place of its name.
-        if let Self::Create { name, .. } | Self::Revoke { name } = &self {
+        if let Self::Create { name, .. } | Self::Revoke { name, .. } = &self {
             NodeId::new(name).map_err(|_| {
                 Failure::new(Exit::Usage, "a token name must be 1 to 64 characters from A-Z a-z 0-9 . _ -")
             })?;
@@ -95,10 +97,7 @@ impl Verb {
                 let (json, tokens) = cluster.get::<Tokens>("/v1/tokens").await?;
                 target.output.print(&json, &tokens.view())
             }
-            Self::Revoke { name } => {
-                let json = Removal::Token(&name).send(&cluster).await?;
-                target.output.print(&json, &View::text(&format!("Token {name} is revoked.")))
-            }
+            Self::Revoke { name, timeout } => revocation::revoke(target, &cluster, &name, timeout).await,
         }
     }
 }

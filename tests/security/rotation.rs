@@ -82,9 +82,9 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
 async fn after_a_missed_rotation_a_data_node_needs_its_access_file_refreshed_and_a_control_node_serves_nobody()
  {
     let mut world = World::start(1, 1).await;
+    world.run("tokens revoke join").await.ok();
     world.nodes[0].kill();
     world.copy_directory("old");
-    world.run("tokens revoke join").await.ok();
     for command in ["rotate", "rotate --finish --anyway", "refresh admin.json --anyway"] {
         world.run(&format!("security {command} --security-dir control")).await.ok();
     }

@@ -13,7 +13,7 @@
 //! name ([`fence`]). It may be limited to one [`partition`] of that collection.
 //!
 //! A *stale* read or search may return outdated data, so any in-sync copy can serve it. The gateway never waits for a control
-//! node once it has a map.
+//! node once it has a map, unless `without_quorum` is `stop`. It then sends no request anywhere while the node has no lease.
 
 mod accounts;
 mod damaged_rows;
@@ -255,7 +255,9 @@ impl<S: ShardStore> Gateway<S> {
             if let Some(target) = self.target(shard, &mut attempts, epoch)? {
                 let (at, consistency, fence) =
                     (&target.at, Consistency::Linearizable, scope.fence().cloned());
-                let call = ReadCall { epoch: Some(target.epoch), key: key.clone(), fence, consistency };
+                let authority = self.peers.authority_of(&scope.caller);
+                let call =
+                    ReadCall { epoch: Some(target.epoch), key: key.clone(), fence, consistency, authority };
                 let outcome = if at.node == self.node {
                     self.read_here(shard, call, attempts.deadline).await?
                 } else {
@@ -329,7 +331,7 @@ impl<S: ShardStore> Gateway<S> {
         self.threads.read(answer).await
     }
 
-    /// Returns the target of the next attempt, if a primary is known.
+    /// Returns the target of the next attempt, if a primary is known and this node may serve clients.
     fn target(
         &self,
         shard: ShardId,
@@ -339,6 +341,9 @@ impl<S: ShardStore> Gateway<S> {
         let held = self.router.cache().load();
         attempts.seen = held.as_ref().map(|map| map.revision);
         let row = held.as_ref().and_then(|map| map::shard_of(map, shard));
+        if self.lease.has_stopped() {
+            return Ok(None);
+        }
         let known = row.map(|row| row.epoch).unwrap_or_default();
         // A client that doesn't know splits sends the epoch of another shard for the keys of a split-off shard.
         let is_original = held.as_ref().is_some_and(|map| shard.0 < map.num_shards);
@@ -366,6 +371,10 @@ impl<S: ShardStore> Gateway<S> {
 
     /// Returns the shard map. A node that has just started waits for its first map.
     async fn map(&self, attempts: &Attempts) -> Result<MapGuard, RequestError> {
+        // A request with many steps, such as a delete by filter, must not outlast its token.
+        if self.peers.credentials.as_ref().is_some_and(|own| attempts.scope.caller.is_revoked(own)) {
+            return Err(RequestError::TokenRefused);
+        }
         if attempts.scope.id().is_default() {
             self.check_serves_default()?;
         }

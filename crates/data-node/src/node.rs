@@ -68,6 +68,7 @@ use crate::replica::input::ClientWrite;
 use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
+pub use crate::security::authority::Caller;
 
 pub use crate::disk::sectors::read_around_bad_sectors;
 use crate::gateway::Gateway;

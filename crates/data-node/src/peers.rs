@@ -31,6 +31,7 @@ use ruvector_cluster_protocol::wire::Node;
 use crate::copies::{Addressee, Outcome};
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
+use crate::security::authority::{Authority, Caller};
 use crate::store::NAMED_ONLY_LAYOUT;
 use addressing::{Addressing, Prefix};
 use http::{StatusCode, header};
@@ -110,6 +111,9 @@ pub(crate) struct ReadCall {
     /// Which copies may serve it.
     #[serde(default, skip_serializing_if = "Consistency::is_default")]
     pub(crate) consistency: Consistency,
+    /// On whose authority the call runs. Absent in an open cluster, and from 0.1.17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) authority: Option<Authority>,
 }
 
 /// `POST /peer/v1/search`, for shards that the called node can serve.
@@ -140,6 +144,9 @@ pub(crate) struct SearchCall<Q> {
     /// The database layout of the calling node; `None` from older builds.
     #[serde(default)]
     pub(crate) layout: Option<LayoutHash>,
+    /// On whose authority the call runs. Absent in an open cluster, and from 0.1.17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) authority: Option<Authority>,
 }
 
 /// The response to `POST /peer/v1/hello`.
@@ -179,6 +186,8 @@ impl Timeouts {
 pub(crate) struct Peers {
     http: PeerClient,
     tls: Option<Https>,
+    /// Set in a secure cluster.
+    pub(crate) credentials: Option<Credentials>,
     addressing: Arc<Addressing>,
     /// Set by [`Peers::follow`].
     cluster: Arc<OnceLock<(ControlClient, MapCache)>>,
@@ -199,6 +208,7 @@ impl Peers {
         Ok(Self {
             http: Self::connections()?,
             tls: None,
+            credentials: None,
             addressing,
             cluster,
             layout: layout.into(),
@@ -250,7 +260,12 @@ impl Peers {
     /// Enables TLS, if there are credentials.
     pub(crate) fn secured(self, credentials: Option<&Credentials>) -> Self {
         let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
-        Self { tls: tls.map(Self::tls_connections), ..self }
+        Self { tls: tls.map(Self::tls_connections), credentials: credentials.cloned(), ..self }
+    }
+
+    /// Returns the authority for a call on behalf of `caller`. Returns `None` in an open cluster.
+    pub(crate) fn authority_of(&self, caller: &Caller) -> Option<Authority> {
+        Some(caller.authority(self.credentials.as_ref()?))
     }
 
     fn tls_connections(tls: Https) -> Https {

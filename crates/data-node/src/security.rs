@@ -12,15 +12,17 @@
 //!   node never asks for a new certificate for the old key.
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster. It accepts the tokens that it knows until they
-//! expire, and learns of no new or revoked ones. It can't renew its certificate either. A certificate is renewed 30 days before
-//! it expires, so only an outage of more than 30 days makes other nodes and clients reject it.
+//! expire, and learns of no new or revoked ones. That exposes only its own copies, since the other nodes check the token of each
+//! request that it forwards. It can't renew its certificate either. A certificate is renewed 30 days before it expires, so only
+//! an outage of more than 30 days makes other nodes and clients reject it.
 
+pub(crate) mod authority;
 mod refresh;
 mod revocations;
 mod stored;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -40,6 +42,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::control_thread::ControlThread;
+use authority::{Authority, Unauthorized};
 use refresh::{Refresher, Round};
 use stored::Stored;
 
@@ -81,6 +84,8 @@ pub struct NodeSecurity {
     /// Whether the last roster fetch has failed.
     has_failed: AtomicBool,
     waiting: Semaphore,
+    /// The revision of the last roster that withdrew a permission, or else that of the stored one.
+    narrowed_at: Arc<AtomicU64>,
 }
 
 impl NodeSecurity {
@@ -116,12 +121,12 @@ impl NodeSecurity {
             wanted: wanted.clone(),
         };
         let control = ControlClient::over(options, Arc::new(transport)).map_err(SecurityError::new)?;
-        let refresher =
-            Refresher::new(node.clone(), config, stored, credentials.clone(), control.clone()).into();
+        let refresher = Refresher::new(node.clone(), config, stored, credentials.clone(), control.clone());
         Ok(Some(Self {
             credentials,
             control,
-            refresher,
+            narrowed_at: refresher.narrowed_at.clone(),
+            refresher: refresher.into(),
             wanted,
             fetched_at: watch::Sender::new(Instant::now()),
             has_failed: AtomicBool::new(false),
@@ -160,16 +165,18 @@ impl NodeSecurity {
     pub async fn run(&self) {
         loop {
             let begun = Instant::now();
+            let revision = self.credentials.roster().revision;
             let round = self.refresher.lock().await.update().await;
             self.has_failed.store(round == Round::Failed, Ordering::Relaxed);
             if round != Round::Failed {
                 self.fetched_at.send_replace(begun);
             }
             sleep(MIN_PAUSE).await;
-            let pause = if round == Round::Unchanged && self.credentials.roster().enforced {
-                REPORT_EVERY
-            } else {
-                REREAD_EVERY
+            let pause = match round {
+                // `tokens revoke` waits for the next report.
+                Round::Changed if self.credentials.roster().revision != revision => Duration::ZERO,
+                Round::Unchanged if self.credentials.roster().enforced => REPORT_EVERY,
+                Round::Changed | Round::Unchanged | Round::Failed => REREAD_EVERY,
             };
             timeout(pause, self.wanted.notified()).await.unwrap_or_default();
         }
@@ -185,6 +192,16 @@ impl NodeSecurity {
         let (now, mut fetched_at) = (Instant::now(), self.fetched_at.subscribe());
         self.wanted.notify_one();
         timeout(CATCH_UP, fetched_at.wait_for(|at| *at >= now)).await.is_ok()
+    }
+
+    /// Authorizes the client of a request that another node has forwarded.
+    pub(crate) fn check_forward(&self, authority: &Authority) -> Result<(), Unauthorized> {
+        let roster = self.credentials.roster();
+        let checked = authority.check(&roster, self.narrowed_at.load(Ordering::SeqCst));
+        if let Err(Unauthorized::Token(denied)) = &checked {
+            self.credentials.audit().refused(&Proof::default(), "a forwarded request", denied);
+        }
+        checked
     }
 
     /// Authorizes a request to this node, and returns the caller's identity. Returns `None` if the request needs no identity, or

@@ -32,7 +32,7 @@ use serde_json::json;
 pub use crate::fields::{MAX_ROWS, partition_field};
 pub use batch::{Batch, KeyName, MAX_KEY_BYTES, delete_keys};
 pub use body::{Checks, Operation, check_content_type, name_of, off_runtime, parse_with, reject_unknown};
-pub use collections::{named_collection, operation_of};
+pub use collections::{for_caller, named_collection, operation_of};
 pub use cursor::cursor_of;
 pub use list::List;
 pub use partition::in_partition;

@@ -84,7 +84,7 @@ impl FromRequestParts<Self> for Service {
                 .nothing_was("done"));
         }
         http::requested_options(&head.uri)?;
-        let node = http::named_collection(head).unwrap_or_else(|| default.node.clone());
+        let node = http::named_collection(head).unwrap_or_else(|| http::for_caller(&default.node, head));
         Ok(Self { node, responses: default.responses.clone() })
     }
 }

@@ -96,6 +96,8 @@ pub struct LeaseWatch {
     held: Arc<Mutex<(Incarnation, Lease)>>,
     renewal: Arc<Notify>,
     is_always_required: Arc<AtomicBool>,
+    /// The node has ended its lease to shut down, and still forwards the requests that it has queued.
+    is_leaving: Arc<AtomicBool>,
     /// The length of the last grant.
     length_ms: Arc<AtomicU64>,
     /// Outlasts a session, as the assignments of the copies do.
@@ -120,6 +122,7 @@ impl LeaseWatch {
             held: Arc::default(),
             renewal: Arc::default(),
             is_always_required: Arc::default(),
+            is_leaving: Arc::default(),
             length_ms: Arc::default(),
             min_in_sync: Arc::new(AtomicU32::new(1)),
             min_in_sync_by_shard: Arc::default(),
@@ -165,6 +168,21 @@ impl LeaseWatch {
         let (until_ms, without_quorum) = self.terms();
         let serves = until_ms > 0 && without_quorum == WithoutQuorum::Serve;
         self.clock.boot_ms().checked_sub(until_ms).filter(|_| serves)
+    }
+
+    /// Whether the node must neither serve nor forward clients' requests: it has no lease, and `without_quorum` is `stop` or is not
+    /// known yet.
+    pub(crate) fn has_stopped(&self) -> bool {
+        let (until_ms, without_quorum) = self.terms();
+        without_quorum != WithoutQuorum::Serve
+            && self.clock.boot_ms() >= until_ms
+            && !self.is_leaving.load(Ordering::Acquire)
+    }
+
+    /// Ends the lease for a graceful shutdown.
+    pub(crate) fn leave(&self) {
+        self.is_leaving.store(!self.has_stopped(), Ordering::Release);
+        self.reset();
     }
 
     /// Returns the lease expiry, and what the node does after it.
@@ -263,6 +281,7 @@ impl LeaseWatch {
 
     pub(crate) fn begin(&self, incarnation: Incarnation) {
         *self.held() = (incarnation, Lease::default());
+        self.is_leaving.store(false, Ordering::Release);
     }
 
     pub(crate) fn granted(&self, sent_ms: u64, lease_ms: u64, assigned: Revision) {

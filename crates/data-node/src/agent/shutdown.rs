@@ -52,7 +52,7 @@ impl Session<'_> {
             ended = self.heartbeats() => return ended,
             () = finished => {}
         }
-        self.agent.lease.reset();
+        self.agent.lease.leave();
         self.agent.host.pause().await;
         if timeout(LEAVE_WAIT, self.leave()).await.is_err() {
             tracing::warn!(node = %self.agent.config.node, "stopping before other nodes have taken over this node's shards; the shards may be unavailable until this node's lease expires");

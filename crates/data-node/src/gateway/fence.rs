@@ -19,6 +19,7 @@ use crate::agent::collections::refuses_name;
 use crate::gateway::request_error::RequestError;
 use crate::peers::name_fence::NameFence;
 use crate::peers::peer_error::PeerError;
+use crate::security::authority::{Caller, Unauthorized};
 use crate::storage::collections::Collections;
 use crate::store::ShardStore;
 
@@ -38,6 +39,8 @@ pub(crate) struct Scope {
     fence: Option<Arc<NameFence>>,
     /// Limits the request to these keys, and to their shards.
     pub(crate) partition: Option<Partition>,
+    /// The client on whose authority the request runs.
+    pub(crate) caller: Caller,
 }
 
 impl Scope {
@@ -49,7 +52,17 @@ impl Scope {
             revision: record.revision,
             partition_separator: record.partition_separator,
         };
-        Self { fence: Some(Arc::new(fence)), partition: None }
+        Self { fence: Some(Arc::new(fence)), ..Self::default() }
+    }
+
+    /// Like [`Scope::of`], for the same request as this scope.
+    pub(crate) fn of_collection(&self, record: &CollectionRecord, name: &str) -> Self {
+        Self { fence: Self::of(record, name).fence, ..self.of_default() }
+    }
+
+    /// Returns the whole collection `default`, for the same request as this scope.
+    pub(crate) fn of_default(&self) -> Self {
+        Self { fence: None, partition: None, ..self.clone() }
     }
 
     pub(crate) fn separator(&self) -> Option<Separator> {
@@ -75,10 +88,11 @@ impl Scope {
             .ok_or_else(|| RequestError::CollectionChanged(name()))
     }
 
-    /// Fails if `response` is another node's refusal of the name.
+    /// Fails if `response` is another node's refusal of the name, or of the client's token.
     pub(crate) fn check<T>(&self, response: Option<&Result<T, PeerError>>) -> Result<(), RequestError> {
         match (self.fence(), response) {
             (Some(fence), Some(Err(PeerError::Status(NameFence::REFUSED)))) => Err(fence.changed()),
+            (_, Some(Err(PeerError::Status(Unauthorized::TOKEN_REFUSED)))) => Err(RequestError::TokenRefused),
             _ => Ok(()),
         }
     }

@@ -33,8 +33,8 @@ pub struct Misdirected {
     pub cluster: Option<String>,
 }
 
-/// Why a request was rejected or failed. Nothing was done, except in the cases of [`RequestError::Failed`] and
-/// [`RequestError::CollectionChanged`].
+/// Why a request was rejected or failed. Nothing was done, except in the cases of [`RequestError::Failed`],
+/// [`RequestError::CollectionChanged`] and [`RequestError::TokenRefused`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}; nothing was done", self.refusal_cause().unwrap_or_default())]
 #[non_exhaustive]
@@ -66,6 +66,10 @@ pub enum RequestError {
     /// The caller is unauthenticated (401), lacks permission (403), or can't be looked up now (503).
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// This node has admitted the request, but then it or another node has found the token revoked: 401. A batch may be partly
+    /// written.
+    #[error("the token was revoked")]
+    TokenRefused,
     /// The request needs a shard on this node, which can't decode it: 501.
     #[error(
         "data node {0} does not support this request, probably because it runs an older version: upgrade it"
@@ -103,6 +107,7 @@ impl RequestError {
             Self::Misdirected(_)
             | Self::ForeignPage(_)
             | Self::Denied(_)
+            | Self::TokenRefused
             | Self::Unsupported(_)
             | Self::CollectionChanged(_)
             | Self::Failed(_) => return None,
@@ -122,6 +127,7 @@ impl RequestError {
             Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
             Self::ForeignPage(_) => StatusCode::FORBIDDEN,
             Self::Denied(denied) => denied.status(),
+            Self::TokenRefused => StatusCode::UNAUTHORIZED,
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             Self::NoCollection(_) => StatusCode::NOT_FOUND,
             Self::UnusableCollection(_) | Self::InvalidPartition(_) => StatusCode::UNPROCESSABLE_ENTITY,
@@ -141,6 +147,7 @@ impl RequestError {
             | Self::Undecodable(_)
             | Self::Misdirected(_)
             | Self::ForeignPage(_)
+            | Self::TokenRefused
             | Self::Unsupported(_)
             | Self::NoCollection(_)
             | Self::UnusableCollection(_)

@@ -283,6 +283,8 @@ impl<S: ShardStore> Gateway<S> {
         let scoped =
             Arc::new(ScopedQuery { query, collection: scope.id(), partition: scope.partition.clone() });
         let (mut found, mut sources) = (Vec::new(), Vec::new());
+        // A node that has stopped would skip every shard.
+        let may_skip = || options.partial && !self.lease.has_stopped();
         while !pending.is_empty() && !attempts.is_over() {
             let waiting = running.short.take_waiting(tenant);
             let Ok(permit) = timeout_at(attempts.deadline, waiting).await else { break };
@@ -309,7 +311,7 @@ impl<S: ShardStore> Gateway<S> {
             match next_step {
                 NextStep::Continue => {}
                 NextStep::Unsupported(node) => return Err(RequestError::Unsupported(node)),
-                _ if options.partial && (!was_refused || attempts.have_lasted(PARTIAL_WAIT)) => break,
+                _ if may_skip() && (!was_refused || attempts.have_lasted(PARTIAL_WAIT)) => break,
                 NextStep::Overloaded if attempts.have_lasted(PERMIT_WAIT) => {
                     return Err(RequestError::Overloaded("searches"));
                 }
@@ -326,7 +328,7 @@ impl<S: ShardStore> Gateway<S> {
             }
         }
         match pending.first() {
-            Some(shard) if !options.partial => {
+            Some(shard) if !may_skip() => {
                 scope.partition.iter().for_each(|own| routes.damage.conceal_others(own));
                 let unrepaired = routes.damage.unrepaired(*shard);
                 Err(unrepaired
@@ -459,6 +461,7 @@ impl<S: ShardStore> Gateway<S> {
             partial: options.partial,
             fence: fence.cloned(),
             layout: self.peers.layout_hash(),
+            authority: self.peers.authority_of(&attempts.scope.caller),
         };
         // Giving up early helps only a search that can do without this node. Any other would run there a second time.
         let (abandon, timeout_ms) = match options.stale || options.partial {

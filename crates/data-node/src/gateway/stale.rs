@@ -58,6 +58,9 @@ impl<S: ShardStore> Gateway<S> {
     pub(super) fn copies_to_try(&self, shard: ShardId, attempts: &mut Attempts) -> Vec<NodeAddr> {
         let map = self.router.cache().load();
         attempts.seen = map.as_ref().map(|map| map.version().revision);
+        if self.lease.has_stopped() {
+            return Vec::new();
+        }
         // An operator may have changed the zone since this node registered.
         let zone = map.as_ref().and_then(|map| map.node(&self.node)?.zone());
         let in_sync = self.router.in_sync_copies_near(shard, zone).into_iter().rev();
@@ -110,7 +113,8 @@ impl<S: ShardStore> Gateway<S> {
     ) -> Result<(NodeId, ReadOutcome<Write>), RequestError> {
         // The call names no epoch, since a released build would hold or refuse it if its own epoch differs.
         let (fence, consistency) = (attempts.scope.fence().cloned(), Consistency::Stale);
-        let call = ReadCall { epoch: None, key: key.clone(), fence, consistency };
+        let authority = self.peers.authority_of(&attempts.scope.caller);
+        let call = ReadCall { epoch: None, key: key.clone(), fence, consistency, authority };
         let outcome = if at.node == self.node {
             self.read_here(shard, call, attempts.deadline).await?
         } else {

@@ -205,9 +205,9 @@ impl<S: ShardStore> Gateway<S> {
             let tried = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
             let outcomes = match tried {
                 Ok(outcomes) => outcomes,
-                Err(unsupported @ RequestError::Unsupported(_)) => {
+                Err(refusal @ (RequestError::Unsupported(_) | RequestError::TokenRefused)) => {
                     pending.extend(later);
-                    break unsupported;
+                    break refusal;
                 }
                 Err(changed) => {
                     // The primary may have refused the name after it had executed the writes.
@@ -260,7 +260,7 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Sends writes to the target once. Without a response, each outcome is `Unavailable` or `Unknown`, depending on the failure.
-    /// Fails if the target refuses the request's name, or doesn't know the writes' condition.
+    /// Fails if the target refuses the request's name or token, or doesn't know the writes' condition.
     async fn try_writes(
         &self,
         shard: ShardId,
@@ -283,7 +283,9 @@ impl<S: ShardStore> Gateway<S> {
         }
         let (layout, fence) = (self.peers.layout_hash(), fence.cloned());
         let kind = self.collections().kind.clone();
-        let call = WriteCall { layout, kind, epoch: Some(target.epoch), writes: writes.to_vec(), fence };
+        let authority = self.peers.authority_of(&attempts.scope.caller);
+        let call =
+            WriteCall { layout, kind, epoch: Some(target.epoch), writes: writes.to_vec(), fence, authority };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
         let response = self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await;
         attempts.scope.check(response.as_ref())?;

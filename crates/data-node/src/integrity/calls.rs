@@ -198,7 +198,8 @@ impl<S: ShardStore> Integrity<S> {
     }
 
     async fn read(&self, from: &NodeAddr, shard: ShardId, key: Key) -> Option<Write> {
-        let call = ReadCall { epoch: None, key, fence: None, consistency: Consistency::Stale };
+        let call =
+            ReadCall { epoch: None, key, fence: None, consistency: Consistency::Stale, authority: None };
         let read = self.peers.read(&from.node, &from.addr, shard, &call, TIMEOUTS.idle_ms).await;
         if let Ok(Outcome::Done { body, .. }) = read { Some(body) } else { None }
     }

@@ -17,7 +17,7 @@ use ruvector_cluster_protocol::origin::{self, AllowedOrigins};
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
 
-use super::{DataNode, Inner, PEER_PATH};
+use super::{Caller, DataNode, Inner, PEER_PATH};
 use crate::gateway::limits::{self, ReceivedBody};
 use crate::gateway::request_error::{Misdirected, RequestError};
 use crate::store::ShardStore;
@@ -61,21 +61,39 @@ impl<S: ShardStore> DataNode<S> {
             || self.inner.security.as_ref().map(|security| security.credentials().roster().revision);
         let authorized_at = revision();
         let collection = self.collection_in(head.uri.path());
-        if let Err(denied) = self.admit(Some(&collection), &proof, need).await {
-            limits::discard(body, 0).await;
-            return Err(denied.into());
-        }
+        let mut identity = match self.admit(Some(&collection), &proof, need).await {
+            Ok(identity) => identity,
+            Err(denied) => {
+                limits::discard(body, 0).await;
+                return Err(denied.into());
+            }
+        };
         let Inner { gateway, host, .. } = &*self.inner;
         let length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let body =
+        let mut body =
             limits::receive(&gateway.limits.budgets, head.uri.path(), &collection, length, body).await?;
         // The token may have been revoked while the body arrived.
-        if revision() != authorized_at {
-            self.admit(Some(&collection), &proof, need).await?;
+        let received_at = revision();
+        if received_at != authorized_at {
+            identity = self.admit(Some(&collection), &proof, need).await?;
+        }
+        if let (Some(_), Some(revision)) = (identity, received_at) {
+            body.caller = Caller::new(&proof, need, &collection, revision);
         }
         self.check_addressee(&head.headers)?;
         origin::check(&head.method, &head.headers, &AllowedOrigins::default(), |page| page == host)?;
         Ok(body)
+    }
+
+    /// Returns a handle whose requests name `caller` to the other data nodes, as do the handles that come from it. Those nodes then
+    /// refuse a token that was revoked without this node's knowledge, with [`RequestError::TokenRefused`].
+    ///
+    /// A request that names no caller is refused, and retried until its deadline, while this node has missed any revocation.
+    #[must_use]
+    pub fn on_behalf_of(&self, caller: &Caller) -> Self {
+        let mut handle = self.clone();
+        handle.scope.caller = caller.clone();
+        handle
     }
 
     /// Decodes a client's JSON body to plain UTF-8, as [`decode_json_body`](ruvector_cluster_protocol::decode_json_body) does,

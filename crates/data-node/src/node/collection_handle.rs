@@ -10,7 +10,6 @@ use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState};
 use tokio::time::timeout;
 
-use crate::gateway::fence::Scope;
 use crate::gateway::limits::Tenant;
 use crate::node::{DataNode, GatewayError, RequestError};
 use crate::storage::collections::options_of;
@@ -126,14 +125,16 @@ impl<S: ShardStore> DataNode<S> {
         let Some(record) = view.record.filter(is_fenced) else {
             return Some(Ok(Self {
                 inner: inner.clone(),
-                scope: Scope::default(),
+                scope: self.scope.of_default(),
                 options: inner.store_options.clone(),
             }));
         };
         Some(match options_of::<S>(&inner.store_options, record) {
-            Ok(options) => {
-                Ok(Self { inner: inner.clone(), scope: Scope::of(record, name), options: Arc::new(options) })
-            }
+            Ok(options) => Ok(Self {
+                inner: inner.clone(),
+                scope: self.scope.of_collection(record, name),
+                options: Arc::new(options),
+            }),
             Err(why) => {
                 Err(RequestError::UnusableCollection(format!("cannot use collection {name:?}: {why}")))
             }

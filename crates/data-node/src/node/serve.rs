@@ -13,9 +13,10 @@ use crate::copies::ConfirmCall;
 use crate::gateway::request_error::RequestError;
 use crate::peers::name_fence::NameFence;
 use crate::peers::relay::{RELAY_PATH, relayed_path};
-use crate::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, SearchCall, WriteCall};
+use crate::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use crate::replica::encoding;
 use crate::replica::input::ClientWrite;
+use crate::security::authority::Authority;
 use crate::store::ShardStore;
 
 /// Longer queries are decoded on a blocking thread, so that they don't delay replication.
@@ -89,17 +90,23 @@ impl<S: ShardStore> Inner<S> {
                     "index-part" => to_json(&indexes.answer_part(shard, read(body)?).await),
                     "writes" => {
                         let call: WriteCall = read(body)?;
+                        self.check_authority(call.authority.as_ref())?;
                         self.check_layout(Some(shard), call.layout)?;
                         self.check_kind(call.kind.as_deref())?;
                         self.check_throttle(shard, &call.writes)?;
                         to_json(&self.gateway.write_here(shard, call).await.map_err(fenced)?)
                     }
-                    "reads" => to_json(&self.gateway.read_fenced(shard, read(body)?).await.map_err(fenced)?),
+                    "reads" => {
+                        let call: ReadCall = read(body)?;
+                        self.check_authority(call.authority.as_ref())?;
+                        to_json(&self.gateway.read_fenced(shard, call).await.map_err(fenced)?)
+                    }
                     _ => Err(unknown()),
                 }
             }
             ["search"] => {
                 let call: SearchCall<S::Query> = read_query(body).await?;
+                self.check_authority(call.authority.as_ref())?;
                 self.check_layout(call.shards.first().map(|(shard, _)| *shard), call.layout)?;
                 serde_json::to_vec(&self.gateway.search_here(call).await.map_err(fenced)?)
                     .map_err(unencodable)
@@ -110,6 +117,13 @@ impl<S: ShardStore> Inner<S> {
 }
 
 impl<S: ShardStore> Inner<S> {
+    /// The forwarding node may have missed the revocation of its client's token.
+    fn check_authority(&self, authority: Option<&Authority>) -> Result<(), BadRequest> {
+        let (Some(security), Some(authority)) = (&self.security, authority) else { return Ok(()) };
+        let checked = security.check_forward(authority);
+        checked.map_err(|refused| BadRequest { status: refused.status(), why: refused.to_string() })
+    }
+
     /// The layout describes only `default`, so a node with a wrong one can still hand over its other copies.
     fn check_layout(&self, shard: Option<ShardId>, theirs: Option<LayoutHash>) -> Result<(), BadRequest> {
         if theirs.zip(self.peers.layout_hash()).is_none_or(|(theirs, ours)| theirs == ours)

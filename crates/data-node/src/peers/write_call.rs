@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::LayoutHash;
 use super::name_fence::NameFence;
 use crate::replica::input::ClientWrite;
+use crate::security::authority::Authority;
 
 /// `POST /peer/v1/shards/{id}/writes`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,6 +25,8 @@ pub(crate) struct WriteCall {
     pub(crate) writes: Vec<ClientWrite>,
     /// The name that the client used. Absent for `default`, unless that was an alias.
     pub(crate) fence: Option<NameFence>,
+    /// On whose authority the call runs. Absent in an open cluster, and from 0.1.17.
+    pub(crate) authority: Option<Authority>,
 }
 
 /// Has either `writes` or `if_missing`.
@@ -38,6 +41,8 @@ struct WireCall {
     if_missing: Option<Vec<ClientWrite>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fence: Option<NameFence>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authority: Option<Authority>,
 }
 
 impl WriteCall {
@@ -49,11 +54,11 @@ impl WriteCall {
 impl From<WriteCall> for WireCall {
     fn from(call: WriteCall) -> Self {
         let is_for_missing_rows = call.is_for_missing_rows();
-        let WriteCall { layout, kind, epoch, writes, fence } = call;
+        let WriteCall { layout, kind, epoch, writes, fence, authority } = call;
         debug_assert!(writes.iter().all(|write| write.if_missing == is_for_missing_rows));
         let (writes, if_missing) =
             if is_for_missing_rows { (None, Some(writes)) } else { (Some(writes), None) };
-        Self { layout, kind, epoch, writes, if_missing, fence }
+        Self { layout, kind, epoch, writes, if_missing, fence, authority }
     }
 }
 
@@ -61,7 +66,7 @@ impl TryFrom<WireCall> for WriteCall {
     type Error = &'static str;
 
     fn try_from(wire: WireCall) -> Result<Self, Self::Error> {
-        let WireCall { layout, kind, epoch, writes, if_missing, fence } = wire;
+        let WireCall { layout, kind, epoch, writes, if_missing, fence, authority } = wire;
         let writes = match (writes, if_missing) {
             (Some(writes), None) => writes,
             (None, Some(writes)) => {
@@ -71,7 +76,7 @@ impl TryFrom<WireCall> for WriteCall {
                 return Err("the call must have either `writes` or `if_missing`");
             }
         };
-        Ok(Self { layout, kind, epoch, writes, fence })
+        Ok(Self { layout, kind, epoch, writes, fence, authority })
     }
 }
 
@@ -88,7 +93,8 @@ mod tests {
         }
         for if_missing in [false, true] {
             let writes = vec![ClientWrite { if_missing, ..ClientWrite::new("k".into(), Some("v".into())) }];
-            let call = WriteCall { layout: None, kind: None, epoch: None, writes, fence: None };
+            let call =
+                WriteCall { layout: None, kind: None, epoch: None, writes, fence: None, authority: None };
             let json = serde_json::to_string(&call).unwrap();
             let released = serde_json::from_str::<ReleasedCall>(&json).ok().map(|call| call.writes.len());
             assert_eq!(released, (!if_missing).then_some(1), "{json}");

@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::{self, AtomicU64};
 
 use http::Method;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
@@ -17,6 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::SecurityConfig;
+use super::authority::narrows;
 use super::stored::Stored;
 
 /// Timeouts of an attempt and of a call, in milliseconds. The next round repeats what has failed.
@@ -68,6 +70,8 @@ pub(super) struct Refresher {
     extra_ca_pem: Option<String>,
     /// Boot time until which a certificate that is merely due is not renewed.
     renew_after_ms: u64,
+    /// Shared with [`NodeSecurity`](super::NodeSecurity).
+    pub(super) narrowed_at: Arc<AtomicU64>,
 }
 
 impl Refresher {
@@ -82,6 +86,7 @@ impl Refresher {
             node,
             config,
             saved_ca: stored.ca(),
+            narrowed_at: Arc::new(credentials.roster().revision.into()),
             stored,
             credentials,
             control,
@@ -215,11 +220,17 @@ impl Refresher {
         report.roster_revision = self.stored.roster.as_ref().map_or(0, |roster| roster.revision);
         report.scoped_tokens = self.stored.roster.as_ref().map(|roster| roster.scoped_tokens.len());
         report.fault.clone_from(&self.fault);
+        report.is_unsaved = self.is_unsaved;
         report.clock_ms = Some(now_ms());
         let answer: RosterResponse = self.post("roster", &report, None).await?;
         if let Some(roster) = answer.roster.map(Arc::new) {
             super::revocations::report(&self.control, &self.node, &self.credentials.roster(), &roster)
                 .await?;
+            let held = self.credentials.roster();
+            // The control nodes may have been rolled back to a lower revision.
+            if narrows(&held, &roster) || roster.revision < held.revision {
+                self.narrowed_at.store(roster.revision, atomic::Ordering::SeqCst);
+            }
             self.credentials.set_roster(roster.clone());
             (self.stored.roster, self.is_unsaved) = (Some(roster), true);
         }

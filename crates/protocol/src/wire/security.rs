@@ -151,6 +151,9 @@ pub struct SecurityReport {
     /// The number of scoped tokens in the node's roster. A roster that an older build has stored lacks them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scoped_tokens: Option<usize>,
+    /// Present and true if the node has failed to save its roster or certificate, so that a restart would bring back older ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unsaved: bool,
 }
 
 impl SecurityReport {
@@ -173,6 +176,7 @@ impl SecurityReport {
             refused: credentials.audit().recent().into_iter().take(MAX_REFUSED).collect(),
             clock_ms: None,
             scoped_tokens: None,
+            is_unsaved: false,
         }
     }
 }

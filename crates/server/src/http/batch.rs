@@ -180,7 +180,7 @@ impl Batch {
     }
 
     fn explain(&self, failed: BatchError) -> ApiError {
-        let is_tried = matches!(failed.error, RequestError::Failed(_));
+        let is_tried = matches!(failed.error, RequestError::Failed(_) | RequestError::TokenRefused);
         let error = ApiError::from(failed.error);
         if !is_tried {
             return error;

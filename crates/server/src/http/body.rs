@@ -94,7 +94,7 @@ async fn admit_and_run<S: ShardStore>(
     next: Next,
     meter: Option<&mut RequestMeter<'_, S>>,
 ) -> Result<Response, ApiError> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let path = parts.uri.path();
     let Receiver { node, queries, forwarded_queries, .. } = receiver;
     let name = collections::operation_of(path);
@@ -129,6 +129,7 @@ async fn admit_and_run<S: ShardStore>(
     } else {
         None
     };
+    parts.extensions.insert(received.caller().clone());
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 

@@ -11,7 +11,7 @@ use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
-use ruvector_cluster_data_node::node::{DataNode, RequestError, ShardStore};
+use ruvector_cluster_data_node::node::{Caller, DataNode, RequestError, ShardStore};
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use serde::Deserialize;
 
@@ -49,6 +49,11 @@ pub fn named_collection<S: ShardStore>(head: &mut Parts) -> Option<DataNode<S>> 
     head.extensions.remove()
 }
 
+/// Returns a handle of `node` that acts on behalf of the request's client.
+pub fn for_caller<S: ShardStore>(node: &DataNode<S>, head: &Parts) -> DataNode<S> {
+    node.on_behalf_of(head.extensions.get().unwrap_or(&Caller::default()))
+}
+
 /// Middleware that runs a request in the collection that its path names.
 pub(super) async fn in_collection<S: ShardStore>(
     State(node): State<DataNode<S>>,
@@ -58,7 +63,7 @@ pub(super) async fn in_collection<S: ShardStore>(
     next: Next,
 ) -> Result<Response, ApiError> {
     let Path(CollectionPath { collection: name }) = path?;
-    let mut node = node.collection(&name).await?;
+    let mut node = for_caller(&node, &head).collection(&name).await?;
     for _ in 0..MAX_TARGETS {
         head.extensions.insert(node.clone());
         let mut response =

@@ -5,7 +5,7 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use ruvector_cluster_data_node::node::{DataNode, RequestError, SearchOptions};
 use ruvector_cluster_server::http::{
-    ApiError, ResponseBudget, in_partition, named_collection, operation_of, requested_options,
+    ApiError, ResponseBudget, for_caller, in_partition, named_collection, operation_of, requested_options,
 };
 
 use super::narrowing;
@@ -65,7 +65,11 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
             Some(node) => {
                 Self { options: S::options(node.store_options()), node, responses: default.responses.clone() }
             }
-            None => default.clone(),
+            None => Self {
+                node: for_caller(&default.node, head),
+                options: default.options.clone(),
+                responses: default.responses.clone(),
+            },
         };
         if service.node.partition_separator().is_some() {
             narrowing::reject_scope_parameter(&head.uri)?;

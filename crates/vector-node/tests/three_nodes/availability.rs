@@ -19,9 +19,13 @@ struct Roles {
 impl Cluster {
     /// Starts a cluster that serves without the coordinator, and writes `point(0)`.
     async fn with_one_point() -> (Self, Roles) {
+        Self::with_one_point_under(WithoutQuorum::Serve).await
+    }
+
+    async fn with_one_point_under(without_quorum: WithoutQuorum) -> (Self, Roles) {
         let options = CoordinatorOptions { num_shards: SHARDS as u32, ..CoordinatorOptions::default() };
         let coordinator = Coordinator::start(options).await;
-        coordinator.set_without_quorum(WithoutQuorum::Serve);
+        coordinator.set_without_quorum(without_quorum);
         let cluster = Self::start_under(coordinator, Default::default()).await;
         cluster.write("d1", vec![point(0)]).await;
         let row = cluster.shard(shard_of_key(&point(0).id, SHARDS as u32).0 as usize);
@@ -233,4 +237,27 @@ async fn requests_for_a_suspected_primary_go_to_its_successor() {
     let ((), found, served_by, ()) =
         tokio::time::timeout(Duration::from_millis(3_500), requests).await.unwrap();
     assert_eq!((found.len(), served_by.as_str()), (1, replica));
+}
+
+/// Regression: the node served nothing itself, but forwarded every request to the nodes that had a lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_a_lease_forwards_nothing_with_stop() {
+    let (cluster, Roles { primary, outsider, .. }) = Cluster::with_one_point_under(WithoutQuorum::Stop).await;
+    cluster.until_metric(outsider, "node_has_lease 1.0").await;
+    cluster.coordinator.fault(|faults| faults.lose_requests(&format!("/{outsider}/heartbeat"), u32::MAX));
+    cluster.until_metric(outsider, "node_has_lease 0.0").await;
+    let read = async |query| cluster.get_point(outsider, query).send().await.unwrap().status().as_u16();
+    let search = json!({ "vector": point(0).vector, "k": 1, "partial": true });
+    let delete = json!({ "ids": [point(0).id] });
+    let (linearizable, stale, (searched, _), (deleted, problem)) = tokio::join!(
+        read(""),
+        read("consistency=stale"),
+        cluster.post(outsider, "/v1/search", &search),
+        cluster.post(outsider, "/v1/delete", &delete),
+    );
+    assert_eq!([linearizable, stale, searched, deleted], [503; 4], "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("`without_quorum` is `stop`"), "{problem}");
+
+    cluster.coordinator.fault(|faults| faults.lost.clear());
+    assert_eq!(cluster.served_by(outsider, "linearizable").await, primary);
 }

@@ -16,6 +16,7 @@ use ruvector_cluster_protocol::{BodyError, decode_json_body, is_plain_body};
 use super::{ByteBudget, ReservedBytes, Tenant, is_from_peer, is_message};
 use crate::gateway::request_error::RequestError;
 use crate::peers::MAX_PEER_BODY_BYTES;
+use crate::security::authority::Caller;
 
 /// The budget for client bodies, and separately for values being written, in bytes.
 const CLIENTS_BYTES: usize = 128 << 20;
@@ -76,6 +77,15 @@ impl Budgets {
 pub struct ReceivedBody {
     bytes: Bytes,
     reservation: ReservedBytes,
+    pub(crate) caller: Caller,
+}
+
+impl ReceivedBody {
+    /// Returns the request's client, for [`DataNode::on_behalf_of`](crate::node::DataNode::on_behalf_of).
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
 }
 
 impl Deref for ReceivedBody {
@@ -111,7 +121,7 @@ pub(crate) async fn receive<E>(
     };
     let too_slow = |_| RequestError::TooSlow(BODY_WITHIN.as_secs());
     let bytes = tokio::time::timeout(BODY_WITHIN, receiving).await.map_err(too_slow)??;
-    Ok(ReceivedBody { bytes, reservation })
+    Ok(ReceivedBody { bytes, reservation, caller: Caller::default() })
 }
 
 /// Decodes a client's JSON body. The decoded bytes also count against the budget for client bodies.
@@ -141,7 +151,7 @@ fn decode_within(headers: &HeaderMap, body: ReceivedBody) -> Result<ReceivedBody
         reservation.grow_to(total).is_ok()
     };
     match decode_json_body(headers, body.bytes, MAX_PEER_BODY_BYTES, reserve) {
-        Ok(bytes) => Ok(ReceivedBody { bytes, reservation }),
+        Ok(bytes) => Ok(ReceivedBody { bytes, reservation, caller: body.caller }),
         Err(BodyError::Overloaded) => Err(reservation.overloaded()),
         Err(error) => Err(RequestError::Undecodable(error)),
     }
