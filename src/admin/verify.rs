@@ -1,7 +1,7 @@
 //! `shards verify`: makes the data nodes scrub their copies now, and waits for the result.
 
 use http::Method;
-use ruvector_cluster_protocol::wire::{Verification, VerificationStatus};
+use ruvector_cluster_protocol::wire::{DisplacedAction, Verification, VerificationStatus};
 use serde_json::json;
 
 use super::connected::{Connected, typed};
@@ -23,6 +23,9 @@ pub(super) struct Verify {
     /// Also rewrite each copy, so that no deleted or overwritten row stays in its files
     #[arg(long, conflicts_with = "show")]
     compact: bool,
+    /// Instead, `restore` or `discard` the rows that health reports as rows_displaced; a restore replaces no later write
+    #[arg(long, value_name = "ACTION", conflicts_with_all = ["show", "compact"])]
+    displaced: Option<DisplacedAction>,
     #[command(flatten)]
     wait: Wait,
 }
@@ -38,6 +41,9 @@ impl Verify {
                 if self.compact {
                     body["compact"] = true.into();
                 }
+                if let Some(action) = self.displaced {
+                    body["displaced"] = json!(action);
+                }
                 cluster.write(Method::POST, "/v1/verifications", &body).await?
             }
         };
@@ -49,13 +55,18 @@ impl Verify {
                 let (json, now) = get(id).await?;
                 if !now.waiting_for.is_empty() {
                     let step = format!("Verifying on {}", some(&now.waiting_for));
-                    progress.show(&step, &format!(": {} of {} done", now.verified_copies, now.copies));
+                    let count = format!(": {} of {} done", now.verified_copies, now.copies);
+                    progress.show(&step, if now.displaced.is_some() { "" } else { &count });
                 }
                 Ok((now.status != VerificationStatus::Running).then_some(json))
             })
             .await?;
         }
         let verification: Verification = typed(&json)?;
+        if let Some(action) = verification.displaced {
+            let text = describe_displaced(&verification, action, &follow)?;
+            return target.output.print(&json, &View::done(id, &text));
+        }
         target.output.print(&json, &View::done(id, &describe(&verification, &follow)))?;
         match verification.status {
             VerificationStatus::Damaged => Err(Failure::new(Exit::Unhealthy, "some damage is not repaired")),
@@ -68,6 +79,33 @@ impl Verify {
             _ => Ok(()),
         }
     }
+}
+
+/// Fails if displaced rows remain.
+fn describe_displaced(
+    verification: &Verification,
+    action: DisplacedAction,
+    follow: &str,
+) -> Result<String, Failure> {
+    if verification.status == VerificationStatus::Running {
+        return Ok(format!(
+            "The data nodes {action} their displaced rows. To wait for the result:\n  {follow}"
+        ));
+    }
+    if verification.unverified_nodes.is_empty() {
+        let scope = verification.shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
+        return Ok(format!("No data node that is up has displaced rows{scope} any more."));
+    }
+    let why = match action {
+        DisplacedAction::Restore => "Their keys have been written since, or the restore has failed",
+        _ => "Their files could not be removed",
+    };
+    let text = format!(
+        "displaced rows remain on {}. {why}: the nodes' logs say why.\n`ruvector-cluster health` names the files. Repeat the \
+         command, or give the rows up with `--displaced discard`",
+        some(&verification.unverified_nodes)
+    );
+    Err(Failure::new(Exit::Unhealthy, text))
 }
 
 fn describe(verification: &Verification, follow: &str) -> String {

@@ -28,6 +28,7 @@ pub(crate) mod control_nodes;
 pub(crate) mod damage;
 pub(crate) mod data_nodes;
 mod disks;
+mod displaced;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
 mod failed_migrations;

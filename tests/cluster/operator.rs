@@ -5,6 +5,7 @@ mod collections;
 mod commands;
 mod control_nodes;
 mod data_nodes;
+mod displaced;
 mod guesses;
 mod limits;
 mod member_events;

@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::map::MapGuard;
 use ruvector_cluster_protocol::router::Router;
@@ -92,6 +92,8 @@ pub struct PointRead {
     pub epoch: Epoch,
     /// The node whose copy served the read.
     pub served_by: NodeId,
+    /// The position of the key's last write, if the key exists.
+    pub(crate) stamp: Position,
 }
 
 /// Routes clients' requests.
@@ -270,7 +272,12 @@ impl<S: ShardStore> Gateway<S> {
                 };
                 let (outcome, damaged) = outcome.into_parts();
                 if let Outcome::Done { epoch, body } = outcome {
-                    return Ok(PointRead { value: body.value, epoch, served_by: target.at.node });
+                    return Ok(PointRead {
+                        value: body.value,
+                        epoch,
+                        served_by: target.at.node,
+                        stamp: body.position,
+                    });
                 }
                 attempts.hint = target.after(&outcome);
                 damage.add(shard, damaged);

@@ -11,6 +11,7 @@
 
 mod calls;
 mod compare;
+mod displaced;
 mod erasure;
 mod repair;
 mod scrub;
@@ -28,6 +29,7 @@ use ruvector_cluster_protocol::wire::{CopyIntegrity, IntegrityReport, NodeAddr};
 use tokio::sync::{Notify, mpsc};
 
 use crate::copies::{Blocking, Deletion};
+use crate::gateway::Gateway;
 use crate::peers::Peers;
 use crate::storage::journaled::Kept;
 use crate::storage::node_store::NodeCopies;
@@ -76,14 +78,15 @@ impl<S: ShardStore> Integrity<S> {
     }
 
     /// Runs until it is dropped.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, gateway: &Gateway<S>) {
         tokio::join!(
             self.repair_continuously(),
             self.watch_files(),
             self.guard_deletions(),
             self.offer_unassigned(),
             self.scrub_periodically(),
-            self.scrub_on_request()
+            self.scrub_on_request(gateway),
+            self.watch_displaced()
         );
     }
 
@@ -123,6 +126,9 @@ impl<S: ShardStore> Integrity<S> {
         (report.verifying, report.copies) = (self.progress(), self.findings());
         report.copies.sort_by_key(|copy| (copy.damaged_rows == 0, !copy.is_unresolved()));
         report.copies.truncate(IntegrityReport::MAX_COPIES);
+        report.displaced = self.displaced_files().into_iter().map(|(_, rows)| rows).collect();
+        report.displaced.sort_by_key(|rows| rows.may_be_in_flight);
+        report.displaced.truncate(IntegrityReport::MAX_COPIES);
         report.node_files =
             Some(self.copies.node_store().dir.findings()).filter(|files| files.found_files > 0);
         report.scrubbed_copies = self.scrubbed_copies.load(Ordering::Relaxed);

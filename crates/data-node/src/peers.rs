@@ -32,6 +32,7 @@ use crate::copies::{Addressee, Outcome};
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
 use crate::security::authority::{Authority, Caller};
+use crate::storage::journaled::forks::Fork;
 use crate::store::NAMED_ONLY_LAYOUT;
 use addressing::{Addressing, Prefix};
 use http::{StatusCode, header};
@@ -74,6 +75,9 @@ pub(crate) struct Message {
     /// The sender understands placeholders in a chunk. Older builds would take them for deletes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) placeholders: bool,
+    /// The forks of the primary's log, with `adopt`, `align` and `open`. 0.1.17 sends none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) forks: Vec<Fork>,
     /// The request to the copy.
     pub(crate) request: Request,
 }
@@ -191,6 +195,8 @@ pub(crate) struct Peers {
     addressing: Arc<Addressing>,
     /// Set by [`Peers::follow`].
     cluster: Arc<OnceLock<(ControlClient, MapCache)>>,
+    /// Set by [`Peers::send_forks`].
+    forks: Arc<OnceLock<messenger::ForkSource>>,
     layout: Arc<str>,
     /// Set if calls may go through relays.
     relays: Option<Reachability>,
@@ -211,6 +217,7 @@ impl Peers {
             credentials: None,
             addressing,
             cluster,
+            forks: Arc::default(),
             layout: layout.into(),
             relays: None,
             for_round_trips: Arc::default(),

@@ -5,25 +5,38 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use http::StatusCode;
-use ruvector_cluster_protocol::wire::{Verification, VerificationRequest};
+use ruvector_cluster_protocol::wire::{DisplacedAction, Verification, VerificationRequest};
+use ruvector_cluster_security::{Identity, Role};
 
 use crate::api::app::App;
-use crate::api::error::HttpError;
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Write;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::verifications;
-use crate::engine::metadata::integrity::IntegrityChange;
+use crate::engine::metadata::integrity::{IntegrityChange, Resolution};
 use crate::engine::metadata::{Metadata, Op};
 
 /// `POST /v1/verifications`.
 pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<VerificationRequest>) -> HandlerResult {
-    let VerificationRequest { shard, compact, .. } = write.body;
-    let command = Op::Integrity(if compact {
-        IntegrityChange::Compact { shard }
-    } else {
-        IntegrityChange::Verify { shard }
+    let VerificationRequest { shard, compact, displaced, .. } = write.body;
+    if displaced.is_some()
+        && matches!(write.caller.identity, Some(Identity::Token(_, role)) if role != Role::Admin)
+    {
+        let detail = "field `displaced` writes or deletes data, so it requires the role admin";
+        return Err(HttpError::new(ErrorCode::Forbidden, detail));
+    }
+    let command = Op::Integrity(match (displaced, compact) {
+        (None, false) => IntegrityChange::Verify { shard },
+        (None, true) => IntegrityChange::Compact { shard },
+        (Some(_), true) => {
+            return Err(HttpError::invalid("field `displaced` can't be combined with `compact`"));
+        }
+        (Some(DisplacedAction::Discard), false) => {
+            IntegrityChange::Resolve { shard, displaced: Resolution::Discard }
+        }
+        (Some(_), false) => IntegrityChange::Resolve { shard, displaced: Resolution::Restore },
     });
     let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
     response::json(StatusCode::ACCEPTED, revision, &describe(&app, &app.published(), revision.0)?)

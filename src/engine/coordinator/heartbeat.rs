@@ -24,7 +24,7 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::routine::Observed;
-use super::storage_reports::{copies_to_verify, request_of};
+use super::storage_reports::{concerns, request_of};
 use crate::engine::leader_view::{Cause, LeaderView, Need, Now};
 use crate::engine::liveness::{Beat, Committed, Grant};
 use crate::engine::metadata::{Metadata, NodeRow};
@@ -184,8 +184,8 @@ impl<'a> Heartbeat<'a> {
         }
         response.pending_revision =
             Some(row.assignments_revision).filter(|latest| *latest > request.installed_revision);
-        let verifications =
-            state.running_verifications().filter(|row| copies_to_verify(state, row, node) > 0);
+        let storage = view.report(node).details.storage.as_deref();
+        let verifications = state.running_verifications().filter(|row| concerns(state, row, node, storage));
         response.verify = verifications.map(request_of).collect();
         response.slow_nodes = view.liveness.slowness().nodes().take(SlowPeer::MAX_LISTED).cloned().collect();
         response.set_aside = state.set_aside().map(|(aside, _)| aside.clone());

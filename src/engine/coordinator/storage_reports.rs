@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{CopyIntegrity, VerifyRequest};
+use ruvector_cluster_protocol::wire::{CopyIntegrity, DisplacedRows, VerifyRequest};
 
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::integrity::{VerificationResult, VerificationRow};
@@ -48,6 +48,11 @@ impl StorageReports {
         self.copies().filter(|(_, copy)| copy.is_unresolved())
     }
 
+    /// Iterates over the files of displaced rows.
+    pub(crate) fn displaced(&self) -> impl Iterator<Item = (&NodeId, &DisplacedRows)> {
+        self.0.iter().flat_map(|(node, report)| report.displaced().iter().map(move |rows| (node, rows)))
+    }
+
     /// Iterates over the damaged files that are not replaced yet.
     pub(crate) fn damaged_files(&self) -> impl Iterator<Item = DamagedFiles<'_>> {
         let of_copies = self.copies().map(|(node, copy)| {
@@ -87,6 +92,9 @@ impl StorageReports {
         state: &Metadata,
         row: &VerificationRow,
     ) -> (VerificationResult, Vec<NodeId>) {
+        if row.displaced.is_some() {
+            return self.progress_with_displaced(state, row);
+        }
         let mut result =
             VerificationResult { unresolved: self.unresolved_rows(row.shard), ..Default::default() };
         let mut waiting_for = Vec::new();
@@ -118,12 +126,47 @@ impl StorageReports {
         result.unverified_nodes.truncate(MAX_NAMED);
         (result, waiting_for)
     }
+
+    /// Like `progress`, for a verification that handles displaced rows. Its result counts the files that are left.
+    fn progress_with_displaced(
+        &self,
+        state: &Metadata,
+        row: &VerificationRow,
+    ) -> (VerificationResult, Vec<NodeId>) {
+        let mut result = VerificationResult::default();
+        let mut waiting_for = Vec::new();
+        for node in state.nodes().map(|node| &node.id).filter(|node| state.is_alive(node)) {
+            // A live node without a report has only just registered, or this leader is new.
+            let Some(report) = self.0.get(node) else {
+                waiting_for.push(node.clone());
+                continue;
+            };
+            let files = report.displaced().iter().filter(|rows| row.covers(rows.shard)).count();
+            let mut requests = report.integrity.iter().flat_map(|integrity| &integrity.verifying);
+            let is_running = match requests.find(|progress| progress.id == row.id.0) {
+                Some(progress) => progress.done < progress.copies,
+                None => files > 0,
+            };
+            result.copies = result.copies.saturating_add(files as u64);
+            if is_running && !report.is_stalled {
+                waiting_for.push(node.clone());
+            } else if files > 0 {
+                result.unverified_nodes.push(node.clone());
+            }
+        }
+        waiting_for.truncate(MAX_NAMED);
+        result.unverified_nodes.truncate(MAX_NAMED);
+        (result, waiting_for)
+    }
 }
 
 impl DamagedFiles<'_> {
     /// Returns whether the verification reads these files.
     pub(crate) fn are_covered_by(&self, state: &Metadata, row: &VerificationRow) -> bool {
-        self.shard.map_or_else(|| copies_to_verify(state, row, self.node) > 0, |shard| row.covers(shard))
+        row.displaced.is_none()
+            && self
+                .shard
+                .map_or_else(|| copies_to_verify(state, row, self.node) > 0, |shard| row.covers(shard))
     }
 }
 
@@ -131,7 +174,22 @@ impl DamagedFiles<'_> {
 pub(super) fn request_of(row: &VerificationRow) -> VerifyRequest {
     let mut request = VerifyRequest::new(row.id.0, row.shard);
     request.compact = row.compact;
+    request.displaced = row.displaced.map(Into::into);
     request
+}
+
+/// Whether the verification has work for the node that has sent `report`.
+pub(super) fn concerns(
+    state: &Metadata,
+    row: &VerificationRow,
+    node: &NodeId,
+    report: Option<&StorageReport>,
+) -> bool {
+    match row.displaced {
+        // The node may no longer have a copy. A report lists only its first files, so it may have some of any shard.
+        Some(_) => report.is_some_and(|report| !report.displaced().is_empty()),
+        None => copies_to_verify(state, row, node) > 0,
+    }
 }
 
 /// Counts the copies that are assigned to `node`, and that the verification covers.

@@ -99,6 +99,7 @@ codes! {
     RotationUnfinished = "rotation_unfinished",
     RowsDamaged = "rows_damaged",
     RowsDiffer = "rows_differ",
+    RowsDisplaced = "rows_displaced",
     RowsLost = "rows_lost",
     SecurityFiles = "security_files",
     SecurityNotEnforced = "security_not_enforced",

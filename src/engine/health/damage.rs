@@ -8,12 +8,12 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 
-use super::Remedy;
 use super::backups::restore_advice;
 use super::code::Code;
 use super::collections::{is_active, naming};
 use super::issue::Issue;
 use super::message::{Message, owner_of};
+use super::{Remedy, displaced};
 use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
@@ -124,6 +124,7 @@ pub(crate) fn findings(
 ) -> Vec<Issue> {
     let unresolved = PROBLEMS.iter().filter_map(|problem| problem.finding(state, reports.unresolved()));
     unresolved
+        .chain(displaced::finding(state, reports.displaced()))
         .chain(damaged_files(state, reports))
         .chain(repaired(state, log_ms))
         .chain(blocked_compactions(view, reports))
@@ -134,7 +135,12 @@ pub(crate) fn findings(
 pub(super) fn in_collection(state: &Metadata, reports: &StorageReports, id: CollectionId) -> Vec<Issue> {
     let is_own = |shard| state.shard(shard).is_some() && state.collection_of(shard) == id;
     let copies: Vec<_> = reports.unresolved().filter(|(_, copy)| is_own(copy.shard)).collect();
-    PROBLEMS.iter().filter_map(|problem| problem.finding(state, copies.iter().copied())).collect()
+    let displaced = displaced::finding(state, reports.displaced().filter(|(_, rows)| is_own(rows.shard)));
+    PROBLEMS
+        .iter()
+        .filter_map(|problem| problem.finding(state, copies.iter().copied()))
+        .chain(displaced)
+        .collect()
 }
 
 /// Iterates over the copies of registered nodes that had damage in the last day, newest first.

@@ -63,6 +63,7 @@ pub(crate) enum Remedy {
     ExplainShard(ShardId),
     SplitShard(ShardId),
     VerifyShard(ShardId),
+    RestoreDisplaced,
     ShowMigration(MigrationId),
     /// Has the result of [`super::collections::argument`].
     ShowCollection(String),
@@ -88,6 +89,7 @@ impl Remedy {
                 | Self::RemoveNodes(_)
                 | Self::RemoveDeadNodes
                 | Self::VerifyShard(_)
+                | Self::RestoreDisplaced
         )
     }
 }
@@ -149,6 +151,7 @@ impl fmt::Display for Remedy {
             Self::ExplainShard(shard) => write!(f, "shards explain {shard}"),
             Self::SplitShard(shard) => write!(f, "shards split {shard}"),
             Self::VerifyShard(shard) => write!(f, "shards verify {shard} --wait"),
+            Self::RestoreDisplaced => f.write_str("shards verify --displaced restore --wait"),
             Self::ShowMigration(migration) => write!(f, "migrations show {migration}"),
             Self::ShowCollection(collection) => write!(f, "collections show {collection}"),
             Self::Verbatim(command) => f.write_str(command),

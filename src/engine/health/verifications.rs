@@ -20,6 +20,7 @@ pub(crate) fn describe(state: &Metadata, row: &VerificationRow, reports: &Storag
     body.damaged_files = files.map(|files| files.count).fold(0, u64::saturating_add);
     (body.id, body.shard, body.status) = (row.id.0, row.shard, status(row, body.damaged_files));
     body.compact = row.compact;
+    body.displaced = row.displaced.map(Into::into);
     body.created_at = view::time(state.day_ms(row.created_ms));
     (body.copies, body.verified_copies) = (result.copies, result.verified_copies);
     (body.waiting_for, body.unverified_nodes) = (waiting_for, result.unverified_nodes);

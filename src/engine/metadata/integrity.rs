@@ -4,6 +4,7 @@
 //! No repair depends on this state. Data nodes repair their copies by themselves.
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::DisplacedAction;
 use serde::{Deserialize, Serialize};
 
 use super::Metadata;
@@ -13,6 +14,25 @@ use super::messages::UnresolvedRows;
 pub(crate) const KNOWS_INTEGRITY: u32 = 8;
 /// The first command version with [`IntegrityChange::Compact`].
 pub(super) const COMPACTS_ON_REQUEST: u32 = 11;
+/// The first command version with [`IntegrityChange::Resolve`].
+pub(super) const KNOWS_DISPLACED: u32 = 13;
+
+/// What an operator has decided about displaced rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Resolution {
+    Restore,
+    Discard,
+}
+
+impl From<Resolution> for DisplacedAction {
+    fn from(resolution: Resolution) -> Self {
+        match resolution {
+            Resolution::Restore => Self::Restore,
+            Resolution::Discard => Self::Discard,
+        }
+    }
+}
 
 /// The commands about damaged data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +42,8 @@ pub(crate) enum IntegrityChange {
     Verify { shard: Option<ShardId> },
     /// Starts a verification that also removes the deleted rows from the copies' files.
     Compact { shard: Option<ShardId> },
+    /// Starts a verification that only restores or discards displaced rows.
+    Resolve { shard: Option<ShardId>, displaced: Resolution },
     /// Ends a verification.
     Finish { id: Revision, result: VerificationResult },
     /// Records the counters of a node's copies. Each rise becomes an event.
@@ -99,6 +121,9 @@ pub(crate) struct VerificationRow {
     /// It was started by [`IntegrityChange::Compact`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) compact: bool,
+    /// Set if it was started by [`IntegrityChange::Resolve`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) displaced: Option<Resolution>,
     pub(crate) created_ms: u64,
     /// What was recorded for its shards while it ran.
     pub(crate) counts: DamageCounts,

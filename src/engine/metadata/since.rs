@@ -17,7 +17,7 @@ use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
 use super::entry::Op;
-use super::integrity::{COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_INTEGRITY};
+use super::integrity::{COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_DISPLACED, KNOWS_INTEGRITY};
 use super::labels::OWNS_LABELS;
 use super::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
 use super::members::RECORDS_MEMBERS;
@@ -97,6 +97,7 @@ impl Op {
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
             Self::Integrity(IntegrityChange::Compact { shard: _ }) => COMPACTS_ON_REQUEST,
+            Self::Integrity(IntegrityChange::Resolve { shard: _, displaced: _ }) => KNOWS_DISPLACED,
             Self::Collection(command) => of_collection(command),
             Self::RegisterNode(RegisterNode { register: _, profile }) => of_profile(profile),
             Self::TakeOver(_) => KNOWS_ATTACHED,

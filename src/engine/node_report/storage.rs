@@ -1,7 +1,7 @@
 //! What a data node has reported about its stored data: damage, scrubs and blocked compactions.
 
 use ruvector_cluster_protocol::wire::{
-    BlockedCompaction, CopyIntegrity, IntegrityReport, NodeFiles, VerifyRequest,
+    BlockedCompaction, CopyIntegrity, DisplacedRows, IntegrityReport, NodeFiles, VerifyRequest,
 };
 
 use crate::engine::metadata::Metadata;
@@ -21,6 +21,10 @@ impl StorageReport {
         self.integrity.as_ref().map_or(&[], |integrity| &integrity.copies)
     }
 
+    pub(crate) fn displaced(&self) -> &[DisplacedRows] {
+        self.integrity.as_ref().map_or(&[], |integrity| &integrity.displaced)
+    }
+
     pub(crate) fn node_files(&self) -> Option<&NodeFiles> {
         self.integrity.as_ref()?.node_files.as_ref()
     }
@@ -37,6 +41,11 @@ impl StorageReport {
             for text in lists.into_iter().flatten().chain([&mut copy.detail]).chain(&mut copy.kept) {
                 text.truncate(text.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
             }
+        }
+        integrity.displaced.retain(|rows| state.shard(rows.shard).is_some());
+        integrity.displaced.truncate(IntegrityReport::MAX_COPIES);
+        for DisplacedRows { file, .. } in &mut integrity.displaced {
+            file.truncate(file.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
         }
         if let Some(NodeFiles { detail, .. }) = &mut integrity.node_files {
             detail.truncate(detail.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));

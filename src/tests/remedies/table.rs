@@ -91,6 +91,7 @@ pub(super) fn proof(code: Code) -> Proof {
         Code::RowsLost => one(repaired(REPLICATING, |scene| scene.damage("lost_rows"), &["shards verify"])),
         Code::RowsDamaged => one(repaired(REPLICATING, |scene| scene.damage("damaged_rows"), &["shards verify"])),
         Code::RowsDiffer => one(repaired(REPLICATING, |scene| scene.damage("differing_rows"), &["shards verify"])),
+        Code::RowsDisplaced => Processes("cluster/operator/displaced.rs", "replica_that_is_filled_again_keeps_them"),
         Code::FilesDamaged => one(repaired(REPLICATING, |scene| scene.damage("found_files"), &["nodes list"])),
         Code::CompactionBlocked => one(repaired(REPLICATING, Scene::block_compaction, &["nodes list"])),
         Code::DamageRepaired => NoCommand("it reports a past repair for a day, and the command only shows its events"),

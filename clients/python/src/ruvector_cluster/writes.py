@@ -215,16 +215,24 @@ class Writes:
         return self._revision("DELETE", node_path(node), idempotency_key, if_revision)
 
     def verify_shards(
-        self, shard: Optional[int] = None, *, compact: bool = False, idempotency_key: Optional[str] = None
+        self,
+        shard: Optional[int] = None,
+        *,
+        compact: bool = False,
+        displaced: Optional[str] = None,
+        idempotency_key: Optional[str] = None,
     ) -> Verification:
         """Makes the data nodes read, compare and repair the copies of one shard, or of all.
 
         With `compact`, they also remove the deleted and overwritten rows from those copies' files.
+        With `displaced`, they instead "restore" or "discard" the rows that health reports as `rows_displaced`.
         Returns at once. `verification` waits for the result. Raises Conflict if 16 verifications are running.
         """
-        body = {"shard": None if shard is None else number("shard", shard)}
+        body: dict[str, object] = {"shard": None if shard is None else number("shard", shard)}
         if compact:
             body["compact"] = True
+        if displaced is not None:
+            body["displaced"] = displaced
         return self._write("POST", "/v1/verifications", body, idempotency_key).read(Verification)
 
     def force_primary(

@@ -81,7 +81,9 @@ impl<S: ShardStore> Gateway<S> {
         damage: &mut DamageReports,
     ) -> Result<Option<PointRead>, RequestError> {
         let mut served = |(served_by, outcome): (NodeId, ReadOutcome<Write>)| match outcome.into_parts() {
-            (Outcome::Done { epoch, body }, _) => Some(PointRead { value: body.value, epoch, served_by }),
+            (Outcome::Done { epoch, body }, _) => {
+                Some(PointRead { value: body.value, epoch, served_by, stamp: body.position })
+            }
             (_, damaged) => {
                 damage.add(shard, damaged);
                 None

@@ -14,6 +14,7 @@ use crate::replica::Key;
 use crate::replica::digest::Digest;
 use crate::replica::wire::{Answer, Write};
 use crate::storage::journaled::Versions;
+use crate::storage::journaled::forks::Fork;
 use crate::store::ShardStore;
 use crate::store::content::{Stage, Version};
 
@@ -54,6 +55,9 @@ pub(crate) struct Missing {
     /// The number of cuts that the copy has made. `None` stands for a released build, which says nothing about its copy.
     pub(super) cuts: Option<usize>,
     pub(super) rows: Vec<Version>,
+    /// The forks of the copy's log. 0.1.17 sends none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) forks: Vec<Fork>,
 }
 
 /// `POST /peer/v1/shards/{id}/supply`.
@@ -102,8 +106,9 @@ impl<S: ShardStore> Integrity<S> {
 
     /// Returns `None` if this node has no full copy.
     pub(crate) fn answer_missing(&self, shard: ShardId, call: &MissingCall) -> Option<Missing> {
-        let (cuts, rows) = self.copies.store(shard)?.inner().missing_rows(call.after.as_ref())?;
-        Some(Missing { cuts: Some(cuts), rows })
+        let store = self.copies.store(shard)?;
+        let (cuts, rows) = store.inner().missing_rows(call.after.as_ref())?;
+        Some(Missing { cuts: Some(cuts), rows, forks: store.inner().current_forks() })
     }
 
     /// Durably stores the rows that the copy lacks. Returns the number of cuts that it has made by then, or `None` if it fails.

@@ -4,7 +4,7 @@
 //! Each node scrubs its own copies, one at a time. A node that is asked for a comparison responds from
 //! memory, since its own scrub checks that against its disk.
 //!
-//! An operator's request may also ask to compact each copy after its scrub.
+//! An operator's request may also ask to compact each copy after its scrub, or to handle [displaced](super::displaced) rows instead.
 
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
@@ -13,11 +13,12 @@ use std::time::Duration;
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
-use ruvector_cluster_protocol::wire::{CopyIntegrity, VerifyProgress, VerifyRequest};
+use ruvector_cluster_protocol::wire::{CopyIntegrity, DisplacedAction, VerifyProgress, VerifyRequest};
 use tokio::time::{Instant, sleep};
 
 use super::compare::{Differences, are_comparable, compare};
 use super::{Integrity, Store};
+use crate::gateway::Gateway;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::storage::journaled::Kept;
@@ -45,6 +46,7 @@ const FIRST_COMPACTION_PAUSE: Duration = Duration::from_millis(125);
 /// An operator's request to verify.
 pub(super) struct Requested {
     progress: VerifyProgress,
+    displaced: Option<DisplacedAction>,
     /// The shards that have not been started.
     left: Vec<ShardId>,
 }
@@ -85,12 +87,13 @@ impl<S: ShardStore> Integrity<S> {
         requests.retain(|known| listed.iter().any(|request| request.id == known.progress.id));
         for request in listed {
             if requests.iter().all(|known| known.progress.id != request.id) {
-                let mut left = self.held();
+                let mut left =
+                    if request.displaced.is_some() { self.with_displaced_rows() } else { self.held() };
                 left.retain(|shard| request.shard.is_none_or(|only| only == *shard));
                 let mut progress = VerifyProgress::default();
                 (progress.id, progress.copies) = (request.id, left.len() as u64);
                 progress.compact = request.compact;
-                requests.push(Requested { progress, left });
+                requests.push(Requested { progress, displaced: request.displaced, left });
                 self.new_request.notify_one();
             }
         }
@@ -100,16 +103,29 @@ impl<S: ShardStore> Integrity<S> {
         self.copies.statuses().into_iter().filter(|(_, status)| status.held).map(|(shard, _)| shard).collect()
     }
 
-    pub(super) async fn scrub_on_request(&self) {
+    fn with_displaced_rows(&self) -> Vec<ShardId> {
+        // The files of one shard are adjacent.
+        let mut shards: Vec<ShardId> = self.displaced_files().iter().map(|(_, rows)| rows.shard).collect();
+        shards.dedup();
+        shards
+    }
+
+    pub(super) async fn scrub_on_request(&self, gateway: &Gateway<S>) {
         loop {
             // The latest request goes first, so that one shard need not wait for all others.
-            let next =
-                self.requests().iter_mut().rev().find_map(|known| Some((known.progress, known.left.pop()?)));
-            let Some((VerifyProgress { id, compact, .. }, shard)) = next else {
+            let next = self
+                .requests()
+                .iter_mut()
+                .rev()
+                .find_map(|known| Some((known.progress, known.displaced, known.left.pop()?)));
+            let Some((VerifyProgress { id, compact, .. }, displaced, shard)) = next else {
                 self.new_request.notified().await;
                 continue;
             };
-            let mut is_complete = self.scrub(shard, REQUESTED).await;
+            let mut is_complete = match displaced {
+                Some(action) => self.resolve_displaced(gateway, shard, action).await,
+                None => self.scrub(shard, REQUESTED).await,
+            };
             if compact {
                 // A request's id is the revision that started it.
                 is_complete &= self.await_deletes(shard, Revision(id)).await;

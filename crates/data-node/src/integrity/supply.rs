@@ -6,6 +6,8 @@
 //! The copy's own node decides this, and not the leader. So an election forgets nothing, and a restart only starts over. The map says
 //! which shards now have the copy's keys, so the rows also reach the halves of later splits.
 //!
+//! The same responses have the forks of the in-sync copies. Rows beyond one of those are saved as displaced rows.
+//!
 //! Caveat: an in-sync copy of a release before 0.1.14 can't be supplied. If the shard has no other, the deletion proceeds.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +26,7 @@ use super::{Integrity, Store};
 use crate::copies::{Deletion, Reason};
 use crate::replica::store::StoreError;
 use crate::storage::journaled::FileSearch;
+use crate::storage::journaled::forks::Fork;
 use crate::store::ShardStore;
 use crate::store::content::Version;
 
@@ -45,6 +48,8 @@ enum Pending {
     Unreachable(ShardId),
     #[error("the in-sync copies lack rows that this node's disk fails to read")]
     Unreadable,
+    #[error("the rows that a restarted primary lacks can't be saved")]
+    Unsaved,
 }
 
 /// The result of an offer to one in-sync copy.
@@ -70,7 +75,7 @@ impl<S: ShardStore> Integrity<S> {
     async fn approve(&self, Deletion { shard, reason, approval }: Deletion, delayed: &Recurring) {
         let (begun, mut waits) = (Instant::now(), Backoff::new(FIRST_WAIT_MS, MAX_WAIT_MS));
         while !approval.is_closed()
-            && let Err(why) = self.offer(shard, reason).await
+            && let Err(why) = self.prepare_deletion(shard, reason).await
         {
             if begun.elapsed() >= QUIET && delayed.came(SystemClock.boot_ms()).is_some() {
                 tracing::warn!(%shard, %why, "not deleting a copy yet, since it may have rows that the others lack");
@@ -78,6 +83,16 @@ impl<S: ShardStore> Integrity<S> {
             sleep(Duration::from_millis(waits.next_ms())).await;
         }
         approval.send(()).ok();
+    }
+
+    async fn prepare_deletion(&self, shard: ShardId, reason: Reason) -> Result<(), Pending> {
+        let forks = self.offer(shard, reason).await?;
+        let Some(store) = self.copies.store(shard).filter(|_| !forks.is_empty()) else { return Ok(()) };
+        match store.run(move |kept| kept.displace(&forks)).await {
+            // The rows of a damaged copy are kept with its files.
+            Some(Ok(()) | Err(StoreError::Missing | StoreError::Damaged(_))) => Ok(()),
+            Some(Err(_)) | None => Err(Pending::Unsaved),
+        }
     }
 
     /// Lets copies without an assignment supply rows too, and the files that deleted copies have left. Such a copy is deleted only
@@ -100,17 +115,18 @@ impl<S: ShardStore> Integrity<S> {
         }
     }
 
-    /// Supplies each shard that has some of the keys of this node's copy of `shard`.
-    async fn offer(&self, shard: ShardId, reason: Reason) -> Result<(), Pending> {
-        let Some(store) = self.copies.store(shard) else { return Ok(()) };
-        let Some(cut_count) = store.inner().supply_cuts() else { return Ok(()) };
+    /// Supplies each shard that has some of the keys of this node's copy of `shard`. Returns the forks of their logs.
+    async fn offer(&self, shard: ShardId, reason: Reason) -> Result<Vec<Fork>, Pending> {
+        let mut forks = Vec::new();
+        let Some(store) = self.copies.store(shard) else { return Ok(forks) };
+        let Some(cut_count) = store.inner().supply_cuts() else { return Ok(forks) };
         let map = self.map.get().ok_or(Pending::Map)?;
         let mapped = map.shard(shard).ok_or(Pending::Map)?;
         match reason {
             Reason::Retired(epoch) if mapped.epoch < epoch => return Err(Pending::Map),
             // An operator has given up the shard's data, and the other copies wait for this one.
             Reason::Replaced if mapped.primary().is_some_and(|primary| *primary.id == self.node) => {
-                return Ok(());
+                return Ok(forks);
             }
             Reason::Retired(_) | Reason::Replaced => {}
         }
@@ -119,7 +135,7 @@ impl<S: ShardStore> Integrity<S> {
             // One in-sync copy is enough, since the others repair their rows from it. With none, this may be the shard's last copy.
             let mut result = Err(Pending::Unreachable(part));
             for target in targets.iter().filter(|at| !self.copies.suspects().check(at)) {
-                match self.supply(&store, target, part, map.cut_count(part)).await {
+                match self.supply(&store, target, part, map.cut_count(part), &mut forks).await {
                     Ok(Supplied::NothingMissing) => {
                         result = Ok(());
                         break;
@@ -130,16 +146,17 @@ impl<S: ShardStore> Integrity<S> {
             }
             result?;
         }
-        Ok(())
+        Ok(forks)
     }
 
-    /// Makes the rows that `target` lacks durable there. The map knows `cut_count` cuts of `part`.
+    /// Makes the rows that `target` lacks durable there. The map knows `cut_count` cuts of `part`. Adds the target's forks to `forks`.
     async fn supply(
         &self,
         store: &Store<S>,
         target: &NodeAddr,
         part: ShardId,
         cut_count: usize,
+        forks: &mut Vec<Fork>,
     ) -> Result<Supplied, Pending> {
         let mut wanted: Vec<Version> = Vec::new();
         loop {
@@ -149,7 +166,10 @@ impl<S: ShardStore> Integrity<S> {
                 // A released build says nothing about its copy.
                 None => return Ok(Supplied::AllThatWeHave),
                 Some(cuts) if cuts > cut_count => return Err(Pending::Map),
-                Some(_) if missing.rows.is_empty() => break,
+                Some(_) if missing.rows.is_empty() => {
+                    forks.extend(missing.forks);
+                    break;
+                }
                 Some(_) => wanted.extend(missing.rows),
             }
         }

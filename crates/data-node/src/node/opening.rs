@@ -25,7 +25,7 @@ use crate::peers::Peers;
 use crate::peers::reachability::Reachability;
 use crate::security::{NodeSecurity, SecurityConfig};
 use crate::storage::collections::Collections;
-use crate::storage::node_store::Directory;
+use crate::storage::node_store::{Directory, NodeCopies};
 
 /// Why [`DataNode::open_secure`] has failed.
 #[derive(thiserror::Error)]
@@ -109,6 +109,7 @@ impl<S: ShardStore> DataNode<S> {
         let parts = parts_of(&config, &clock, &lease, reporter, &peers);
         let directory = Directory::load(dir.clone(), options.clone()).await.map_err(NodeError::Copies)?;
         let copies = open_copies(parts, directory, &control).await.map_err(NodeError::Copies)?;
+        send_forks(&peers, &copies);
         let stop = CancellationToken::new();
         let router = Router::start(control.clone(), stop.clone());
         peers.follow(control.clone(), router.cache().clone());
@@ -169,6 +170,15 @@ async fn open_dir(config: &NodeConfig, layout: String) -> Result<DataDir, NodeEr
     let (path, node) = (config.data_dir.clone(), config.node_id.clone());
     let opened = tokio::task::spawn_blocking(move || DataDir::open(&path, &node, &layout)).await;
     Ok(opened.map_err(|error| NodeError::Copies(HostError(error.to_string())))??)
+}
+
+fn send_forks<S: ShardStore>(peers: &Peers, copies: &Arc<NodeCopies<S>>) {
+    // The copies own a clone of `peers`.
+    let copies = Arc::downgrade(copies);
+    peers.send_forks(move |shard, epoch| {
+        let store = copies.upgrade().and_then(|copies| copies.store(shard));
+        store.map(|store| store.inner().forks_in(epoch)).unwrap_or_default()
+    });
 }
 
 fn parts_of(

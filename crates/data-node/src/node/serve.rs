@@ -76,9 +76,12 @@ impl<S: ShardStore> Inner<S> {
                 let (integrity, indexes) = (&self.for_agent.integrity, &self.for_agent.indexes);
                 match what {
                     "messages" => {
-                        let Message { from, to, layout, placeholders, request } = read(body)?;
+                        let Message { from, to, layout, placeholders, forks, request } = read(body)?;
                         check_sender(sender, &from)?;
                         self.check_layout(Some(shard), layout)?;
+                        if let Some(store) = self.copies.store(shard) {
+                            store.inner().observe_primary(&request, forks);
+                        }
                         let answer = self.copies.message_for(to, shard, from, request).await;
                         to_json(&integrity.screen(shard, answer, placeholders))
                     }

@@ -59,8 +59,10 @@ impl<S: ShardStore> NodeTask<S> {
         server: impl IntoFuture<Output = io::Result<()>>,
     ) -> Result<(), NodeError> {
         let Self { node, agent, server_state, control, gossip, stop } = self;
-        let host = node.inner.for_agent.clone();
-        let background = async move { join(host.integrity.run(), host.indexes.run()).await };
+        let inner = node.inner.clone();
+        let background = async move {
+            join(inner.for_agent.integrity.run(&inner.gateway), inner.for_agent.indexes.run()).await
+        };
         tokio::spawn(stop.clone().run_until_cancelled_owned(background));
         if let Some(security) = node.inner.security.clone() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));

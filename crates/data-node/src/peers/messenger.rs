@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use http::StatusCode;
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
 use crate::copies::{Addressee, ConfirmCall, ConfirmError, Messenger};
@@ -12,6 +12,7 @@ use crate::peers::reachability::Reachability;
 use crate::peers::{CONFIRM_PATH, Message, Peers, Timeouts};
 use crate::replica::fencing::Confirmation;
 use crate::replica::wire::{Answer, Request};
+use crate::storage::journaled::forks::Fork;
 
 /// The idle timeout of a call, in milliseconds. It is longer than the 1 s after which a primary drops an unresponsive copy, so that
 /// few duplicates are in flight.
@@ -20,6 +21,23 @@ const IDLE_MS: u64 = 3_000;
 const TOTAL_MS: u64 = 60_000;
 
 const TIMEOUTS: Timeouts = Timeouts { idle_ms: IDLE_MS, total_ms: TOTAL_MS };
+
+/// Returns the forks that a shard's local copy has as the primary of an epoch.
+pub(super) type ForkSource = Box<dyn Fn(ShardId, Epoch) -> Vec<Fork> + Send + Sync>;
+
+impl Peers {
+    /// Makes this client and its clones send a primary's forks. Call it before any copy gets an assignment.
+    pub(crate) fn send_forks(&self, source: impl Fn(ShardId, Epoch) -> Vec<Fork> + Send + Sync + 'static) {
+        self.forks.get_or_init(|| Box::new(source));
+    }
+
+    fn forks_for(&self, shard: ShardId, request: &Request) -> Vec<Fork> {
+        match (request, self.forks.get()) {
+            (Request::Forward { .. } | Request::Chunk { .. }, _) | (_, None) => Vec::new(),
+            (_, Some(source)) => source(shard, request.epoch()),
+        }
+    }
+}
 
 #[async_trait]
 impl Messenger for Peers {
@@ -42,8 +60,15 @@ impl Messenger for Peers {
         request: Request,
     ) -> Option<Answer> {
         let placeholders = matches!(request, Request::Chunk { .. });
-        let message =
-            Message { from: from.clone(), to: addressee, layout: self.layout_hash(), placeholders, request };
+        let forks = self.forks_for(shard, &request);
+        let message = Message {
+            from: from.clone(),
+            to: addressee,
+            layout: self.layout_hash(),
+            placeholders,
+            forks,
+            request,
+        };
         let answer =
             self.post(&to.node, &to.addr, &format!("shards/{shard}/messages"), &message, TIMEOUTS).await;
         let log = |error: &PeerError| tracing::debug!(%shard, to = %to.node, %error, "a replication message failed");

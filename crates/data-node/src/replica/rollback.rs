@@ -15,7 +15,8 @@
 //!    acknowledged, and such writes might or might not take effect.
 //!
 //! Caveat: once the primary has accepted a write, it no longer yields. If another copy has additional writes, the primary can't
-//! tell whether they were ever acknowledged. The primary removes those writes from the other copy.
+//! tell whether they were ever acknowledged. The primary removes those writes from the other copy, whose store first
+//! saves them for the operator (`storage/journaled/forks.rs`).
 
 use std::collections::BTreeSet;
 

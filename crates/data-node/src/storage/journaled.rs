@@ -27,7 +27,9 @@
 
 mod copy;
 mod discard;
+pub(crate) mod displaced;
 mod evidence;
+pub(crate) mod forks;
 mod halves;
 pub(crate) mod index_files;
 mod integrity;
@@ -88,6 +90,7 @@ pub struct Kept<S: ShardStore> {
     /// Likewise, whether damaged files are kept.
     has_kept_files: AtomicBool,
     repairs: integrity::Repairs,
+    forks: Mutex<forks::Forks>,
     cuts_of_new_copy: Mutex<Cuts>,
     /// The collection's directory is being deleted, so no file may be created in it.
     is_discarded: Mutex<bool>,
@@ -152,6 +155,7 @@ impl<S: ShardStore> Kept<S> {
             known_free_bytes: AtomicU64::new(u64::MAX),
             has_kept_files: AtomicBool::new(false),
             repairs: integrity::Repairs::default(),
+            forks: Mutex::default(),
             cuts_of_new_copy: Mutex::default(),
             is_discarded: Mutex::default(),
             unreadable: Recurring::default(),
@@ -241,13 +245,17 @@ impl<S: ShardStore> Kept<S> {
             copy.wait_for_halves();
         }
         let _changing = unpoison(self.actions.lock());
-        self.copy()?.log(records)
+        let copy = self.copy()?;
+        let last = unpoison(copy.content.read()).state.tail.last();
+        self.prepare_forks(last, &records)?;
+        copy.log(records)
     }
 
     /// Durably deletes the copy. Its files are removed later, while the node is idle, since removing many bytes delays other
     /// fsyncs.
     fn clear(&self) -> Result<(), StoreError> {
         self.before_clear();
+        self.clear_forks();
         let deleted = std::mem::replace(&mut *unpoison(self.slot.write()), Slot::Absent);
         if let Slot::Open(copy) = &deleted {
             copy.mark_deleted();
@@ -317,11 +325,13 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
+        self.yield_to_primary(alignment.last)?;
         self.log(vec![Record::Align(alignment.clone())])
     }
 
     fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
         self.make_space_for_fill();
+        self.yield_to_primary(base)?;
         self.log(vec![Record::BeginFill { base }])
     }
 

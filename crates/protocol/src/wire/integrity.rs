@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{DisplacedAction, DisplacedRows};
 use crate::ids::ShardId;
 
 /// What a data node has found in its copies. Counters start at 0 with the node's process.
@@ -14,6 +15,9 @@ pub struct IntegrityReport {
     /// Up to 32 copies that are or were damaged. Those that are still damaged come first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyIntegrity>,
+    /// Up to 32 files of displaced rows. Those that may have acknowledged rows come first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub displaced: Vec<DisplacedRows>,
     /// The damage in the files that belong to no copy, if there was any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_files: Option<NodeFiles>,
@@ -27,7 +31,7 @@ pub struct IntegrityReport {
 }
 
 impl IntegrityReport {
-    /// The maximum length of `copies`.
+    /// The maximum length of `copies`, and of `displaced`.
     pub const MAX_COPIES: usize = 32;
 }
 
@@ -109,6 +113,9 @@ pub struct VerifyRequest {
     /// Also remove the deleted and overwritten rows from each copy's files. Nodes up to 0.1.15 ignore this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
+    /// Handle the files of displaced rows in this way, and verify no copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced: Option<DisplacedAction>,
 }
 
 impl VerifyRequest {
@@ -118,7 +125,7 @@ impl VerifyRequest {
     /// Creates a request for one shard, or for all.
     #[must_use]
     pub fn new(id: u64, shard: Option<ShardId>) -> Self {
-        Self { id, shard, compact: false }
+        Self { id, shard, compact: false, displaced: None }
     }
 }
 

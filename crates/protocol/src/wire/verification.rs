@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CopyIntegrity, Time};
+use super::{CopyIntegrity, DisplacedAction, Time};
 use crate::ids::{NodeId, ShardId};
 
 /// The request body of `POST /v1/verifications`. It gets 409 while 16 verifications are running, or while the cluster's
@@ -18,6 +18,9 @@ pub struct VerificationRequest {
     /// Also remove the deleted and overwritten rows from each copy's files. It needs `command_version` 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
+    /// Restore or discard the displaced rows of those shards, and verify no copy. It needs the role `admin`, and `command_version` 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced: Option<DisplacedAction>,
 }
 
 /// The state of a verification. The first variant that applies is used.
@@ -51,6 +54,9 @@ pub struct Verification {
     /// Present and true if it compacts the copies. A copy then counts as verified only once it is compacted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
+    /// Present if it handles displaced rows. `copies` then counts the files that are left, and `unverified_nodes` has their nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced: Option<DisplacedAction>,
     /// `running`, or the result. An ended verification is `damaged` while `damaged_files` is above 0.
     pub status: VerificationStatus,
     /// When it was requested.

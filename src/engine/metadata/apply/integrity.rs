@@ -22,7 +22,9 @@ const MAX_DAMAGED_COPIES: usize = 128;
 impl Tx<'_> {
     pub(super) fn change_integrity(&mut self, change: &IntegrityChange) -> Result<(), Rejection> {
         match change {
-            IntegrityChange::Verify { shard } | IntegrityChange::Compact { shard } => {
+            IntegrityChange::Verify { shard }
+            | IntegrityChange::Compact { shard }
+            | IntegrityChange::Resolve { shard, .. } => {
                 self.refuse_if_attached(Unsupported::Verification)?;
                 self.start_verification(*shard, change)?;
             }
@@ -64,7 +66,9 @@ impl Tx<'_> {
             all.remove(oldest);
         }
         let (compact, counts) = (matches!(change, IntegrityChange::Compact { .. }), DamageCounts::default());
-        all.push(VerificationRow { id, shard, compact, created_ms, counts, result: None });
+        let displaced =
+            if let IntegrityChange::Resolve { displaced, .. } = change { Some(*displaced) } else { None };
+        all.push(VerificationRow { id, shard, compact, displaced, created_ms, counts, result: None });
         self.put_integrity(integrity);
         self.emit(About { shard, ..About::default() }, Message::VerificationStarted { id });
         Ok(())

@@ -16,7 +16,7 @@
 //! | `Kept::slot` | which copy is open | never |
 //! | `database` | which database is open | never |
 //! | `content` | the index in memory | never |
-//! | `condition`, `findings`, the other locks of `Repairs` | themselves | never |
+//! | `Kept::forks`, `condition`, `findings`, the other locks of `Repairs` | themselves | never |
 //!
 //! Heartbeats take only the locks that are never held during I/O. So a node with a hung disk can still report that.
 //! The locks that allow one compaction or rewrite at a time are only tried, so they have no place in the order.

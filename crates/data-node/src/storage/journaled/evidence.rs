@@ -4,6 +4,7 @@
 //! - `copy/` has the files of the last copy that was lost as a whole.
 //! - `rows/` has the databases that were replaced while some of their rows were not repaired.
 //! - `lost-ids` lists the rows that were declared lost, as one JSON string per line.
+//! - `displaced-*.jsonl` are files of [displaced rows](super::displaced).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -110,7 +111,7 @@ fn list(dir: &Path, name: &str, keys: &[Key], mode: Mode) -> io::Result<()> {
     disk::sync_parent(&path)
 }
 
-fn create_kept_dir(dir: &Path) -> io::Result<()> {
+pub(super) fn create_kept_dir(dir: &Path) -> io::Result<()> {
     disk::create_dir(dir)?;
     disk::sync_parent(dir)
 }

@@ -260,7 +260,10 @@ impl<S: ShardStore> Division<S> {
             .into());
         }
         self.catch_up()?;
-        self.upper.iter().try_for_each(|upper| upper.complete_half(&self.whole, cut))?;
+        if let Some(upper) = &self.upper {
+            self.into.inherit_forks(&self.from)?;
+            upper.complete_half(&self.whole, cut)?;
+        }
         if let Some(upper) = self.upper.take() {
             *unpoison(self.into.slot.write()) = Slot::Open(upper);
         }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::copy::{Copy, STEP_BYTES, findings_of_file, unpoison};
+use super::displaced::DisplacedFiles;
 use super::{Kept, Slot, evidence, kept_rows};
 use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError};
@@ -34,6 +35,7 @@ const MAX_WANTED: usize = 256;
 pub(crate) struct SharedRepairs {
     /// Notified when a request meets damage.
     pub(crate) alarm: Notify,
+    pub(crate) displaced: DisplacedFiles,
     /// A node replaces one damaged database at a time, since that needs extra disk space and memory.
     rewriting: tokio::sync::Mutex<()>,
     /// When the last erasure ended, on the boot clock, or the maximum while one runs.

@@ -105,6 +105,11 @@ impl<S: ShardStore> Kept<S> {
             let why = format!("{} has damaged files: delete it once you no longer need them", kept.display());
             return Err(io::Error::other(why).into());
         }
+        if self.has_displaced_rows() {
+            return Err(
+                io::Error::other("the shard has displaced rows: restore or discard them first").into()
+            );
+        }
         // A long search may still read the old database.
         let path = copy.database_path();
         let own = path.file_name().unwrap_or_default().to_string_lossy();

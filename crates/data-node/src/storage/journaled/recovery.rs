@@ -63,6 +63,9 @@ impl<S: ShardStore> Kept<S> {
         let (_maintenance, _changing) = (unpoison(self.maintenance.lock()), unpoison(self.actions.lock()));
         if is_unopened() {
             let slot = Slot::new(Copy::open(&self.dir, &self.options, bad_sectors));
+            if matches!(slot, Slot::Open(_)) {
+                self.load_forks();
+            }
             self.observe_disk();
             *unpoison(self.slot.write()) = slot;
         }

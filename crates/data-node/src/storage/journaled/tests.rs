@@ -1,6 +1,7 @@
 mod compaction;
 mod damage;
 mod direct;
+mod forks;
 mod full_disk;
 mod halves;
 mod hangs;

@@ -160,7 +160,11 @@ fn is_idempotent(op: &Op) -> bool {
             | CollectionCommand::RegisterKind { .. }
             | CollectionCommand::RegisterPartitions { .. },
         )
-        | Op::Integrity(IntegrityChange::Verify { .. } | IntegrityChange::Compact { .. }) => false,
+        | Op::Integrity(
+            IntegrityChange::Verify { .. }
+            | IntegrityChange::Compact { .. }
+            | IntegrityChange::Resolve { .. },
+        ) => false,
         // A second drop restarts the grace period.
         Op::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,
         // Each request of an operator is an event.

@@ -132,6 +132,7 @@ kinds! { SplitKind of SplitCommand:
 kinds! { IntegrityKind of IntegrityChange:
     Verify, 8 = IntegrityChange::Verify { .. },
     Compact, 11 = IntegrityChange::Compact { .. },
+    Resolve, 13 = IntegrityChange::Resolve { .. },
     Finish, 8 = IntegrityChange::Finish { .. },
     Record, 8 = IntegrityChange::Record { .. },
 }

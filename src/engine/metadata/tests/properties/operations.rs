@@ -444,6 +444,10 @@ impl Generator<'_> {
         match kind {
             IntegrityKind::Verify => IntegrityChange::Verify { shard },
             IntegrityKind::Compact => IntegrityChange::Compact { shard },
+            IntegrityKind::Resolve => IntegrityChange::Resolve {
+                shard,
+                displaced: crate::engine::metadata::integrity::Resolution::Restore,
+            },
             IntegrityKind::Finish => IntegrityChange::Finish {
                 id: self.dice.of(self.state.verifications()).map_or(Revision(1), |row| row.id),
                 result: VerificationResult {
