@@ -17,7 +17,7 @@ pub mod scripted;
 pub mod wait;
 pub mod watch;
 
-pub use control::{ControlCluster, Options, loaded_state};
+pub use control::{ControlCluster, Options, loaded_state, wait_for_equal_state_hashes};
 pub use data::DataNode;
 pub use http::Api;
 pub use ruvector_cluster_local::ports;

@@ -12,12 +12,14 @@ mod downgrade;
 mod mixed;
 mod rolling;
 mod sidecar;
+mod snapshots;
 mod splits;
 mod stored;
 mod stored_attached;
 mod stored_collections;
 mod stored_partitions;
 mod stored_sidecar;
+mod stored_three;
 mod traffic;
 
 use std::path::{Path, PathBuf};

@@ -298,3 +298,18 @@ pub async fn loaded_state(addr: &str) -> (String, u64) {
     let index = find("ruvector_cluster_state_loaded_index ", "").parse().unwrap();
     (find("ruvector_cluster_state_source{source=\"", "\"} 1"), index)
 }
+
+/// Waits until the control nodes have applied the same revision, and requires their states to have the same hash.
+pub async fn wait_for_equal_state_hashes(nodes: &[Api]) {
+    let views = wait_for("all control nodes at one revision", DEADLINE, async || {
+        let mut views: Vec<serde_json::Value> = Vec::new();
+        for node in nodes {
+            views.push(node.get_as("/v1/cluster?consistency=stale&state_hash=true").await?);
+        }
+        let is_level = views.iter().all(|view| view["revision"] == views[0]["revision"]);
+        if is_level { Ok(views) } else { Err(format!("{views:?}")) }
+    })
+    .await;
+    let hash = views[0]["state_hash"].as_str().unwrap();
+    assert!(views.iter().all(|view| view["state_hash"] == hash), "{views:?}");
+}
