@@ -116,8 +116,10 @@ class Errors(OneNode):
 
     def test_possibly_applied_request_is_unknown_after_any_error(self) -> None:
         VirtualClock(self)
-        for last, kind in [(HANG_UP, DataOutcomeUnknown), (problem(401, "unauthenticated"), Unauthenticated)]:
-            replies = self.in_turn(None, problem(504, "outcome_unknown"), last)
+        outstanding, ended, refusal = problem(504, "outcome_unknown"), problem(503, "unavailable"), problem(401, "unauthenticated")
+        cases = [(outstanding, HANG_UP, DataOutcomeUnknown), (outstanding, refusal, DataOutcomeUnknown), (ended, refusal, Unauthenticated)]
+        for first, last, kind in cases:
+            replies = self.in_turn(None, first, last)
             self.refuse = lambda replies=replies: replies(None)
             error = self.error_of(kind, "delete_many", map(str, range(1_002)))
             self.assertEqual((error.batch.done, error.batch.unknown, error.batch.not_done), (1_000, ("1000", "1001"), ()))

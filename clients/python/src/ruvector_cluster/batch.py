@@ -79,7 +79,7 @@ class Operation:
         fallback = partial(self._listed_body, rows) if any(row.is_packed for row in rows) else None
         # A node delays a bulk load for up to 5 s while its index catches up.
         is_slow = fallback is not None and len(body) >= _LARGE_BYTES
-        return DataCall("POST", self.path, rows[0].id, body, is_write=True, fallback_body=fallback, is_slow=is_slow)
+        return DataCall("POST", self.path, rows[0].id, body, is_write=True, fallback_body=fallback, is_slow=is_slow, is_divisible=True)
 
     def _listed_body(self, rows: list[Row]) -> bytes:
         return self._body(with_listed_vector(row.json) if row.is_packed else row.json for row in rows)

@@ -13,7 +13,7 @@ import random
 import secrets
 import threading
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Callable, Mapping, Optional, TypeVar, Union
 
 from . import cancellation
@@ -259,12 +259,20 @@ class Caller:
         self, origin: Origin, request: Request, until: float, within_s: float, *, notes_revision: bool = True
     ) -> Union[Success, Refused, Elsewhere]:
         until = min(until, time.monotonic() + within_s)
+        was_resent = False
+
+        def on_resend() -> dict[str, str]:
+            nonlocal was_resent
+            was_resent = True
+            return {}
+
         try:
-            answer = self.pool.exchange(origin, self.identity.addressed(request), until)
+            answer = self.pool.exchange(origin, self.identity.addressed(request), until, on_resend)
         except ExchangeFailed as error:
             return self.judge_failure(origin, error, until)
         if not (200 <= answer.status < 300 or answer.status == 304):
-            return self.judge_refusal(origin, answer, until)
+            met = self.judge_refusal(origin, answer, until)
+            return replace(met, may_be_done=True) if was_resent and isinstance(met, Elsewhere) else met
         try:
             success = success_of(origin, answer)
         except ValueError:

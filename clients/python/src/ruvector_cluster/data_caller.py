@@ -14,14 +14,14 @@ A request for a partitioned collection goes only to nodes that hold one of its s
 `GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request. Before
 a bound request, the collection's own `info` shows which collection the node resolves the name to.
 
-Caveat: data nodes store no idempotency keys. An attempt that timed out may still take effect after the one that succeeded.
+All attempts of a write share an identity (`write_ids.py`), so one that timed out has no effect after another has succeeded.
 """
 
 from __future__ import annotations
 
 import json
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from typing import Callable, Iterator, Optional, Union
 
@@ -40,6 +40,8 @@ from .paths import collection_path
 from .revisions import number_in
 from .router import Router, no_collection
 from .unresponsive import Unresponsive
+from .write_attempts import WriteAttempts
+from .write_ids import Writers
 
 #: Nodes to try before checking the map again. It matches the usual replication factor.
 _NODES_PER_ROUND = 3
@@ -49,6 +51,9 @@ _NODES_PER_ROUND = 3
 _SHORT_S = 0.5
 
 _EPOCH, _COLLECTION_ID = "x-shard-epoch", "x-collection-id"
+
+#: The code with which a primary refuses a write's identity.
+_FENCED = "write_fenced"
 
 
 @dataclass(frozen=True)
@@ -88,6 +93,10 @@ class DataCall:
     prefix: str = ""
     #: Whether only `ruvector-sidecar` can serve the request.
     needs_sidecar: bool = False
+    #: Whether it is a put or delete by id. Its response is only a count, so it can be completed in parts.
+    is_divisible: bool = False
+    #: The state of a write while `DataCaller.call` runs.
+    write: Optional[WriteAttempts] = None
 
     @property
     def is_named(self) -> bool:
@@ -111,6 +120,7 @@ class DataCaller:
         self._pool = Pool(caller.credentials, "data")
         self._unresponsive = Unresponsive()
         self._versions = NodeVersions()
+        self._writers = Writers()
         register(self)
 
     def after_fork(self) -> None:
@@ -124,11 +134,52 @@ class DataCaller:
         Raises Refused, DataUnavailable, DataUntrusted, DataOutcomeUnknown, and the errors of `Router.routes`. The error of a
         background reload is raised only after a round of attempts has failed, and only if the call can't have taken effect.
         """
-        begun, within_s = time.monotonic(), self._caller.timeout_s
+        begun, attempts = time.monotonic(), dict[str, str]()
+        if not call.is_write:
+            return self._try_nodes(call, begun, attempts)
+        with closing(WriteAttempts(self._writers, on_unknown)) as write:
+            call, backoff, is_first = replace(call, write=write), Backoff(self._caller.chance), True
+            while True:
+                try:
+                    return write.whole(self._try_nodes(call, begun, attempts))
+                except Refused as refusal:
+                    corrected = self._corrected(call, write, refusal)
+                    if corrected is not None:
+                        call = corrected
+                    elif refusal.code == _FENCED or (write.is_outstanding and not isinstance(refusal, CollectionChanged)):
+                        raise DataOutcomeUnknown(time.monotonic() - begun, attempts) from refusal
+                    else:
+                        raise
+                # Until a switch has settled, nodes may disagree on the collection.
+                if not is_first:
+                    self._caller.pause(backoff.next_s())
+                is_first = False
+
+    def _corrected(self, call: DataCall, write: WriteAttempts, refusal: Refused) -> Optional[DataCall]:
+        """Returns the call with which a write continues, if a node has refused only its identity. Raises CollectionChanged."""
+        collection = refusal._members.get("collection_id")
+        if refusal._members.get("unknown"):
+            write.note_failure(has_ended=False)
+        if refusal.code == "wrong_collection" and isinstance(collection, int):
+            self._router.doubt()
+            if call.is_bound and write.may_be_done:
+                raise collection_changed(call.collection, write.collection, collection)
+            write.collection = collection
+            return call
+        if refusal.code != _FENCED or not write.renew(refusal):
+            return None
+        if refusal._members.get("no_effect") is True:
+            return call
+        not_done = refusal._members.get("not_done")
+        if not call.is_divisible or call.body is None or not isinstance(not_done, list):
+            return None
+        # The fallback has all the items, and a node that fences doesn't need it.
+        return replace(call, body=write.rest_of(call.body, not_done), fallback_body=None)
+
+    def _try_nodes(self, call: DataCall, begun: float, attempts: dict[str, str]) -> Success:
+        """Retries until a response is final. `attempts` gets the last failure at each node."""
+        within_s, backoff = self._caller.timeout_s, Backoff(self._caller.chance)
         until = retry_until = begun + (call.deadline_s or self._caller.deadline_s)
-        backoff, attempts, may_be_done = Backoff(self._caller.chance), dict[str, str](), False
-        # The collection that a bound request may have changed.
-        bound: Optional[int] = None
         self._router.wait_for_reload()
         while True:
             tried, failures, is_first_round = list[NodeAddr](), list[Elsewhere](), not attempts
@@ -143,21 +194,22 @@ class DataCaller:
                 is_short = is_first_round and any(other not in tried for other in self._quick_nodes(call, route))
                 timeout_s = min(within_s, _SHORT_S) if is_short else within_s
                 attempt_until = min(until, time.monotonic() + timeout_s)
-                result = self._attempt(node, call, route, bound, timeout_s, until)
+                result = self._attempt(node, call, route, timeout_s, until)
                 cancellation.check()
                 if isinstance(result, Refused):
+                    attempts[f"{node.id} at {node.addr}"] = str(result)
                     raise result
                 if isinstance(result, Success):
                     return replace(result, node=node.id)
                 self._router.doubt()
                 failures.append(result)
                 attempts[f"{node.id} at {node.addr}"] = result.why
-                if call.is_write and result.may_be_done:
-                    may_be_done, bound = True, result.collection
-                    on_unknown()
+                if call.write is not None and result.may_be_done:
+                    call.write.note_failure(has_ended=result.has_ended)
                 if time.monotonic() >= attempt_until and not is_short:
                     # The request may be large, or wait for a failover.
                     within_s *= 2
+            may_be_done = call.write is not None and call.write.may_be_done
             if not failures:
                 self._router.doubt()
             elif not may_be_done and all(result.is_untrusted for result in failures):
@@ -234,11 +286,14 @@ class DataCaller:
         yield self._router.held.holders(space.shards())
 
     def _attempt(
-        self, node: NodeAddr, call: DataCall, route: Optional[Route], bound: Optional[int], timeout_s: float, until: float
+        self, node: NodeAddr, call: DataCall, route: Optional[Route], timeout_s: float, until: float
     ) -> Union[Success, Refused, Elsewhere]:
         origin = parse_origin(node.addr, "http" if self._caller.credentials() is None else "https")
         if origin is None:
             return Elsewhere("its address is not HOST:PORT")
+        write = call.write
+        # The collection that a bound request may have changed.
+        bound = write.collection if write is not None and write.may_be_done and call.is_bound else None
         resolved = None
         if call.is_slow or (call.fallback_body is not None and self._versions.has_search_api(node) is None):
             probed = self._probe(node, origin, call, timeout_s, until)
@@ -247,13 +302,18 @@ class DataCaller:
             resolved = _collection_of(probed) if call.is_bound else None
             if bound is not None and resolved != bound:
                 return collection_changed(call.collection, bound, resolved)
+        if write is not None and call.is_bound:
+            write.collection = resolved
+        elif write is not None and call.is_named and write.collection is None:
+            space = self._router.held.key_space(call.collection)
+            write.collection = None if space is None else space.id
         if call.is_slow:
             timeout_s = call.deadline_s or max(timeout_s, self._caller.timeout_s, self._caller.deadline_s / 2)
         response = self._exchange_either_body(node, origin, call, timeout_s, until)
         result = response if isinstance(response, Elsewhere) else self._outcome(node, origin, call, route, response)
         if isinstance(result, Success) and bound is not None and result.collection != bound:
             return collection_changed(call.collection, bound, result.collection)
-        return replace(result, collection=resolved) if isinstance(result, Elsewhere) else result
+        return result
 
     def _probe(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Refused, Elsewhere]:
         """Returns the probe's response if the request may follow it."""
@@ -327,9 +387,12 @@ class DataCaller:
 
     def _exchange(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Elsewhere]:
         headers = {"Content-Type": "application/json", "X-Node-Id": node.id}
-        request = Request(call.method, call.target(), headers, call.body, may_resend=not call.is_bound)
+        if call.write is not None:
+            headers.update(call.write.next_header())
+        request = self._caller.identity.addressed(Request(call.method, call.target(), headers, call.body, may_resend=not call.is_bound))
+        on_resend = dict[str, str] if call.write is None else call.write.resent_header
         try:
-            response = self._pool.exchange(origin, self._caller.identity.addressed(request), min(until, time.monotonic() + timeout_s))
+            response = self._pool.exchange(origin, request, min(until, time.monotonic() + timeout_s), on_resend)
         except ExchangeFailed as error:
             # A cancelled call says nothing about the node.
             cancellation.check()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Iterable, Mapping, Optional
+from typing import Any, Iterable, Mapping, Optional
 
 from .model import Collection
 from .refusal import Refusal
@@ -97,6 +97,8 @@ class Refused(ClusterError):
         self.request_id = request_id
         self.leader_url = leader_url
         self._refusal = Refusal(detail)
+        # All members of the problem.
+        self._members: Mapping[str, Any] = {}
 
     def reword(self, detail: str) -> None:
         """Replaces `detail`, also in the message."""
@@ -260,7 +262,10 @@ class DataUntrusted(DataUnavailable, Untrusted):
 
 
 class DataOutcomeUnknown(OutcomeUnknown):
-    """A vector write may have taken effect, wholly or in part. Retry the call; it needs no `idempotency_key`."""
+    """A vector write may have taken effect, wholly or in part, or may still do so. Retry the call; it needs no `idempotency_key`.
+
+    If a node refused the last attempt while an earlier one could still arrive, that refusal is the `__cause__`.
+    """
 
     def __init__(self, waited_s: float, attempts: Mapping[str, str]) -> None:
         super().__init__(waited_s, attempts, "")

@@ -2,7 +2,9 @@
 
 Every socket operation ends at a deadline (`until`, by `time.monotonic`), even if the peer trickles bytes.
 
-Invariant: only `Connection` adds the token, and only the token of the credentials with which it verified its peer.
+Invariants:
+- Only `Connection` adds the token, and only the token of the credentials with which it verified its peer.
+- Closing a connection resets it, also when the process is killed. Otherwise the kernel would go on sending an abandoned request.
 """
 
 from __future__ import annotations
@@ -12,6 +14,8 @@ import io
 import math
 import socket
 import ssl
+import struct
+import sys
 import threading
 import time
 import zlib
@@ -32,6 +36,9 @@ MAX_ANSWER_BYTES = 256 << 20
 MAX_IDLE = 8
 
 _CHUNK_BYTES = 64 << 10
+
+#: The `struct linger` that is on, with a timeout of 0.
+_RESET_ON_CLOSE = struct.pack("hh" if sys.platform == "win32" else "ii", 1, 0)
 
 
 class ExchangeFailed(Exception):
@@ -154,6 +161,7 @@ class Connection(http.client.HTTPConnection):
         """Connects. Calls `connected` as soon as `abort` works, which is before the handshake. Raises OSError."""
         sock = connect_to(*self._address(), until)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
         if self.credentials is not None:
             sock = self.credentials.wrap(sock, self.kind)
         self._wire = _Wire(sock)
@@ -224,8 +232,12 @@ class Pool:
         """Discards the parent's connections."""
         self._lock, self._idle = threading.Lock(), {}
 
-    def exchange(self, origin: Origin, request: Request, until: float) -> Answer:
-        """Sends `request` and reads the whole response. Raises ExchangeFailed and ClientClosed."""
+    def exchange(self, origin: Origin, request: Request, until: float, on_resend: Callable[[], Mapping[str, str]] = dict) -> Answer:
+        """Sends `request` and reads the whole response. Raises ExchangeFailed and ClientClosed.
+
+        `on_resend` is called before the request is sent a second time, and returns the headers to replace. The response says
+        nothing about the first attempt, which may still take effect.
+        """
         credentials = self._credentials()
         connection = self._take(origin, credentials)
         if connection is None:
@@ -233,10 +245,10 @@ class Pool:
         try:
             return self._exchange_on(connection, request, until)
         except ExchangeFailed:
-            # The pooled connection may have been stale. Resending is safe: the request is a read, a put or delete of vectors, or has
-            # an idempotency key.
+            # The pooled connection may have been stale. Resending is safe: the request is a read, or has an identity.
             if time.monotonic() >= until or not request.may_resend:
                 raise
+        request = replace(request, headers={**request.headers, **on_resend()})
         try:
             return self._exchange_on(connect(origin, credentials, until, kind=self._kind), request, until)
         except ExchangeFailed as error:
@@ -245,8 +257,13 @@ class Pool:
     def _exchange_on(self, connection: Connection, request: Request, until: float) -> Answer:
         # Control nodes gzip the map. `finish` decompresses it.
         with_gzip = replace(request, headers={**request.headers, "Accept-Encoding": "gzip"})
-        response = begin(connection, with_gzip, until)
-        answer = finish(connection, response)
+        try:
+            response = begin(connection, with_gzip, until)
+            answer = finish(connection, response)
+        except BaseException:
+            # After a KeyboardInterrupt, the traceback would keep the connection open.
+            connection.close()
+            raise
         if response.will_close:
             connection.close()
         else:

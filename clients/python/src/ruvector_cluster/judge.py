@@ -48,8 +48,8 @@ class Elsewhere:
     coordinators: tuple[Origin, ...] = ()
     #: Whether a data node is too old for the request.
     is_too_old: bool = False
-    #: The id of the collection that a data node resolved the request's name to, if that is known.
-    collection: Optional[int] = None
+    #: Whether the request will have no further effect, although it may have had one.
+    has_ended: bool = False
 
 
 def judge(answer: Answer) -> Union[Refused, Elsewhere]:
@@ -63,6 +63,7 @@ def judge(answer: Answer) -> Union[Refused, Elsewhere]:
         leader_url=problem.leader_url,
         spoke=True,
         may_be_done=problem.code not in _NO_EFFECT_CODES,
+        has_ended=problem.code == "unavailable",
     )
 
 
@@ -92,6 +93,7 @@ def problem_of(answer: Answer) -> Refused:
         request_id=str(document.get("request_id", "")),
         leader_url=leader_url if isinstance(leader_url, str) else None,
     )
+    error._members = document
     error._refusal = read_refusal(document) or refusal_of_sentence(error.detail)
     return error
 
