@@ -34,6 +34,7 @@ mod splits;
 mod state_hash;
 mod stored_state;
 mod tenants;
+mod two_disks;
 mod unfit;
 mod vector_backups;
 mod wiped_node;

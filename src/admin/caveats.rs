@@ -91,7 +91,9 @@ pub(super) async fn note_change(
         note_unused_default(cluster, "New collections inherit its settings, but not its rules.").await;
     }
     // A new `min_in_sync` needs no migration.
-    if old.min_in_sync == new.min_in_sync || old.replication_factor != new.replication_factor {
+    if old.min_in_sync_setting() == new.min_in_sync_setting()
+        || old.replication_factor != new.replication_factor
+    {
         note_pause(target, cluster).await;
     }
 }
@@ -101,9 +103,11 @@ pub(super) async fn note_missing_copies(cluster: &Connected, record: &Collection
     let call = Call::get("/v1/shards").query("collection", format!("@{}", record.id));
     let shards = cluster.first_of("shards", &call, usize::MAX).await.unwrap_or_default();
     let fewest = shards.iter().filter_map(|shard| Some(1 + shard["replicas"].as_array()?.len())).min();
-    let CollectionRecord { name, replication_factor: factor, min_in_sync, .. } = record;
+    let CollectionRecord { name, replication_factor: factor, .. } = record;
+    let own = shards.iter().filter_map(|shard| shard["min_in_sync"].as_u64()).max();
+    let min_in_sync = own.unwrap_or(record.min_in_sync.into());
     if let Some(copies) = fewest.filter(|copies| *copies < *factor as usize) {
-        let effect = if copies < *min_in_sync as usize { "refuses writes" } else { "is degraded" };
+        let effect = if (copies as u64) < min_in_sync { "refuses writes" } else { "is degraded" };
         note(&format!(
             "Warning: {name} has only {copies} of its {factor} copies, and {effect} until more eligible data nodes can take copies."
         ));

@@ -139,7 +139,7 @@ impl Set {
         if let Some(new @ 1..) = replication_factor
             // The leader rejects an alias, and a factor below the minimum. So there would be nothing to confirm.
             && !record.aliases.contains(&self.name)
-            && (min_in_sync.unwrap_or(record.min_in_sync)..record.replication_factor).contains(&new)
+            && (min_in_sync.unwrap_or(record.min_in_sync_setting()).lowest()..record.replication_factor).contains(&new)
         {
             let (name, old) = (&record.name, record.replication_factor);
             self.consent.confirm(&format!(
@@ -247,7 +247,7 @@ fn row(Collection { record, shards, vectors, health, last_backup_at, .. }: &Coll
         maybe(rules.reduce(|all, rule| all + "; " + &rule)),
         maybe(last_backup_at.map(time)),
         format!("@{}", record.id),
-        record.min_in_sync.to_string(),
+        record.min_in_sync_setting().to_string(),
         if record.split_auto {
             "auto".to_owned()
         } else {

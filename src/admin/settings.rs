@@ -4,7 +4,7 @@ mod change;
 mod table;
 
 use ruvector_cluster_protocol::unstable::SettingValues;
-use ruvector_cluster_protocol::wire::RuntimeSettings;
+use ruvector_cluster_protocol::wire::{MinInSync, RuntimeSettings};
 use serde_json::{Value, json};
 
 use super::collections::catalog::Catalog;
@@ -69,9 +69,15 @@ impl Verb {
         match self {
             Self::Set(change) => change.run(target, &cluster).await,
             Self::Show { keys } => {
-                let (json, _) = cluster.get::<RuntimeSettings>(PATH).await?;
+                let (json, settings) = cluster.get::<RuntimeSettings>(PATH).await?;
                 let fields = policy::Change::plan(&cluster, Vec::new()).await?.old;
-                let shown = print(target, &json, &fields, &keys)?;
+                let mut shown = print(target, &json, &fields, &keys)?;
+                if let Some(minimum) = shown.get_mut("min_in_sync") {
+                    *minimum = json!(MinInSync::from_fields(
+                        settings.min_in_sync.unwrap_or(1),
+                        settings.min_in_sync_mode
+                    ));
+                }
                 change::note_differences(&Catalog::fetch(&cluster).await?, &shown);
                 Ok(())
             }
@@ -103,7 +109,7 @@ fn print(target: &Target, settings: &Value, fields: &Value, keys: &[String]) -> 
 
 /// Omits the settings that an older control node lacks.
 fn rows(settings: &RuntimeSettings) -> Vec<Vec<String>> {
-    let values = json!(settings);
+    let values = table::as_requested(settings);
     let row = |setting: &Setting| {
         let meaning = (setting.meaning)(settings)?;
         Some(vec![setting.key.to_owned(), setting.kind.format(&values[setting.key]), meaning])

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::{
 use super::collections::catalog::{Catalog, all_shards};
 use super::collections::reference;
 use super::connected::{Connected, filtered, typed};
-use super::failure::Failure;
+use super::failure::{Exit, Failure};
 use super::output::{View, list, maybe, word, yes_or_no};
 use super::target::Target;
 use super::terminal::Consent;
@@ -65,8 +65,8 @@ pub(super) enum Verb {
         /// The node with the newest copy (see `shards show`); on one without a copy, the shard starts empty
         #[arg(long, value_name = "ID")]
         node: NodeId,
-        /// Confirm that the writes that this node lacks will be lost
-        #[arg(long, required = true)]
+        /// Confirm that the writes that this node lacks will be lost; not needed if it has every acknowledged write
+        #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]
         consent: Consent,
@@ -94,7 +94,12 @@ impl Verb {
             }
             Self::Show { id } => {
                 let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
-                let below = shard.waiting_for.iter().map(waiting_line).chain(splits::line(&shard));
+                let below = shard
+                    .waiting_for
+                    .iter()
+                    .map(waiting_line)
+                    .chain(splits::line(&shard))
+                    .chain(minimum_line(&shard));
                 let below = below.chain(newest_copy::comparison(&shard)).collect();
                 let catalog = catalog_for(&cluster, &shard).await?;
                 target.output.print(&json, &View { below, ..view(&[shard], &catalog).upright() })
@@ -107,6 +112,14 @@ impl Verb {
             }
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
                 let (before, details) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
+                let is_complete =
+                    details.complete.as_ref().is_some_and(|complete| complete.nodes.contains(&node));
+                if !accept_data_loss && !is_complete {
+                    let text = format!(
+                        "{node} may lack acknowledged writes of shard {id}: confirm with --accept-data-loss"
+                    );
+                    return Err(Failure::new(Exit::Usage, text));
+                }
                 if !details.must_stop.is_empty() {
                     require_not_down(&cluster, &node).await?;
                 }
@@ -150,6 +163,18 @@ fn consequences(details: &ShardDetails, catalog: &Catalog, node: &NodeId) -> Str
         format!("WARNING: the newer copy on {newest} will be overwritten. To keep it, use --node={newest}.")
     }));
     lines.join("\n")
+}
+
+/// Describes a shard that has too few in-sync copies for a write.
+fn minimum_line(details: &ShardDetails) -> Option<String> {
+    let minimum = details
+        .min_in_sync
+        .filter(|minimum| (1..*minimum as usize).contains(&details.shard.in_sync.len()))?;
+    let mut line = format!("It refuses writes until {minimum} copies are in sync (min_in_sync).");
+    if let Some(complete) = &details.complete {
+        line += &format!(" These copies also have every acknowledged write: {}.", list(&complete.nodes));
+    }
+    Some(line)
 }
 
 fn newest_line(ShardDetails { shard, candidates, .. }: &ShardDetails) -> Option<String> {

@@ -14,6 +14,7 @@ pub(crate) mod batches;
 mod brought;
 mod checkpoints;
 pub(crate) mod collections;
+mod complete_copies;
 mod damage;
 pub(crate) mod decide;
 mod dispatch;

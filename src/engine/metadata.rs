@@ -29,6 +29,7 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 mod messages;
 mod migration;
+pub(crate) mod min_in_sync;
 mod node;
 mod outcome;
 pub(crate) mod profile;
@@ -99,6 +100,13 @@ pub(crate) mod for_tools {
     pub use crate::engine::metadata::entry::{LogEntry, Op};
     pub use crate::engine::metadata::rows::RowId;
     pub use crate::engine::metadata::view::assignments::full_assignments;
+
+    /// Returns the registration of a data node that obeys the minimums of shards.
+    pub fn register_with_minimums(register: super::Register) -> Op {
+        let profile =
+            super::profile::NodeProfile::new(&[super::profile::Feature::ShardMinimums], None, false);
+        Op::RegisterNode(super::profile::RegisterNode { register, profile })
+    }
 
     /// Returns the replication factor of the shard's collection, unless that is `default`.
     pub fn named_replication_factor(

@@ -109,6 +109,8 @@ pub(crate) struct Details {
     pub(crate) index_version: Option<Arc<str>>,
     /// The version of the node's software, if it reports that.
     pub(crate) version: Option<Arc<str>>,
+    /// Whether the node enforces a `min_in_sync` that is a number, but not `auto`.
+    pub(crate) ignores_auto: bool,
 }
 
 fn bounded_version(text: &str) -> Arc<str> {
@@ -168,6 +170,7 @@ impl NodeReport {
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
                 index_version: beat.index_version.as_deref().map(bounded_version),
                 version: beat.version.as_deref().map(bounded_version),
+                ignores_auto: beat.enforces_min_in_sync && !beat.shard_minimums,
             },
         }
     }
@@ -193,7 +196,7 @@ impl NodeReport {
             serving,
             details,
         } = self;
-        let Details { storage, collections, index_version, version: _ } = details;
+        let Details { storage, collections, index_version, version: _, ignores_auto: _ } = details;
         if index_version.is_none() {
             index_version.clone_from(&previous.details.index_version);
         }

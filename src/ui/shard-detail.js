@@ -15,7 +15,8 @@ function copyRow(model, copy) {
   const down = model.nodes.get(copy.node)?.status === "down";
   return h("div", { key: copy.node, class: "row" },
     h("div", "line", h("b", "", nodeLink(copy.node)), copy.role,
-      down ? badge("bad", "down") : copy.in_sync ? badge("good", "in sync") : badge("warn", "not in sync")),
+      down ? badge("bad", "down") : copy.in_sync ? badge("good", "in sync") : badge("warn", "not in sync"),
+      copy.complete && badge("good", "has every acknowledged write")),
     h("p", "", copy.detail),
     h("p", "muted small", copy.origin.detail));
 }

@@ -66,7 +66,7 @@
  *   shard?: number}} ClusterEvent
  *
  * @typedef {{shard: number, epoch: number, revision: number, summary: string, next: Move[], waits: Reason[],
- *   copies: {node: string, role: string, in_sync: boolean, origin: {detail: string}, detail: string}[],
+ *   copies: {node: string, role: string, in_sync: boolean, complete?: boolean, origin: {detail: string}, detail: string}[],
  *   nodes: {node: string, may_take: boolean, in_place_of: string[], detail: string}[]}} Explanation
  */
 export {};

@@ -45,6 +45,7 @@ async fn collection_is_created_changed_dropped_and_purged() {
     let docs = create(&api, "docs").await;
     let expected = json!({
         "id": 2, "name": "docs", "aliases": [], "state": "creating", "num_shards": 2, "replication_factor": 1, "min_in_sync": 1,
+        "min_in_sync_mode": "auto",
         "split_bytes": 1 << 30, "split_hot": false, "split_interval_ms": 600_000, "config": {"dimensions": 4}, "placement": {},
         "created": docs["revision"], "revision": docs["revision"], "shards": 2, "vectors": null, "error": null,
         "waiting_for": docs["waiting_for"], "split_auto": true, "health": docs["health"],

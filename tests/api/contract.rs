@@ -259,7 +259,7 @@ async fn control_cluster(served: &Served) {
     );
     has(&cluster, "leader", "id url");
     has(&cluster, "members[]", MEMBER);
-    let settings = "without_quorum replication_factor min_in_sync memory_watermark \
+    let settings = "without_quorum replication_factor min_in_sync min_in_sync_mode memory_watermark \
         failure_timeout_ms longest_failure_timeout_ms stop_grace_ms start_limit_ms start_stall_ms \
         set_aside_slow_nodes split_bytes split_hot split_interval_ms revision";
     has(&get(served, "/v1/settings").await, "", settings);

@@ -100,6 +100,10 @@ async fn a_node_that_returns_first_with_an_older_disk_waits_for_the_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_whose_last_in_sync_copy_was_rolled_back_wait_for_an_operator() {
     let (cluster, mut nodes, snapshot) = written_since_a_snapshot().await;
+    // Otherwise the last copy to stop stays complete, and takes over.
+    let set =
+        cluster.any().send("PATCH", "/v1/settings", &[], Some(&json!({"min_in_sync": 1}))).await.unwrap();
+    assert_eq!(set.status, 200, "{set:?}");
     nodes[2].stop().await;
     nodes[1].stop().await;
     wait_for("d1 to be the only in-sync copy", DEADLINE, async || {

@@ -102,7 +102,6 @@ class Manual(Case):
             edits = {"d1": f"d{machine.number}", "10.0.1.1": machine.address, "384": 3}
             machine.run(replaced(commands("deploy.md", "vector-node.env <<END"), edits))
         self.wait_until_whole()
-        self.cli("settings", "set", "min_in_sync=2")
         operator = self.write("operator.json", self.cli("tokens", "create", "patching", "--role", "operator"))
         for machine in self.machines:
             machine.copy_in(operator)

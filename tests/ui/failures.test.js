@@ -12,6 +12,8 @@ before(async () => {
   await cluster.startControls(3, { shards: 16, options: ["--failure-timeout", "10s"] });
   await cluster.startData(12, (index) => ["--zone", `eu-${"abc"[index >> 2]}`, "--rack", `r${(index >> 1) + 1}`]);
   await cluster.setPolicy({ down_grace_ms: 3_600_000 });
+  // Some shards lose two copies below, and are to stay degraded, not refuse writes.
+  await cluster.ask("PATCH", "settings", { min_in_sync: 1 });
 });
 after(() => cluster.stop());
 

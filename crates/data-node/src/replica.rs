@@ -72,6 +72,7 @@ mod reporting;
 mod rollback;
 pub mod store;
 pub mod tail;
+mod verification;
 pub mod wire;
 
 use std::collections::VecDeque;
@@ -185,6 +186,7 @@ pub struct Replica {
     assignment: Option<CurrentAssignment>,
     copy: Option<CopyState>,
     age: rollback::Age,
+    verification: verification::Verification,
     cutting: cutting::Cutting,
     health: failing::Health,
     granted_until_ms: u64,
@@ -219,6 +221,7 @@ impl Replica {
             assignment: None,
             copy: None,
             age: rollback::Age::default(),
+            verification: verification::Verification::default(),
             cutting: cutting::Cutting::default(),
             health: failing::Health::default(),
             granted_until_ms: 0,
@@ -332,7 +335,7 @@ impl Replica {
 
     fn serves_until_ms(&self) -> u64 {
         match self.fencing.as_ref().map(|fencing| fencing.without_quorum) {
-            Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 => u64::MAX,
+            Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 && !self.needs_lease() => u64::MAX,
             // The copies fence this primary, so a hand-over need not freeze its lease.
             Some(_) => self.granted_until_ms,
             None => self.frozen_until_ms.unwrap_or(self.granted_until_ms),
@@ -341,6 +344,7 @@ impl Replica {
 
     /// Makes all the progress that the last input may have enabled.
     fn advance(&mut self) {
+        self.update_verification();
         self.update_fencing();
         self.send_delayed_answers();
         self.hand_over();
@@ -350,13 +354,14 @@ impl Replica {
         // Without the control cluster, a proposal would stay undecided. Its members would stay required, and it would be outdated when
         // it is committed.
         let may_propose = !self.has_lost_lease();
+        let minimum = self.minimum();
+        let is_sealed = self.is_sealed();
         if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
-            lead.try_open(&self.node);
-            lead.in_sync.joining = if may_propose {
-                lead.joining(assignment, self.min_in_sync, now_ms, &self.limits)
-            } else {
-                [].into()
-            };
+            if is_sealed {
+                lead.try_open(&self.node);
+            }
+            lead.in_sync.joining =
+                if may_propose { lead.joining(assignment, minimum, now_ms, &self.limits) } else { [].into() };
         }
         // Requests start before the steps below, so that a new write is forwarded in this step.
         let reads = self.release_held();
@@ -371,6 +376,9 @@ impl Replica {
     }
 
     fn store_committed(&mut self) {
+        if self.awaits_complete_copies() {
+            return;
+        }
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
         let writes = lead.committed_after(copy.last(), &self.node);
         if !writes.is_empty() {

@@ -108,6 +108,18 @@ mutants! {
     AckBeforeReplicas = "ack-before-replicas",
     /// A primary acknowledges a write in flight although its in-sync set has shrunk below `min_in_sync`.
     AckBelowMinInSync = "ack-below-min-in-sync",
+    /// A `min_in_sync` of `auto` never raises a shard's minimum.
+    AutoStaysOne = "auto-stays-one",
+    /// A copy that leaves the in-sync set as that falls below its minimum can't replace the primary.
+    NoCompleteCopies = "no-complete-copies",
+    /// A copy counts as complete although the in-sync set that it left still has its minimum.
+    CompleteAboveMinimum = "complete-above-minimum",
+    /// A primary serves without a lease although a complete copy can replace it.
+    SoleCopyIgnoresLease = "sole-copy-ignores-lease",
+    /// A complete copy replaces a primary although it lacks writes that clients may have read.
+    SealIgnored = "seal-ignored",
+    /// A restarted primary counts as having every acknowledged write, without a comparison.
+    RestartedPrimaryTrusted = "restarted-primary-trusted",
     /// A primary makes a write readable before every copy has it.
     ReadableBeforeReplicas = "readable-before-replicas",
     /// A new primary serves requests before it has reconciled the other copies.

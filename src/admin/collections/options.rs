@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_process::arguments::{size_bytes, switch};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
-use ruvector_cluster_protocol::wire::PlacementRules;
+use ruvector_cluster_protocol::wire::{MinInSync, PlacementRules};
 
 #[derive(Clone, Copy, clap::Args)]
 pub(super) struct Settings {
     /// The number of copies of each shard, from 1 to 7 [default: the cluster's, for a new collection]
     #[arg(long, value_name = "N")]
     pub(super) replication_factor: Option<u32>,
-    /// Refuse writes to shards with fewer in-sync copies [default: the cluster's, at most the factor, for a new collection]
-    #[arg(long, value_name = "N")]
-    pub(super) min_in_sync: Option<u32>,
+    /// Refuse writes to shards with fewer in-sync copies; auto is 2 for a shard that can have three copies
+    /// [default: the cluster's, at most the factor, for a new collection]
+    #[arg(long, value_name = "N|auto")]
+    pub(super) min_in_sync: Option<MinInSync>,
     /// Split the shards that are larger than this, such as 1GiB; with auto, the limit grows with the collection
     /// [default: the cluster's, or auto if that is off, for a new collection]
     #[arg(long, value_name = "SIZE|auto|off", value_parser = split_limit)]

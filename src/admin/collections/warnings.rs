@@ -1,4 +1,4 @@
-//! Warns of placement rules that do less than they seem to, and of those that a command removes in passing.
+//! Prints a collection's warnings, and names the placement rules that a command removes in passing.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ fn lines(collection: &Collection) -> impl Iterator<Item = String> {
     collection.warnings.iter().map(|warning| format!("Warning: in {}, {warning}.", collection.record.name))
 }
 
-pub(super) fn print(collection: &Collection) {
+pub(in crate::admin) fn print(collection: &Collection) {
     lines(collection).for_each(|line| note(&line));
 }
 

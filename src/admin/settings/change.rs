@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::{PATH, print, setting};
 use crate::admin::collections::catalog::Catalog;
-use crate::admin::connected::Connected;
+use crate::admin::collections::warnings;
+use crate::admin::connected::{Connected, typed};
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::word;
 use crate::admin::target::Target;
@@ -90,7 +91,8 @@ impl Change {
         let Some(new @ 1..) = request[REPLICATION_FACTOR].as_u64() else { return Ok(()) };
         let (_, current) = cluster.get::<RuntimeSettings>(PATH).await?;
         // The leader rejects a factor below the minimum, so there would be nothing to confirm.
-        if Some(new) < request[MIN_IN_SYNC].as_u64().or(current.min_in_sync.map(u64::from)) {
+        let minimum = request.get(MIN_IN_SYNC).map_or(current.min_in_sync.map(u64::from), Value::as_u64);
+        if Some(new) < minimum {
             return Ok(());
         }
         let of_default = if catalog.has_named() { " of `default`" } else { "" };
@@ -155,9 +157,12 @@ async fn change_collections(cluster: &Connected, catalog: &Catalog, request: &Va
     // Even one that has these values gets a request, so that a retry uses the same idempotency keys.
     for record in named(catalog) {
         match cluster.write(Method::PATCH, &format!("/v1/collections/@{}", record.id), &patch).await {
-            Ok(_) => differences(record, request)
-                .into_iter()
-                .for_each(|old| note(&format!("Changed {}, which had {old}.", record.name))),
+            Ok(json) => {
+                if let Some(old) = differences(record, request) {
+                    note(&format!("Changed {}, which had {old}.", record.name));
+                    warnings::print(&typed(&json)?);
+                }
+            }
             Err(failure) if failure.is("not_found") => {}
             Err(failure) if failure.exit == Exit::Failed => {
                 refusals.push(format!("{}: {failure}", record.name))
@@ -201,6 +206,7 @@ fn inherited(settings: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
 /// Formats the collection's values that differ from `settings`, if any do.
 fn differences(record: &CollectionRecord, settings: &Value) -> Option<String> {
     let mut own = json!(record);
+    own[MIN_IN_SYNC] = json!(record.min_in_sync_setting());
     if record.split_auto {
         own[SPLIT_BYTES] = "auto".into();
     }

@@ -3,7 +3,7 @@
 use ruvector_cluster_process::arguments::{duration_ms, ratio_thousandths, size_bytes, switch};
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::unstable::SettingValues;
-use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{MinInSync, RuntimeSettings, WithoutQuorum};
 use serde_json::{Value, json};
 
 use crate::admin::output::word;
@@ -44,9 +44,9 @@ pub(super) const SETTINGS: [Setting; SettingValues::KEYS.len()] = [
     },
     Setting {
         key: "min_in_sync",
-        kind: Kind::Copies,
-        example: "2",
-        help: "refuse writes to shards with fewer in-sync copies (1 to replication_factor)",
+        kind: Kind::CopiesOrAuto,
+        example: "auto|1",
+        help: "refuse writes to shards with fewer in-sync copies (auto, or 1 to replication_factor)",
         meaning: explain_min_in_sync,
     },
     Setting {
@@ -134,6 +134,13 @@ pub(super) const SETTINGS: [Setting; SettingValues::KEYS.len()] = [
     },
 ];
 
+/// Returns the settings with the values that a request would set.
+pub(super) fn as_requested(settings: &RuntimeSettings) -> Value {
+    let mut values = json!(settings);
+    values["min_in_sync"] = json!(settings.min_in_sync_setting());
+    values
+}
+
 /// Ends `sentence` with the duration, if there is one.
 fn timed(sentence: &str, value_ms: Option<u64>) -> Option<String> {
     Some(format!("{sentence} {}", duration(value_ms?)))
@@ -149,7 +156,11 @@ fn explain_without_quorum(settings: &RuntimeSettings) -> Option<String> {
 }
 
 fn explain_min_in_sync(settings: &RuntimeSettings) -> Option<String> {
-    let minimum = settings.min_in_sync?;
+    let MinInSync::Fixed(minimum) = settings.min_in_sync_setting()? else {
+        return Some(
+            "a shard that can have three copies refuses writes while fewer than two are in sync".into(),
+        );
+    };
     let meaning = if minimum > 1 && settings.replication_factor == Some(minimum) {
         "every copy must be in sync: a shard refuses writes while any of its nodes is stopped"
     } else {
@@ -172,6 +183,7 @@ fn explain_failure_timeout(settings: &RuntimeSettings) -> Option<String> {
 pub(super) enum Kind {
     ServeOrStop,
     Copies,
+    CopiesOrAuto,
     Share,
     SizeOrOff,
     Switch,
@@ -189,6 +201,7 @@ impl Kind {
             Self::Copies => {
                 text.parse::<u32>().map_err(|_| format!("{text:?} is not a number of copies"))?.into()
             }
+            Self::CopiesOrAuto => json!(text.parse::<MinInSync>()?),
             Self::Share => json!(Thousandths(ratio_thousandths(text)?)),
             Self::SizeOrOff if matches!(text, "off" | "none" | "null" | "never") => Value::Null,
             Self::SizeOrOff if size_bytes(text) == Ok(0) => return Err("must be above 0, or off".to_owned()),
@@ -231,7 +244,7 @@ mod tests {
                 }
                 SettingValues::of(&request).overlay(&mut settings);
 
-                let shown = setting.kind.format(&json!(settings)[key]);
+                let shown = setting.kind.format(&as_requested(&settings)[key]);
                 assert_eq!(setting.kind.parse(&shown), Ok(value), "{key}={example}");
                 assert!((setting.meaning)(&settings).is_some(), "{key}={example}");
             }

@@ -115,6 +115,8 @@ pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft
     }
     let mut shard = ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row));
     shard.must_stop = must_stop::for_shard(state, row);
+    shard.min_in_sync = Some(state.min_in_sync_of(row.id));
+    shard.complete.clone_from(&row.complete);
     shard.collection = Some(state.collection_of(row.id)).filter(|id| !id.is_default());
     let cuts = state.cuts_of(row.id);
     shard.from = cuts.parent_of(row.id);

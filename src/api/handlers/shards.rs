@@ -21,7 +21,7 @@ use crate::api::handlers::{collections, rows};
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
-use crate::engine::admission::shards::unconfirmed_force;
+use crate::engine::admission::shards::{has_all_writes, unconfirmed_force};
 use crate::engine::health::must_stop;
 use crate::engine::health::serving::Service;
 use crate::engine::metadata::collections::CollectionRow;
@@ -131,7 +131,7 @@ pub(crate) async fn force_primary(
     write: Write<ForcePrimaryRequest>,
 ) -> HandlerResult {
     let id = shard_id(&id)?;
-    if !write.body.accept_data_loss {
+    if !write.body.accept_data_loss && !has_all_writes(&app.published(), id, &write.body.node) {
         let state = app.published();
         let shard = state.shard(id).map(|row| rows::shard_now(&app, &state, row));
         return Err(unconfirmed_force(shard.as_ref(), &write.body.node).into());

@@ -10,6 +10,7 @@ use crate::engine::metadata::attached::KNOWS_ATTACHED;
 use crate::engine::metadata::collections::{
     CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS,
 };
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
 use crate::engine::metadata::{
     Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
@@ -133,8 +134,14 @@ pub(crate) fn plan_registration(
         if_match,
     };
     if state.command_version() >= KNOWS_PROFILES {
-        let declared =
-            [(Feature::Collections, request.collections), (Feature::Partitions, request.partitions)];
+        let declared = [
+            (Feature::Collections, request.collections),
+            (Feature::Partitions, request.partitions),
+            (
+                Feature::ShardMinimums,
+                request.shard_minimums && state.command_version() >= KNOWS_SHARD_MINIMUMS,
+            ),
+        ];
         let profile = NodeProfile {
             features: declared.into_iter().filter_map(|(feature, is_on)| is_on.then_some(feature)).collect(),
             kind: request.kind.filter(|_| has_kind),

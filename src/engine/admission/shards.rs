@@ -72,6 +72,11 @@ pub(crate) fn unreported_partitions(shard: ShardId) -> Refusal {
     ))
 }
 
+/// Returns whether forcing `node` needs no `accept_data_loss`, because its copy is complete.
+pub(crate) fn has_all_writes(state: &Metadata, shard: ShardId, node: &NodeId) -> bool {
+    state.shard(shard).is_some_and(|row| row.complete_copies().contains(node))
+}
+
 /// Returns the refusal of a forced primary without `accept_data_loss`. It says what would be lost, if the shard exists.
 pub(crate) fn unconfirmed_force(shard: Option<&ShardDetails>, node: &NodeId) -> Refusal {
     let mut detail = "forcing a primary loses every write that only other copies have: confirm with \

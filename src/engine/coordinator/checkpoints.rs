@@ -7,6 +7,7 @@
 //! - The primary's last write is from an earlier epoch. That write may be unacknowledged, and the next primary may truncate it.
 //!   So a position qualifies only after every in-sync copy has reported reaching it. A reported position counts only if the
 //!   reporting node had already applied its current assignment for the shard.
+//!   None qualifies while the shard has complete copies, since those may lack that write and still become primary.
 //!
 //! Neither case depends on which control node leads, so uncommitted checkpoints stay valid after a leadership
 //! change. A node that becomes the leader again commits them then.
@@ -17,6 +18,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Checkpoint, Checkpoints};
 
 use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{
     KEEPS_CHECKPOINTS, KNOWS_FENCING, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow,
 };
@@ -24,12 +26,16 @@ use crate::engine::metadata::{
 /// The pause per shard after a batch. It limits checkpoints to 1,000 rows per second, however large the cluster is.
 const PAUSE_PER_SHARD_MS: u64 = 1;
 
+/// The most nodes that one batch marks as obeying minimums. Each rewrites the rows of all its shards.
+const MAX_NEWLY_OBEYING: usize = 16;
+
 /// Checkpoints that are above the committed ones: at most one for each shard and each node.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCheckpoints {
     shards: BTreeMap<ShardId, Position>,
     stores: BTreeMap<NodeId, (String, Incarnation)>,
     fenced: BTreeMap<NodeId, Incarnation>,
+    shard_minimums: BTreeMap<NodeId, Incarnation>,
     /// Where the next batch begins, so that busy shards with low numbers don't starve the others.
     next: ShardId,
     /// The boot clock time before which no shard is in a batch.
@@ -79,6 +85,19 @@ impl PendingCheckpoints {
         }
     }
 
+    /// Records that an incarnation of `node` obeys the minimums of shards.
+    pub(super) fn observe_shard_minimums(
+        &mut self,
+        state: &Metadata,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) {
+        let is_new = state.command_version() >= KNOWS_SHARD_MINIMUMS && !state.obeys_shard_minimums(node);
+        if is_new && state.node(node).is_some_and(|row| row.incarnation == incarnation) {
+            self.shard_minimums.insert(node.clone(), incarnation);
+        }
+    }
+
     /// Returns the checkpoints that a newly registered node must have on disk.
     pub(crate) fn of_node(&self, state: &Metadata, node: &NodeId) -> Checkpoints {
         let mut checkpoints = Checkpoints::default();
@@ -87,7 +106,7 @@ impl PendingCheckpoints {
         }
         checkpoints.stored_incarnation = self.stored_incarnation(state, node);
         let rows = state.shards_of(node).filter_map(|shard| state.shard(shard));
-        for row in rows.filter(|row| row.was_opened() && row.in_sync.contains(node)) {
+        for row in rows.filter(|row| row.was_opened() && row.has_every_write(node)) {
             let position = Some(self.checkpoint(state, row.id)).filter(|position| position.n > 0);
             checkpoints.shards.push(Checkpoint::new(row.id, position.unwrap_or_default()));
         }
@@ -104,7 +123,9 @@ impl PendingCheckpoints {
         let stores: Vec<_> =
             stores.map(|(node, (store_id, run))| (node.clone(), store_id.clone(), *run)).collect();
         let fenced = self.fenced.iter().take(MAX_BATCH).map(|(node, run)| (node.clone(), *run)).collect();
-        Some(RaiseCheckpoints { shards, stores, fenced })
+        let obeying = self.shard_minimums.iter().take(MAX_NEWLY_OBEYING);
+        let shard_minimums = obeying.map(|(node, run)| (node.clone(), *run)).collect();
+        Some(RaiseCheckpoints { shards, stores, fenced, shard_minimums })
             .filter(|batch| *batch != RaiseCheckpoints::default())
     }
 
@@ -129,6 +150,11 @@ impl PendingCheckpoints {
                 self.fenced.remove(node);
             }
         }
+        for (node, incarnation) in &applied.shard_minimums {
+            if self.shard_minimums.get(node) == Some(incarnation) {
+                self.shard_minimums.remove(node);
+            }
+        }
     }
 
     fn checkpoint(&self, state: &Metadata, shard: ShardId) -> Position {
@@ -151,6 +177,9 @@ fn common_position(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
     let of_primary = leader_view.nodes.get(row.primary.as_ref()?)?.position(row.id)?;
     if of_primary.epoch == row.epoch {
         return Some(of_primary);
+    }
+    if row.complete.is_some() {
+        return None;
     }
     let current = |node: &NodeId| {
         let last = leader_view.nodes.get(node)?;

@@ -162,6 +162,9 @@ impl<'a> Heartbeat<'a> {
         if self.request.fenced_by_copies {
             observed.checkpoints.observe_fenced(state, self.node, self.request.incarnation);
         }
+        if self.request.shard_minimums {
+            observed.checkpoints.observe_shard_minimums(state, self.node, self.request.incarnation);
+        }
     }
 
     /// Adds the leader's instructions to the lease.

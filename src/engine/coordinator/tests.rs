@@ -16,6 +16,7 @@ mod limits;
 mod load;
 mod maintenance;
 mod mass_failover;
+mod min_in_sync;
 mod only_copy;
 mod repairs_first;
 mod replication_factor;

@@ -10,6 +10,7 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
+use super::complete_copies;
 use super::minority::majority_among;
 use crate::engine::leader_view::{LeaderView, Need, Now};
 use crate::engine::metadata::{Change, MAX_BATCH, Metadata, ShardRow};
@@ -98,6 +99,8 @@ impl Verdicts {
             });
             failovers.extend(due.take(MAX_FAILOVERS - failovers.len()));
         }
+        let limit = MAX_FAILOVERS - failovers.len();
+        failovers.extend(complete_copies::failovers(&answering, leader_view, &mut primaries, limit));
         failovers
     }
 

@@ -30,6 +30,7 @@ pub(crate) fn describe(
     let mut collection = Collection::default();
     collection.warnings = super::rules::rule_warnings(state, row);
     collection.warnings.extend(nodes_without_partitions(state, row));
+    collection.warnings.extend(super::min_in_sync::needs_every_copy(row));
     collection.record = view::collections::record(state, row);
     collection.last_backup_at = view::collections::last_backup_at(state, row.id);
     let is_unused = row.id.is_default() && state.is_default_unused();

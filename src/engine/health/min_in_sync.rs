@@ -1,26 +1,30 @@
 //! Reports the shards that refuse writes because of `min_in_sync`, and the nodes that ignore that setting.
 
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::Intent;
+use ruvector_cluster_protocol::wire::{Intent, MinInSync};
 
 use super::Remedy;
 use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active, naming};
 use super::issue::Issue;
 use crate::engine::leader_view::LeaderView;
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 use crate::engine::text::some;
 
 /// Reports the shards that serve only reads. Those without any live copy have another finding.
 pub(super) fn below(state: &Metadata) -> Option<Issue> {
-    if state.is_suspended() || in_use(state).all(|row| row.settings.min_in_sync == 1) {
+    if state.is_suspended() {
         return None;
     }
     let live = |row: &ShardRow| row.in_sync.iter().filter(|node| state.is_alive(node)).count();
     let serving =
         state.incomplete_shards().filter(|row| !row.founding && !row.lost && is_active(state, row.id));
-    let short: Vec<&ShardRow> =
-        serving.filter(|row| (1..state.min_in_sync_of(row.id) as usize).contains(&live(row))).collect();
+    let short: Vec<&ShardRow> = serving.filter(|row| state.is_below_minimum(row)).collect();
     let first = short.first()?.id;
     let collection = state.collection(state.collection_of(first))?;
     let fewest =
@@ -31,7 +35,7 @@ pub(super) fn below(state: &Metadata) -> Option<Issue> {
             format!("collections set {} --min-in-sync {fewest}", argument(&collection)),
         )
     } else {
-        (state.min_in_sync().to_string(), format!("settings set min_in_sync={fewest}"))
+        (state.min_in_sync_of(first).to_string(), format!("settings set min_in_sync={fewest}"))
     };
     let detail = format!(
         "shards that refuse writes, because they have fewer in-sync copies on live nodes than the \
@@ -42,24 +46,80 @@ pub(super) fn below(state: &Metadata) -> Option<Issue> {
     );
     let advice = format!(
         "Bring their other nodes back, or add data nodes. Writes resume once the copies have caught up. \
-         `{lower}` accepts writes now, on fewer disks. To see the first shard"
+         `{lower}` accepts writes now, on fewer disks, at the risk of losing them.{} To see the first shard",
+        awaited_comparisons(&short)
     );
     let explain = Remedy::ExplainShard(first);
     Some(Issue::new(Code::BelowMinInSync, Unavailable, detail).remedy(&advice, explain))
 }
 
+/// Returns sentences on the shards for which no new data node helps, the first preceded by a space.
+fn awaited_comparisons(short: &[&ShardRow]) -> String {
+    let waiting = short.iter().filter(|row| row.awaits_comparison());
+    let awaited: BTreeSet<&NodeId> = waiting.flat_map(|row| row.complete_copies()).collect();
+    if awaited.is_empty() {
+        return String::new();
+    }
+    format!(
+        " Some primaries have restarted, and admit no other copy until they have compared their writes with {}. Only if \
+         such a node's disk is permanently lost, start it with an empty one, or use `nodes remove`.",
+        some(awaited)
+    )
+}
+
+/// Returns a sentence on the first unavailable shard that has a complete copy on a live node, preceded by a space.
+pub(super) fn waiting_complete_copy(state: &Metadata) -> Option<String> {
+    let orphaned =
+        state.incomplete_shards().filter(|row| row.needs_complete_copy(|node| state.is_alive(node)));
+    let mut copies = orphaned.flat_map(|row| row.complete_copies().iter().map(move |node| (row.id, node)));
+    let (shard, node) = copies.find(|(_, node)| state.is_alive(node))?;
+    Some(format!(
+        " {node} has every acknowledged write of shard {shard}, and takes over by itself unless it lacks a later write that \
+         clients may have read. `shards force-primary {shard} --node {node}` gives only such writes up."
+    ))
+}
+
+/// Returns the collection's warning if it has no copy to spare for writes.
+pub(super) fn needs_every_copy(row: &CollectionRow) -> Option<String> {
+    let minimum = row.settings.min_in_sync;
+    (minimum > 1 && minimum == row.settings.replication_factor && !row.is_dropped).then(|| {
+        format!(
+            "min_in_sync equals the replication factor of {minimum}, so one stopped data node blocks writes"
+        )
+    })
+}
+
 /// Names the nodes that ignore the setting. This is a notice, since their upgrade waits for `healthy`.
 pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Issue> {
-    let strict: Vec<_> =
-        in_use(state).filter(|row| !row.is_dropped && row.settings.min_in_sync > 1).collect();
-    let minimum_on = |node: &NodeRow| {
-        let eligible = strict.iter().filter(|row| state.exclusion(row.id, node).is_none());
-        eligible.map(|row| row.settings.min_in_sync).max()
+    let has_auto =
+        state.command_version() >= KNOWS_SHARD_MINIMUMS && state.num_nodes() >= MinInSync::AUTO_FROM as usize;
+    let is_raised = |row: &CollectionRow| {
+        has_auto
+            && row.settings.min_in_sync_setting() == MinInSync::Auto
+            && row.settings.replication_factor >= MinInSync::AUTO_FROM
+    };
+    let strict: Vec<_> = in_use(state)
+        .filter(|row| !row.is_dropped && (row.settings.min_in_sync > 1 || is_raised(row)))
+        .collect();
+    // Nodes with a replication of their own have a minimum of 1 under `auto`, so they ignore nothing.
+    let ignored_by = |node: &NodeRow| {
+        let report = view.report(&node.id);
+        let ignored = strict.iter().filter_map(|row| {
+            let (ignores, minimum) = match row.settings.min_in_sync_setting() {
+                MinInSync::Auto => (report.details.ignores_auto, MinInSync::AUTO_COPIES),
+                MinInSync::Fixed(copies) => (report.limits.ignores_min_in_sync, copies),
+            };
+            (ignores && state.exclusion(row.id, node).is_none()).then_some(minimum)
+        });
+        ignored.max()
     };
     let undrained = state.nodes().filter(|row| row.intent != Intent::Drained);
-    let ignoring = undrained.filter(|row| view.report(&row.id).limits.ignores_min_in_sync);
+    let ignoring = undrained.filter(|row| {
+        let report = view.report(&row.id);
+        report.limits.ignores_min_in_sync || report.details.ignores_auto
+    });
     let (nodes, minimums): (Vec<_>, Vec<u32>) =
-        ignoring.filter_map(|row| Some((&row.id, minimum_on(row)?))).unzip();
+        ignoring.filter_map(|row| Some((&row.id, ignored_by(row)?))).unzip();
     let minimum = minimums.into_iter().max()?;
     let detail = format!(
         "data nodes that don't enforce min_in_sync, and as primaries may acknowledge a write on fewer than \

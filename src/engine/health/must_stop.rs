@@ -45,8 +45,12 @@ pub(super) fn for_unavailable_shards(state: &Metadata) -> BTreeSet<NodeId> {
 /// Returns the address of the process to stop before another store registers under the node's id. There is one only if the
 /// process has the last in-sync copy of a shard.
 pub(crate) fn for_new_store(state: &Metadata, node: &NodeRow) -> Option<String> {
-    let is_last_copy =
-        |row: &ShardRow| row.was_opened() && !row.lost && row.in_sync.iter().all(|member| *member == node.id);
+    let is_last_copy = |row: &ShardRow| {
+        row.was_opened()
+            && !row.lost
+            && row.complete.is_none()
+            && row.in_sync.iter().all(|member| *member == node.id)
+    };
     let mut shards = state.shards_of(&node.id).filter_map(|shard| state.shard(shard));
     (state.serves_when_cut_off(node) && shards.any(is_last_copy)).then(|| node.addr.clone())
 }

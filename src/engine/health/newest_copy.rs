@@ -28,7 +28,7 @@ pub(super) fn position(copy: &Candidate) -> Position {
     Position { epoch: copy.epoch, n: copy.position }
 }
 
-/// Returns the complete copies on live nodes, assigned or not, newest first. Ties go to a replica.
+/// Returns the full copies on live nodes, assigned or not, newest first. Ties go to a replica.
 pub(crate) fn candidates(state: &Metadata, view: &LeaderView, row: &ShardRow) -> Vec<Candidate> {
     let held = view.nodes.iter().filter_map(|(node, last)| Some((node, last.held.get(&row.id)?)));
     let usable = held.filter(|(node, held)| state.is_alive(node) && !held.filling);
@@ -123,21 +123,27 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
 pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
     const LOSS: &str = "It overwrites all other copies: the writes that it lacks will be lost permanently";
     let shard = &details.shard;
+    if let Some(complete) = details.complete.as_ref().filter(|complete| complete.nodes.contains(chosen)) {
+        let later = if complete.read_upto.is_some() { ", even if clients have read them" } else { "" };
+        return format!(
+            "Its copy has every acknowledged write. Unacknowledged writes that it lacks may be lost{later}"
+        );
+    }
     if let Some(copy) = details.candidates.iter().find(|copy| copy.node == *chosen) {
         // A node that counts no rows reports 0 too.
         match copy.vectors {
             0 => format!(
-                "Its copy is complete, but has no reported row count, and may be empty or outdated. {LOSS}"
+                "Its copy is full, but has no reported row count, and may be empty or outdated. {LOSS}"
             ),
             rows => {
-                format!("Its copy is complete, with {}, but may be outdated. {LOSS}", counted(rows, "row"))
+                format!("Its copy is full, with {}, but may be outdated. {LOSS}", counted(rows, "row"))
             }
         }
     } else if let Some(copy) = details.partial_copies.iter().find(|copy| copy.node == *chosen) {
         format!("Its copy {}, which it keeps. {LOSS}, and {OLD_ROWS_RETURN}", describe_partial(copy))
     } else if details.unreported.contains(chosen) {
         format!(
-            "It has not reported a complete copy, and keeps the intact rows that it has. {LOSS}, and {OLD_ROWS_RETURN}"
+            "It has not reported a full copy, and keeps the intact rows that it has. {LOSS}, and {OLD_ROWS_RETURN}"
         )
     } else if shard.status != ShardStatus::Unavailable
         && (shard.in_sync.contains(chosen) || shard.replicas.contains(chosen))

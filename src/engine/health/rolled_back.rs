@@ -64,7 +64,7 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
     let partial = newest_copy::partial_copies(state, leader_view, row);
     if let Some(copy) = partial.iter().find(|copy| row.in_sync.contains(&copy.node)) {
         let other = candidates.first().map_or(String::new(), |other| {
-            format!(" The alternative is the complete copy on {}, which is out of sync.", other.node)
+            format!(" The alternative is the full copy on {}, which is out of sync.", other.node)
         });
         return format!(
             "The last in-sync copy of shard {shard}, on {}, {}. It can't tell which writes it lacks, so {}.{other} To accept \

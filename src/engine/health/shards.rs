@@ -77,7 +77,8 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Issue> {
     };
     let advice = format!(
         "Bring their in-sync nodes back with their disks. Only if those are permanently lost, see \
-         `shards force-primary --help`.{}{stray} To list the shards and nodes",
+         `shards force-primary --help`.{}{}{stray} To list the shards and nodes",
+        super::min_in_sync::waiting_complete_copy(state).unwrap_or_default(),
         must_stop::warning(must_stop::for_unavailable_shards(state))
     );
     Some(finding.remedy(&advice, Remedy::ListUnavailableShards))

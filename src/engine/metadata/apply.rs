@@ -24,6 +24,7 @@ mod labels;
 mod maintenance;
 mod members;
 mod migrations;
+mod min_in_sync;
 mod node_effects;
 mod nodes;
 mod profile;

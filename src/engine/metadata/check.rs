@@ -41,7 +41,8 @@
 //! 11. A shard's epoch never decreases. A change of primary raises the epoch. Such a change also raises the `assigned_revision`
 //!     of the old primary's node. Despite its name, that field is the last revision in which the node lost a primary role.
 //! 12. A change of the in-sync set raises the set's version.
-//! 13. A new primary was in sync before the command, with five exceptions:
+//! 13. A new primary was in sync before the command, with six exceptions:
+//!     - This copy was complete.
 //!     - This node took the shard over in shared storage, whose primary is down or has given it up. Before command version 12,
 //!       no other member of the in-sync set may be alive.
 //!     - An operator forced this copy to become primary.
@@ -49,7 +50,8 @@
 //!     - The old primary restarted, and gave up its role because this copy has later writes.
 //!     - This copy was chosen when the cluster resumed after a restore.
 //! 14. At least one member of the in-sync set stays in the set. From command version 2 on, declaring a node down removes no
-//!     member at all. The whole set may be replaced in only five cases:
+//!     member at all. The whole set may be replaced in only six cases:
+//!     - A complete copy takes over.
 //!     - The shard is taken over, as in 13.
 //!     - The shard is released.
 //!     - The shard is initializing.
@@ -97,6 +99,11 @@
 //!
 //! 26. Such a copy is on a registered node, and is recorded once. That node has no role in the shard, not even `retiring`, unless
 //!     the shard is initializing with that node as its primary. Such records exist only from command version 11 on.
+//!
+//! Invariants of minimums:
+//!
+//! 27. A shard's own minimum exists only from command version 13 on, and is at most its replication factor. Its complete copies are
+//!     replicas outside the in-sync set. It has some only while it is below its minimum, and its primary obeys that.
 
 mod collections;
 mod derived;

@@ -8,11 +8,12 @@
 //! Every write of a vector can advance a checkpoint, so checkpoints change very often. To keep these changes cheap, raising a
 //! checkpoint changes no revision, and wakes neither watches nor the planner.
 //!
-//! The command that raises checkpoints also records two facts that a data node reports in its heartbeats:
+//! The command that raises checkpoints also records three facts that a data node reports in its heartbeats:
 //!
 //! - The highest incarnation number that the node has persisted in its store.
 //! - Whether the node's current incarnation is *fenced by copies*: if one of its primaries is replaced, the shard's other copies
 //!   stop that primary from serving. The leader may then replace the primary without waiting for the node's lease to expire.
+//! - Whether a node that registered before command version 13 obeys the minimums of shards (`min_in_sync.rs`).
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,9 @@ pub struct RaiseCheckpoints {
     /// Nodes, each with an incarnation that has declared itself fenced by copies. Since version 6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fenced: Vec<(NodeId, Incarnation)>,
+    /// Nodes, each with an incarnation that obeys the minimums of shards. Since version 13.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shard_minimums: Vec<(NodeId, Incarnation)>,
 }
 
 impl Metadata {
@@ -68,6 +72,7 @@ impl Metadata {
         state.tables.checkpoints = self.tables.checkpoints.emptied();
         state.tables.stores = self.tables.stores.emptied();
         state.tables.fenced = self.tables.fenced.emptied();
+        state.tables.shard_minimums = self.tables.shard_minimums.emptied();
         state.tables.restarts = self.tables.restarts.emptied();
         state.tables.new_stores = self.tables.new_stores.emptied();
         state

@@ -20,7 +20,9 @@ use std::sync::Arc;
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{DEFAULT_COLLECTION, ShardCounts, ShardStatus, StoredCollection};
+use ruvector_cluster_protocol::wire::{
+    DEFAULT_COLLECTION, MinInSync, ShardCounts, ShardStatus, StoredCollection,
+};
 
 pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
 pub(crate) use row::{CollectionRow, CollectionSettings, Purged};
@@ -52,6 +54,10 @@ pub(crate) const MAX_COLLECTIONS: usize = 256;
 pub(crate) const MAX_JSON_BYTES: usize = 4 << 10;
 
 impl CollectionSettings {
+    pub(crate) fn min_in_sync_setting(&self) -> MinInSync {
+        super::min_in_sync::stored_setting(self.min_in_sync, self.is_fixed_at_one)
+    }
+
     pub(crate) fn split_policy(self) -> SplitPolicy {
         let (bytes, hot, interval_ms) = (self.split_bytes, self.split_hot, self.split_interval_ms);
         SplitPolicy { bytes, hot, interval_ms, revision: Revision(0) }
@@ -92,6 +98,7 @@ impl Metadata {
         CollectionSettings {
             replication_factor: self.replication_setting(),
             min_in_sync: self.min_in_sync(),
+            is_fixed_at_one: self.min_in_sync_setting() == MinInSync::Fixed(1),
             split_bytes: splits.bytes,
             split_auto: false,
             split_hot: splits.hot,
@@ -188,11 +195,6 @@ impl Metadata {
     pub(crate) fn replication_factor_of(&self, shard: ShardId) -> usize {
         let named = self.named_collection_of(shard);
         named.map_or_else(|| self.replication_setting(), |row| row.settings.replication_factor) as usize
-    }
-
-    /// Returns how many in-sync copies a shard needs to accept writes.
-    pub(crate) fn min_in_sync_of(&self, shard: ShardId) -> u32 {
-        self.named_collection_of(shard).map_or_else(|| self.min_in_sync(), |row| row.settings.min_in_sync)
     }
 
     /// Returns when the leader splits a shard by itself.

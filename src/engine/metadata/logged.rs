@@ -81,6 +81,8 @@ pub(super) struct Report {
     lost: bool,
     #[serde(default, skip_serializing_if = "Option::is_none", with = "Maybe::<InSyncSet>")]
     in_sync_set: Option<wire::InSyncProposal>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    seal: Option<wire::Seal>,
 }
 
 /// The in-sync set that a primary proposes.

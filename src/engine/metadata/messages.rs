@@ -33,6 +33,8 @@ pub(super) enum Message {
     NodeSetAside { node: NodeId, wait_ms: u64 },
     NodeReadmitted { node: NodeId, obstacle: Option<AsideObstacle> },
     TakenOver { from: NodeId, to: NodeId },
+    CompleteCopyPromoted { node: NodeId },
+    ComparisonGivenUp { node: NodeId },
     SettingsChanged,
     TimeoutSettled { timeout_ms: u64, except_nodes: usize },
     VerificationStarted { id: Revision },
@@ -83,6 +85,13 @@ impl Message {
             Self::TakenOver { from, to } => {
                 ("failover", format!("{to} takes over from {from} in shared storage"))
             }
+            Self::CompleteCopyPromoted { node } => {
+                ("failover", format!("{node} takes over with a complete copy"))
+            }
+            Self::ComparisonGivenUp { node } => (
+                "primary_forced",
+                format!("{node} leads without a comparison with a complete copy; data loss accepted"),
+            ),
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::TimeoutSettled { timeout_ms, except_nodes } => {
                 let mut text = format!("the failure timeout of {timeout_ms} ms is in force");

@@ -37,6 +37,7 @@ pub(crate) struct NodeProfile {
 pub(crate) enum Feature {
     Collections,
     Partitions,
+    ShardMinimums,
 }
 
 impl NodeProfile {

@@ -4,8 +4,9 @@
 //! this rule for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
 //! (`liveness/conditions.rs`).
 //!
-//! The rule has four exceptions:
+//! The rule has five exceptions:
 //!
+//! - If no in-sync copy can serve, a complete copy takes over (`min_in_sync.rs`).
 //! - If a primary's copy is lost and no other candidate is left, an in-sync copy on a down node is promoted.
 //! - A restarted primary may give up its role to a replica that has later writes, even if that replica is not in sync
 //!   (`apply/checkpoints.rs`).

@@ -222,6 +222,7 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         fenced: backup.fenced.emptied(),
         capable: backup.capable.emptied(),
         partition_support: backup.partition_support.emptied(),
+        shard_minimums: backup.shard_minimums.emptied(),
         kinds: backup.kinds.clone(),
         owned_labels: backup
             .owned_labels
@@ -274,6 +275,7 @@ fn restored_shard(row: &ShardRow, raise: Raise) -> ShardRow {
         learners: Vec::new(),
         in_sync,
         in_sync_version: row.in_sync_version.saturating_add(1),
+        complete: None,
         lost: !row.founding,
         migration: None,
         revision: raise.now,

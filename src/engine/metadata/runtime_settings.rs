@@ -9,13 +9,15 @@
 //! copies.
 //!
 //! `min_in_sync` and `memory_watermark` can be set from version 8 on. `min_in_sync` never exceeds the
-//! replication factor. Data nodes receive it with their assignments, so no copy serves without knowing it.
+//! replication factor. Data nodes receive it with their assignments, so no copy serves without knowing it. `min_in_sync.rs`
+//! has the minimum of each shard.
 
 use ruvector_cluster_protocol::ids::{Revision, Thousandths};
 use ruvector_cluster_protocol::unstable::SettingValues;
-use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{MinInSync, MinInSyncMode, RuntimeSettings, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
+use super::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use super::node::{NodeRow, Verdict};
 use super::settings::Settings;
 use super::splits::SplitPolicy;
@@ -61,7 +63,7 @@ pub enum SettingsCommand {
         replication_factor: Option<u32>,
         /// The new minimum of in-sync copies for a write, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        min_in_sync: Option<u32>,
+        min_in_sync: Option<MinInSync>,
         /// The new memory watermark, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         memory_watermark: Option<Thousandths>,
@@ -115,6 +117,9 @@ pub(super) struct ReplicationRow {
 #[serde(deny_unknown_fields)]
 pub(super) struct LimitsRow {
     pub(super) min_in_sync: u32,
+    /// Whether an operator has chosen a `min_in_sync` of 1. Otherwise 1 stands for `auto`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_fixed_at_one: bool,
     pub(super) memory_watermark: Thousandths,
     pub(super) revision: Revision,
 }
@@ -145,7 +150,7 @@ impl Metadata {
             split_bytes: Some(splits.bytes),
             split_hot: Some(splits.hot),
             split_interval_ms: Some(splits.interval_ms),
-            min_in_sync: Some(self.min_in_sync()),
+            min_in_sync: Some(self.min_in_sync_setting()),
             memory_watermark: Some(self.memory_watermark()),
             failure_timeout_ms: Some(self.timeout().timeout_ms),
             stop_grace_ms: Some(restarts.stop_grace_ms(self.policy())),
@@ -155,6 +160,7 @@ impl Metadata {
         };
         let mut settings = RuntimeSettings::new(self.without_quorum(), self.settings_revision());
         values.overlay(&mut settings);
+        settings.min_in_sync_mode = self.min_in_sync_mode();
         settings.longest_failure_timeout_ms = Some(self.longest_timeout_ms());
         settings
     }
@@ -178,7 +184,12 @@ impl Metadata {
             .unwrap_or(bootstrap)
     }
 
-    /// Returns how many in-sync copies a shard needs to accept writes.
+    /// Returns the mode of the cluster's `min_in_sync`, once the command version has modes.
+    pub(super) fn min_in_sync_mode(&self) -> Option<MinInSyncMode> {
+        (self.command_version() >= KNOWS_SHARD_MINIMUMS).then(|| self.min_in_sync_setting().mode())
+    }
+
+    /// Returns how many in-sync copies every shard of `default` needs to accept writes. With `auto`, some need more.
     pub(crate) fn min_in_sync(&self) -> u32 {
         self.runtime_settings().limits.map_or(1, |row| row.min_in_sync)
     }

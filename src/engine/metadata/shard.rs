@@ -2,7 +2,7 @@
 //! told to delete it.
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::Role;
+use ruvector_cluster_protocol::wire::{CompleteCopies, Role};
 use serde::{Deserialize, Serialize};
 
 /// A shard. Its copies are the primary, the replicas and the learner copies. No node appears twice among them.
@@ -21,8 +21,14 @@ pub struct ShardRow {
     pub learners: Vec<NodeId>,
     /// The copies that have every acknowledged write, including the primary.
     pub in_sync: Vec<NodeId>,
-    /// Raised with every change of `in_sync`.
+    /// Raised with every change of `in_sync`, and every rise of `min_in_sync`.
     pub in_sync_version: u64,
+    /// How many in-sync copies the primary needs for a write, if more than 1 (`min_in_sync.rs`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// The replicas outside `in_sync` that have every acknowledged write, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Box<CompleteCopies>>,
     /// Whether the shard is initializing: from its first assignment until the primary's first accepted in-sync set.
     pub founding: bool,
     /// Whether the primary's copy, the last one in sync, is gone. The shard is unavailable until `force-primary`, or until the
@@ -46,6 +52,8 @@ impl ShardRow {
             learners: Vec::new(),
             in_sync: Vec::new(),
             in_sync_version: 0,
+            min_in_sync: None,
+            complete: None,
             founding: false,
             lost: false,
             migration: None,

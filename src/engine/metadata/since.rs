@@ -6,6 +6,8 @@
 //!
 //! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version.
 
+use ruvector_cluster_protocol::wire::MinInSync;
+
 use super::attached::KNOWS_ATTACHED;
 use super::brought::KNOWS_BROUGHT;
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
@@ -21,6 +23,7 @@ use super::integrity::{COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_DISPLACED, KN
 use super::labels::OWNS_LABELS;
 use super::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
 use super::members::RECORDS_MEMBERS;
+use super::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use super::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
 use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
 use super::restarts::{KNOWS_RESTARTS, RecordStart, RestartSettings};
@@ -40,8 +43,9 @@ impl Op {
             Self::RecordMembers(_) => RECORDS_MEMBERS,
             Self::Recovery(RecoveryCommand::Labels { node: _, values: _ }) => OWNS_LABELS,
             Self::Recovery(_) => KNOWS_RECOVERY,
-            Self::RaiseCheckpoints(RaiseCheckpoints { shards: _, stores: _, fenced }) => {
-                if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
+            Self::RaiseCheckpoints(raise) => of_checkpoints(raise),
+            Self::Settings(SettingsCommand::Set { min_in_sync: Some(MinInSync::Auto), .. }) => {
+                KNOWS_SHARD_MINIMUMS
             }
             Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
             Self::GrantMaintenance(GrantMaintenance { node: _ }) => QUEUES_MAINTENANCE,
@@ -110,6 +114,9 @@ impl Command {
     /// Returns the first version that supports the whole command.
     pub fn since(&self) -> u32 {
         match self {
+            Self::Reports { reports, .. } if reports.iter().any(|report| report.seal.is_some()) => {
+                KNOWS_SHARD_MINIMUMS
+            }
             Self::Found { cluster_id: _, settings: _ }
             | Self::PatchNode { node: _, if_match: _, patch: _ }
             | Self::DeleteNode { node: _, if_match: _ }
@@ -152,8 +159,28 @@ fn newest(versions: impl Iterator<Item = u32>) -> u32 {
     versions.max().unwrap_or(FIRST_VERSION)
 }
 
+fn of_checkpoints(raise: &RaiseCheckpoints) -> u32 {
+    let RaiseCheckpoints { shards: _, stores: _, fenced, shard_minimums } = raise;
+    if !shard_minimums.is_empty() {
+        KNOWS_SHARD_MINIMUMS
+    } else if !fenced.is_empty() {
+        KNOWS_FENCING
+    } else {
+        KEEPS_CHECKPOINTS
+    }
+}
+
 fn of_collection(command: &CollectionCommand) -> u32 {
     match command {
+        CollectionCommand::Create(NewCollection { settings, .. })
+        | CollectionCommand::Update { settings, .. }
+            if settings.min_in_sync == Some(MinInSync::Auto) =>
+        {
+            KNOWS_SHARD_MINIMUMS
+        }
+        CollectionCommand::Restore(rows) if rows.iter().any(|row| row.settings.is_fixed_at_one) => {
+            KNOWS_SHARD_MINIMUMS
+        }
         CollectionCommand::RegisterPartitions { register: _, named_only: _, kind: _ }
         | CollectionCommand::EnablePartitions { node: _, incarnation: _ }
         | CollectionCommand::Create(NewCollection { partition_separator: Some(_), .. }) => KNOWS_PARTITIONS,
@@ -188,6 +215,7 @@ fn of_collection(command: &CollectionCommand) -> u32 {
 fn of_profile(NodeProfile { features, kind: _, named_only: _ }: &NodeProfile) -> u32 {
     let of_feature = |feature: &Feature| match feature {
         Feature::Collections | Feature::Partitions => KNOWS_PROFILES,
+        Feature::ShardMinimums => KNOWS_SHARD_MINIMUMS,
     };
     features.iter().map(of_feature).fold(KNOWS_PROFILES, u32::max)
 }

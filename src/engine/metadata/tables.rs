@@ -107,6 +107,8 @@ tables! {
     capable: NodeId => Incarnation = "capable";
     /// The nodes whose incarnation in `capable` also supports partitions.
     partition_support: NodeId => () = "partition_support";
+    /// The nodes whose current incarnation obeys the minimums of shards.
+    shard_minimums: NodeId => () = "shard_minimums";
     /// What a node stores in named collections, if it has declared that.
     kinds: NodeId => String = "kind";
     /// The keys of a node's labels that an operator has edited.

@@ -130,6 +130,7 @@ impl Built {
             source.node_spec(node, rack, is_measured(&node.id).then_some(&room), is_held_back)
         });
         let mut specs: Vec<NodeSpec> = specs.collect();
+        let held_back = if is_held_back { source.held_back(&specs) } else { Vec::new() };
         let awaited = source.await_restarts(&mut specs);
         let ratios: Vec<_> = collections.iter().map(|row| room.ratios().of(row.id)).collect();
         for shard in &mut specs_of_shards {
@@ -164,7 +165,7 @@ impl Built {
                 })
                 .collect(),
         };
-        source.exempt_urgent(&mut problem, &shards, &awaited);
+        source.exempt_urgent(&mut problem, &shards, &awaited, &held_back);
         Self { problem, nodes, machines, shards, are_sizes_known }
     }
 }

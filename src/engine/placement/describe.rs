@@ -114,6 +114,12 @@ impl<'a> Describer<'a> {
     /// alone does not decide that: in maintenance, while other nodes have contact with a down node, and while unreachability is
     /// uncertain.
     pub(super) fn replaced_from_ms(&self, row: &NodeRow) -> Option<u64> {
+        let held_until_ms = held_until_ms(self.metadata, self.policy, self.log_ms).unwrap_or(0);
+        Some(self.grace_over_ms(row)?.max(held_until_ms))
+    }
+
+    /// Like [`Describer::replaced_from_ms`], for a shard that doesn't wait for the end of a mass failure.
+    pub(super) fn grace_over_ms(&self, row: &NodeRow) -> Option<u64> {
         let since_ms = match row.verdict {
             Verdict::Down { since_ms } => self.metadata.timeout_start_ms(since_ms),
             Verdict::Alive => {
@@ -122,9 +128,8 @@ impl<'a> Describer<'a> {
             }
         };
         let grace_over_ms = since_ms.saturating_add(self.policy.down_grace_ms);
-        let held_until_ms = held_until_ms(self.metadata, self.policy, self.log_ms).unwrap_or(0);
         let is_by_time = row.intent != Intent::Maintenance && !self.leader_view.is_heard_by_others(row);
-        is_by_time.then_some(grace_over_ms.max(held_until_ms))
+        is_by_time.then_some(grace_over_ms)
     }
 
     /// Describes the copies that fill the rack or zone of `node`, except one that is leaving.

@@ -116,7 +116,7 @@ pub(crate) enum Access {
     Unusable,
     /// The node takes copies although it is over a watermark, because a new collection could not start otherwise.
     Waived,
-    /// The node is restarting, and counts as dead because the class's shards can't wait for it.
+    /// The node is restarting, or part of a mass failure. It counts as dead because the class's shards can't wait for it.
     NotAwaited,
 }
 

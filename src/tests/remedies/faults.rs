@@ -254,6 +254,7 @@ impl Scene {
             data.edit = |beat| {
                 beat.index_version = Some("2".to_owned());
                 beat.enforces_min_in_sync = true;
+                beat.shard_minimums = true;
             };
         }
     }

@@ -23,7 +23,7 @@ async fn start() -> World {
 }
 
 /// Waits for the error that names the setting. No write may succeed meanwhile.
-async fn assert_only_reads(node: &DataNode) {
+async fn assert_no_writes(node: &DataNode) {
     let body = json!({"points": [{"id": "refused", "vector": VECTOR}]});
     wait_for("the refusal", DEADLINE, async || {
         let response = node.api().post("/v1/vectors", &body).await?;
@@ -32,6 +32,10 @@ async fn assert_only_reads(node: &DataNode) {
         (response.status == 503 && text.contains("min_in_sync is 2")).then_some(()).ok_or(text)
     })
     .await;
+}
+
+async fn assert_only_reads(node: &DataNode) {
+    assert_no_writes(node).await;
     assert_eq!(node.read("kept").await.unwrap(), VECTOR);
 }
 
@@ -56,7 +60,10 @@ async fn minimum_holds_after_a_split_a_stop_a_restart_and_without_the_control_cl
     assert_only_reads(&world.nodes[0]).await;
     world.cluster.kill(0);
     world.nodes[0].process().wait_for_log("without the control cluster").await;
-    assert_only_reads(&world.nodes[2]).await;
+    assert_no_writes(&world.nodes[2]).await;
+    // The primary can't know whether d2's complete copy has replaced it, so only stale reads go on.
+    let stale = world.nodes[2].api().get("/v1/vectors/kept?consistency=stale").await.unwrap();
+    assert_eq!(stale.status, 200, "{}", stale.body);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,6 +81,16 @@ async fn moves_and_handovers_at_the_minimum_fail_no_write() {
         stop.cancel();
     };
     assert!(tokio::join!(load(&world.nodes, &stop), drains).0 > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn collection_that_inherits_a_minimum_equal_to_its_factor_warns() {
+    let world = start().await;
+    let warning = "min_in_sync equals the replication factor of 2, so one stopped data node blocks writes";
+    world.run("collections create cache --dimensions 4 --shards 1 --no-wait", 0, &[warning]).await;
+    world.run("settings set min_in_sync=auto --all-collections", 0, &["which had min_in_sync=2"]).await;
+    let cache = world.json("collections show cache").await;
+    assert_eq!((&cache["min_in_sync_mode"], cache.get("warnings")), (&json!("auto"), None));
 }
 
 #[tokio::test(flavor = "multi_thread")]

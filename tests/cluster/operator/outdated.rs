@@ -16,6 +16,13 @@ impl World {
         Self { cluster, nodes }
     }
 
+    /// Like [`World::with_one_shard`], but one copy alone accepts writes.
+    async fn with_minimum_of_one() -> Self {
+        let world = Self::with_one_shard().await;
+        world.until("settings set min_in_sync=1", 0, &[]).await;
+        world
+    }
+
     fn copy_control_node(&mut self) {
         self.cluster.kill(0);
         copy_directory(&self.cluster.data_dir(0), &self.cluster.folder().join("older"));
@@ -69,7 +76,7 @@ async fn rollback_of_the_control_node_past_a_split_discards_no_copy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_only_a_rolled_back_control_node_considers_in_sync_does_not_serve() {
-    let mut world = World::with_one_shard().await;
+    let mut world = World::with_minimum_of_one().await;
     world.nodes[0].kill();
     world.copy_control_node();
     write(&world.nodes[1], 8..16).await;
@@ -94,7 +101,7 @@ async fn a_copy_that_only_a_rolled_back_control_node_considers_in_sync_does_not_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forcing_an_older_copy_names_the_newest_one() {
-    let mut world = World::with_one_shard().await;
+    let mut world = World::with_minimum_of_one().await;
     world.nodes[0].stop().await;
     write(&world.nodes[2], 8..16).await;
     world.nodes[1].stop().await;
@@ -121,14 +128,14 @@ async fn forcing_an_older_copy_names_the_newest_one() {
     let new_store = json!({"addr": world.nodes[2].addr(), "store_id": "new"});
     let refused = world.cluster.any().send("PUT", "/v1/nodes/d3", &[], Some(&new_store)).await.unwrap();
     assert!(refused.body.to_string().contains("d2 for shard 0"), "{refused:?}");
-    world.run(&format!("{force} d2 --yes"), 0, &["Its copy is complete, with 16 rows"]).await;
+    world.run(&format!("{force} d2 --yes"), 0, &["Its copy is full, with 16 rows"]).await;
     world.assert_has_vectors(16).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forcing_a_salvaged_copy_counts_its_rows_and_warns_of_old_values() {
     const WARNING: &str = "deleted rows and outdated values may return";
-    let mut world = World::with_one_shard().await;
+    let mut world = World::with_minimum_of_one().await;
     world.nodes[1].stop().await;
     world.nodes[2].stop().await;
     write(&world.nodes[0], 8..16).await;
@@ -141,8 +148,8 @@ async fn forcing_a_salvaged_copy_counts_its_rows_and_warns_of_old_values() {
 
     let force = "shards force-primary 0 --accept-data-loss --node";
     let has = "is damaged, and has 16 intact rows";
-    world.until("health", 3, &[has, WARNING, "complete copy on d", "force-primary 0 --node=d1"]).await;
-    world.until(&format!("{force} d2"), 2, &["Its copy is complete, with 8 rows"]).await;
+    world.until("health", 3, &[has, WARNING, "full copy on d", "force-primary 0 --node=d1"]).await;
+    world.until(&format!("{force} d2"), 2, &["Its copy is full, with 8 rows"]).await;
     let unconfirmed = json!({"node": "d1", "accept_data_loss": false});
     let refused = world
         .cluster

@@ -263,7 +263,8 @@ fn plan_creation(saved: &Saved, name: &str, nodes: &[Node]) -> anyhow::Result<Cr
     // The shards had these sizes in the source, so the restore causes no splits. Only a partition that was spread starts in
     // one shard again.
     request.num_shards = Some(u32::try_from(saved.shards.clamp(1, MAX_SHARDS))?);
-    (request.replication_factor, request.min_in_sync) = (Some(factor), Some(record.min_in_sync.min(factor)));
+    (request.replication_factor, request.min_in_sync) =
+        (Some(factor), Some(record.min_in_sync.min(factor).into()));
     (request.split_bytes, request.split_hot) = (Some(record.split_bytes), Some(record.split_hot));
     request.partition_separator = record.partition_separator;
     request.split_auto = record.split_auto.then_some(true);
@@ -301,7 +302,7 @@ mod tests {
                 .unwrap();
         let nodes = [json!({}), json!({"disk": "ssd", "team": "b"}), json!({"disk": "ssd"})].map(node);
         let request = plan_creation(&saved, "docs", &nodes).unwrap();
-        assert_eq!((request.replication_factor, request.min_in_sync), (Some(1), Some(1)));
+        assert_eq!((request.replication_factor, request.min_in_sync), (Some(1), Some(1.into())));
         assert_eq!(request.placement, saved.collection.placement);
         assert!(error_of(plan_creation(&saved, "docs", &nodes[..2])).contains("label the nodes"));
 

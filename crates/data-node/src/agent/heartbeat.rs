@@ -229,6 +229,7 @@ impl Session<'_> {
         request.search_times = self.agent.host.search_times();
         request.memory = self.agent.host.memory(request.copies());
         request.enforces_min_in_sync = self.agent.host.enforces_min_in_sync();
+        request.shard_minimums = self.agent.host.obeys_shard_minimums();
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.follows_lease = true;

@@ -133,6 +133,12 @@ pub trait ShardHost: Send + Sync + 'static {
         false
     }
 
+    /// Whether the host's primaries obey `min_in_sync` and `complete` in each assignment (PROTOCOL.md, "Below the minimum").
+    /// Otherwise the setting `auto` means 1 for their shards.
+    fn obeys_shard_minimums(&self) -> bool {
+        false
+    }
+
     /// Returns the current problems for heartbeats: failing copies and unreachable nodes.
     fn trouble(&self) -> Trouble {
         Trouble::default()

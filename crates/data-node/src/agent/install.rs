@@ -182,6 +182,7 @@ impl Session<'_> {
             return Ok(Installed::Older);
         }
         self.agent.lease.set_min_in_sync(response.min_in_sync.unwrap_or(1));
+        self.agent.lease.set_min_in_sync_mode(response.min_in_sync_mode);
         if let Some(shard) = forgotten {
             tracing::error!(
                 node = %self.agent.config.node, %shard,

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{RepairSource, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{MinInSyncMode, RepairSource, WithoutQuorum};
 use tokio::sync::Notify;
 
 use super::disk_health::DiskHealth;
@@ -102,6 +102,7 @@ pub struct LeaseWatch {
     length_ms: Arc<AtomicU64>,
     /// Outlasts a session, as the assignments of the copies do.
     min_in_sync: Arc<AtomicU32>,
+    min_in_sync_mode: Arc<RwLock<Option<MinInSyncMode>>>,
     /// The same for the shards of named collections.
     min_in_sync_by_shard: Arc<RwLock<BTreeMap<ShardId, u32>>>,
     /// The shards whose move to this node must not wait for its index, as of the last heartbeat.
@@ -125,6 +126,7 @@ impl LeaseWatch {
             is_leaving: Arc::default(),
             length_ms: Arc::default(),
             min_in_sync: Arc::new(AtomicU32::new(1)),
+            min_in_sync_mode: Arc::default(),
             min_in_sync_by_shard: Arc::default(),
             urgent_moves: Arc::default(),
             repair_sources: Arc::default(),
@@ -213,6 +215,15 @@ impl LeaseWatch {
 
     pub(crate) fn set_min_in_sync(&self, copies: u32) {
         self.min_in_sync.store(copies, Ordering::Release);
+    }
+
+    /// Returns the mode of `default`, or `None` while the cluster's command version has no modes.
+    pub(crate) fn min_in_sync_mode(&self) -> Option<MinInSyncMode> {
+        *self.min_in_sync_mode.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_min_in_sync_mode(&self, mode: Option<MinInSyncMode>) {
+        *self.min_in_sync_mode.write().unwrap_or_else(PoisonError::into_inner) = mode;
     }
 
     /// Like [`LeaseWatch::min_in_sync`], for an assigned shard of any collection.

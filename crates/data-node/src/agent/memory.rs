@@ -281,6 +281,8 @@ mod tests {
             founding: false,
             role: Role::Replica,
             in_sync_version: 1,
+            min_in_sync: None,
+            complete: None,
             in_sync: Vec::new(),
             copies: nodes.iter().map(copy).collect(),
             migration: None,

@@ -118,6 +118,7 @@ impl Agent {
         request.collections = self.collections.is_some();
         request.named_only = self.collections.as_ref().is_some_and(|host| host.is_named_only());
         request.partitions = self.collections.as_ref().is_some_and(|host| host.supports_partitions());
+        request.shard_minimums = self.host.obeys_shard_minimums();
         request.kind = self.collections.as_ref().map_or_else(|| self.kind.clone(), |host| host.kind());
         seen.state_id = self.seen.latest.borrow().state_id.clone();
         seen.last_split_off = splits.and_then(|splits| splits.last_split_off());

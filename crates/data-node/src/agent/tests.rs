@@ -197,6 +197,8 @@ fn assignment(epoch: u64) -> Assignment {
         founding: false,
         role: Role::Primary,
         in_sync_version: 1,
+        min_in_sync: None,
+        complete: None,
         in_sync: vec![],
         copies: vec![],
         migration: None,

@@ -286,6 +286,10 @@ impl<N: NodeStore> ShardHost for Copies<N> {
         true
     }
 
+    fn obeys_shard_minimums(&self) -> bool {
+        true
+    }
+
     fn on_suspected(&self, nodes: &[NodeAddr]) {
         self.suspects().on_leader_suspects(nodes);
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::map;
+use ruvector_cluster_protocol::wire::MinInSync;
 use tokio::time::timeout;
 
 use super::{Attempts, Gateway};
@@ -36,12 +37,21 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     fn min_in_sync(&self, shard: ShardId) -> u32 {
-        let of_named = || {
-            let map = self.router.cache().load()?;
-            let id = map.collection_of(shard).filter(|id| !id.is_default())?;
-            Some(map.collection_by_id(id)?.record?.min_in_sync)
-        };
-        of_named().unwrap_or_else(|| self.lease.min_in_sync())
+        let Some(held) = self.router.cache().load() else { return self.lease.min_in_sync() };
+        let named = held.collection_of(shard).filter(|id| !id.is_default());
+        let record = named.and_then(|id| held.collection_by_id(id)?.record);
+        let mode = self.lease.min_in_sync_mode();
+        let of_default = MinInSync::from_fields(self.lease.min_in_sync(), mode);
+        let setting = record.map_or(of_default, |record| record.min_in_sync_setting());
+        let factor = record.map_or(held.replication_factor, |record| record.replication_factor);
+        // The map lacks the shards' own minimums, so this repeats the rule of `auto`. It only chooses the error, and when to
+        // return it.
+        let is_raised = setting == MinInSync::Auto
+            && mode.is_some()
+            && factor >= MinInSync::AUTO_FROM
+            && held.node_count() >= MinInSync::AUTO_FROM as usize
+            && map::shard_of(&held, shard).is_some_and(|row| row.replicas().next().is_some());
+        if is_raised { MinInSync::AUTO_COPIES } else { setting.lowest() }
     }
 
     fn shortfall(&self, shard: ShardId) -> Option<String> {

@@ -165,6 +165,10 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         self.copies.enforces_min_in_sync()
     }
 
+    fn obeys_shard_minimums(&self) -> bool {
+        self.copies.obeys_shard_minimums()
+    }
+
     fn trouble(&self) -> Trouble {
         let mut trouble = self.copies.trouble();
         search_fault::add_failing(&self.copies, &mut trouble);

@@ -21,6 +21,7 @@ impl Replica {
         let same_epoch = self.assignment.as_ref().is_some_and(|held| held.epoch == assignment.epoch);
         let (epoch, role, founding) = (assignment.epoch, assignment.role, assignment.founding);
         let in_sync = assignment.in_sync.contains(&self.node);
+        let is_witness = assignment.is_witness(&self.node);
         let prepares = assignment.migration_to(&self.node, &[Phase::Preparing]).is_some();
         // The leader may end a hand-over once the lease from its start has expired, so renewals must not
         // extend it.
@@ -36,12 +37,15 @@ impl Replica {
         }
         self.assignment = Some(assignment);
         self.cutting.checkpoint = None;
-        // A checkpoint binds only the in-sync copies of an initialized shard.
-        if founding || !in_sync {
+        // A checkpoint binds only the in-sync and the complete copies of an initialized shard.
+        if founding || !is_witness {
             self.forget_checkpoint();
         }
         if role == Role::Retiring {
             return self.retire(epoch);
+        }
+        if role == Role::Primary {
+            self.compare_with_seal();
         }
         // A rolled-back copy adopts no epoch and leads nothing until it has left the in-sync set
         // (`rollback.rs`).
@@ -155,6 +159,7 @@ impl Replica {
             self.on_epoch_confirmed(&node, call);
         }
         self.yield_if_ahead(&node, &answer);
+        self.compare_with_witness(&node, &answer);
         let Some(lead) = &mut self.lead else { return };
         // The peer leaves the map for a moment, because `learn` borrows the rest of `lead`.
         let Some(mut peer) = lead.peers.remove(&node) else { return };
@@ -202,9 +207,9 @@ impl Replica {
         let reading = lead.peers.get_mut(node).filter(|peer| peer.state == PeerState::Reading(op));
         let Some(peer) = reading else { return };
         let bytes: u64 = alignment.writes.iter().map(|write| write.size_bytes() as u64).sum();
-        // A required copy is aligned even over a slow link, since a fill would first drop it from the in-sync
-        // set.
-        if !is_whole || (bytes > peer.pace.at_once() && !lead.in_sync.requires(node)) {
+        // A required or complete copy is aligned even over a slow link, since it can't take over during a fill.
+        let is_witness = self.assignment.as_ref().is_some_and(|assignment| assignment.is_witness(node));
+        if !is_whole || (bytes > peer.pace.at_once() && !lead.in_sync.requires(node) && !is_witness) {
             (peer.unfit, peer.probe_again) = (true, false);
             return peer.probe(self.out.now_ms, 0);
         }

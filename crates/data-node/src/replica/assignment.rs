@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{AssignedMigration, Assignment, NodeAddr, Phase, Role};
+use ruvector_cluster_protocol::wire::{AssignedMigration, Assignment, CompleteCopies, NodeAddr, Phase, Role};
 
 /// A copy's node, as assigned.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -23,6 +23,8 @@ pub(super) struct CurrentAssignment {
     pub(super) founding: bool,
     pub(super) version: u64,
     pub(super) in_sync: BTreeSet<NodeId>,
+    pub(super) min_in_sync: u32,
+    pub(super) complete: Option<Box<CompleteCopies>>,
     pub(super) copies: BTreeMap<NodeId, Member>,
     pub(super) migration: Option<AssignedMigration>,
 }
@@ -40,9 +42,20 @@ impl CurrentAssignment {
             founding: assignment.founding,
             version: assignment.in_sync_version,
             in_sync: assignment.in_sync.into_iter().collect(),
+            min_in_sync: assignment.min_in_sync.unwrap_or(1),
+            complete: assignment.complete,
             copies: copies.collect(),
             migration: assignment.migration,
         }
+    }
+
+    /// Iterates over the copies that have every acknowledged write: those in sync, and the complete ones.
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = &NodeId> {
+        self.in_sync.iter().chain(self.complete.iter().flat_map(|complete| &complete.nodes))
+    }
+
+    pub(super) fn is_witness(&self, node: &NodeId) -> bool {
+        self.witnesses().any(|witness| witness == node)
     }
 
     pub(super) fn primary(&self) -> Option<&NodeAddr> {

@@ -131,6 +131,7 @@ impl Replica {
         lead.is_some_and(|lead| lead.epoch == self.known_epoch())
             && self.may_serve(self.out.now_ms)
             && !self.is_bound()
+            && !self.awaits_complete_copies()
     }
 
     fn stance(&self) -> Stance {

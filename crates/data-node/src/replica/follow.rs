@@ -83,6 +83,9 @@ impl Replica {
 
     fn on_adopt(&mut self, epoch: Epoch, marks: &[Position]) -> Answer {
         self.adopt(epoch);
+        if let Some(last) = marks.last() {
+            self.on_primary_position(*last);
+        }
         let Some(copy) = &mut self.copy else { return Answer::NoCopy };
         let common = copy.tail.common_with(marks);
         let tail = common.map(|common| copy.tail.entries_after(common).cloned().collect());
@@ -127,6 +130,7 @@ impl Replica {
             return self.gap();
         }
         copy.stream = Some(stream);
+        self.on_primary_position(base);
         self.begin_fill(stream);
         self.store(StoreAction::BeginFill { base }, Then::Nothing);
         self.have(epoch)

@@ -19,6 +19,7 @@ use super::assignment::CurrentAssignment;
 struct Proposal {
     members: BTreeSet<NodeId>,
     report: ReportId,
+    has_seal: bool,
 }
 
 /// The sets of one primary in one epoch.
@@ -89,13 +90,22 @@ impl InSync {
     pub(super) fn wants(&self, desired: &BTreeSet<NodeId>, now_ms: u64) -> bool {
         // An unchanged set is proposed too, to settle a proposal in doubt or to initialize the shard.
         let differs = *desired != self.set || !self.doubtful.is_subset(desired) || self.founding;
-        let free = self.proposal.is_none() && self.version >= self.awaited && now_ms >= self.not_before_ms;
-        differs && free
+        differs && self.may_propose(now_ms)
+    }
+
+    /// Whether no earlier proposal keeps the primary from making one now.
+    pub(super) fn may_propose(&self, now_ms: u64) -> bool {
+        self.proposal.is_none() && self.version >= self.awaited && now_ms >= self.not_before_ms
     }
 
     /// Records a proposal before it is sent. From now on, writes also require its members.
     pub(super) fn propose(&mut self, members: BTreeSet<NodeId>, report: ReportId) {
-        self.proposal = Some(Proposal { members, report });
+        self.proposal = Some(Proposal { members, report, has_seal: false });
+    }
+
+    /// Records a proposal of the unchanged set that carries a seal.
+    pub(super) fn propose_seal(&mut self, report: ReportId) {
+        self.proposal = Some(Proposal { members: self.set.clone(), report, has_seal: true });
     }
 
     /// Records that the coordinator committed the proposal of `report`. Returns false if that is not the current proposal.
@@ -105,6 +115,10 @@ impl InSync {
         };
         self.founding = false;
         if proposal.members == self.set {
+            // The next assignment has the seal, which would otherwise be proposed again.
+            if proposal.has_seal {
+                self.awaited = self.version + 1;
+            }
             // The next assignment shows whether this raised the version. Until then earlier proposals stay in doubt.
             if !self.doubtful.is_empty() {
                 self.not_before_ms = retry_at_ms;

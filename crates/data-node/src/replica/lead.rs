@@ -57,6 +57,8 @@ pub(super) struct Lead {
     pub(super) adopted: bool,
     /// All required copies have become equal to the local one, so requests are served.
     pub(super) opened: bool,
+    /// The local copy is known not to be rolled back, so any copy may be a peer (`verification.rs`).
+    pub(super) is_verified: bool,
     /// The primary role was handed over, so no more requests are served.
     pub(super) handed: bool,
     /// When a primary that its copies fence began to hand over.
@@ -94,6 +96,7 @@ impl Lead {
             epoch: assignment.epoch,
             adopted: false,
             opened: false,
+            is_verified: false,
             handed: false,
             handing_since_ms: None,
             yielding: Yielding::default(),
@@ -127,7 +130,8 @@ impl Lead {
             let replica = matches!(member.role, Role::Replica | Role::Primary);
             // A required copy stays a peer even while it is down, because writes must wait until it is
             // dropped.
-            if !(required || (!member.down && (replica || target))) {
+            let may_contact = self.is_verified || assignment.is_witness(other);
+            if !(required || (!member.down && may_contact && (replica || target))) {
                 continue;
             }
             // A node with a new incarnation has restarted, so what the primary knew about its copy is void.
@@ -165,9 +169,13 @@ impl Lead {
     pub(super) fn try_open(&mut self, node: &NodeId) {
         // A new shard opens only once the coordinator has committed its first in-sync set.
         if self.adopted && !self.opened && !self.in_sync.founding {
-            let all_equal = self.in_sync.required().filter(|n| *n != node).all(|n| self.is_equal(n));
-            self.opened = all_equal || is_on(Mutant::NoReconciliation);
+            self.opened = self.is_reconciled(node) || is_on(Mutant::NoReconciliation);
         }
+    }
+
+    /// Whether every required copy is equal to this one.
+    pub(super) fn is_reconciled(&self, node: &NodeId) -> bool {
+        self.in_sync.required().filter(|other| *other != node).all(|other| self.is_equal(other))
     }
 
     fn is_equal(&self, node: &NodeId) -> bool {

@@ -179,15 +179,17 @@ impl Replica {
         if self.is_bound() && !is_on(Mutant::ProposesDespitePromise) {
             return;
         }
+        let minimum = self.minimum();
+        let due_seal = self.due_seal();
         let (Some(lead), Some(assignment), Some(copy)) = (&mut self.lead, &self.assignment, &self.copy)
         else {
             return;
         };
         let now_ms = self.out.now_ms;
-        let desired =
-            lead.desired(assignment, &self.node, copy.last(), self.min_in_sync, now_ms, &self.limits);
+        let desired = lead.desired(assignment, &self.node, copy.last(), minimum, now_ms, &self.limits);
         let has_stopped = lead.handed || lead.yielding.to.is_some();
-        if !lead.adopted || has_stopped || !lead.in_sync.wants(&desired, now_ms) {
+        let seal = due_seal.filter(|_| desired == *lead.in_sync.set() && lead.in_sync.may_propose(now_ms));
+        if !lead.adopted || has_stopped || !(seal.is_some() || lead.in_sync.wants(&desired, now_ms)) {
             return;
         }
         if lead.in_sync.founding && !lead.is_initialized_by(&desired, &self.node) {
@@ -204,7 +206,12 @@ impl Replica {
         }
         let mut body = Report::new(self.shard, assignment.epoch);
         body.in_sync_set = Some(InSyncProposal { if_version: lead.in_sync.version(), members });
+        body.seal = seal;
         let id = self.out.report(body);
-        lead.in_sync.propose(desired, id);
+        if seal.is_some() {
+            lead.in_sync.propose_seal(id);
+        } else {
+            lead.in_sync.propose(desired, id);
+        }
     }
 }

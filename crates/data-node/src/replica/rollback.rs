@@ -16,7 +16,8 @@
 //!
 //! Caveat: once the primary has accepted a write, it no longer yields. If another copy has additional writes, the primary can't
 //! tell whether they were ever acknowledged. The primary removes those writes from the other copy, whose store first
-//! saves them for the operator (`storage/journaled/forks.rs`).
+//! saves them for the operator (`storage/journaled/forks.rs`). With a minimum above 1, a primary accepts no write before it has
+//! been compared with another copy (`verification.rs`).
 
 use std::collections::BTreeSet;
 
@@ -124,14 +125,16 @@ impl Replica {
         let Some(member) = assignment.copies.get(node) else { return };
         // Only writes of earlier epochs count: this primary has assigned those of its own epoch itself.
         let is_ahead = *epoch == lead.epoch && *last > lead.assigned && last.epoch < lead.epoch;
-        let is_unchanged = self.age.found_at == Some(lead.assigned);
+        let is_unchanged = self.age.found_at == Some(lead.assigned) || !lead.is_verified;
         if !is_ahead || !is_unchanged || lead.in_sync.founding || lead.yielding.to.is_some() {
             return;
         }
         // The coordinator promotes no learner or retiring copy that is outside the in-sync set.
         let can_lead = member.role == Role::Replica || assignment.in_sync.contains(node);
         let to = InSyncMember { node: node.clone(), incarnation: member.incarnation };
-        if can_lead && !lead.yielding.altered.contains(node) && !self.age.yielded_to.contains(&to) {
+        // An unverified primary may lack acknowledged writes, so it never stops trying.
+        let has_tried = lead.is_verified && self.age.yielded_to.contains(&to);
+        if can_lead && !lead.yielding.altered.contains(node) && !has_tried {
             self.age.yielded_to.retain(|earlier| earlier.node != *node);
             self.age.yielded_to.push(to.clone());
             lead.yielding.to = Some(to);
@@ -152,9 +155,9 @@ impl Replica {
     }
 
     /// Resumes serving after a rejected yield, as with older control nodes. `stale_epoch` is the exception, since it may be the
-    /// response to a repeat of an accepted report.
+    /// response to a repeat of an accepted report. An unverified primary repeats the report.
     pub(super) fn on_yield_refused(&mut self, code: &str) {
-        if let Some(lead) = self.lead.as_mut().filter(|_| code != "stale_epoch") {
+        if let Some(lead) = self.lead.as_mut().filter(|lead| lead.is_verified && code != "stale_epoch") {
             lead.yielding.to = None;
         }
     }

@@ -51,6 +51,8 @@ impl Rows {
             founding: row.founding,
             role,
             in_sync_version: row.version,
+            min_in_sync: None,
+            complete: None,
             in_sync: row.in_sync.clone(),
             copies: copies.chain(retiring.map(|(id, _)| id)).filter_map(copy).collect(),
             migration: migration.filter(|_| retiring.is_none()).map(|migration| AssignedMigration {

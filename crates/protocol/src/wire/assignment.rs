@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{MigrationKind, Phase, lenient};
+use super::{CompleteCopies, MigrationKind, Phase, Seal, lenient};
 use crate::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 
 /// The role of a node's copy of a shard.
@@ -79,6 +79,13 @@ pub struct Assignment {
     pub in_sync_version: u64,
     /// The nodes whose copies have every acknowledged write.
     pub in_sync: Vec<NodeId>,
+    /// The primary acknowledges no write while `in_sync` has fewer members. Absent if it is 1. It rises only under a
+    /// primary whose node declares `shard_minimums`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// Present while the shard is below `min_in_sync`, and copies outside `in_sync` have every acknowledged write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Box<CompleteCopies>>,
     /// All copies except retiring ones. This node's own copy is listed even if it is retiring.
     pub copies: Vec<CopyInfo>,
     /// The shard's active migration, if any.
@@ -170,6 +177,9 @@ pub struct Report {
     /// A new in-sync set, proposed by the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_sync_set: Option<InSyncProposal>,
+    /// With an unchanged `in_sync_set`, while the assignment has `complete`: the end of the primary's log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seal: Option<Seal>,
 }
 
 impl Report {
@@ -188,6 +198,7 @@ impl Report {
             retired: false,
             lost: false,
             in_sync_set: None,
+            seal: None,
         }
     }
 }

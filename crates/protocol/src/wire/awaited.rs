@@ -82,6 +82,12 @@ pub struct ShardDetails {
     /// The shard's collection. Absent for `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collection: Option<CollectionId>,
+    /// The shard refuses writes while it has fewer in-sync copies. Control nodes before 0.1.18 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// Present while the shard is below `min_in_sync`, and copies outside `in_sync` have every acknowledged write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Box<super::CompleteCopies>>,
     /// The reports that the shard is waiting for, including those of its migration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<AwaitedReport>,
@@ -89,7 +95,7 @@ pub struct ShardDetails {
     /// the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub must_stop: Vec<NodeId>,
-    /// Only for an unavailable shard: the complete copies on live nodes, newest first. Not replicated.
+    /// Only for an unavailable shard: the full copies on live nodes, newest first. Not replicated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<Candidate>,
     /// Only for an unavailable shard: the damaged and the half-filled copies on live nodes. Not replicated.
@@ -122,6 +128,8 @@ impl ShardDetails {
         Self {
             shard,
             collection: None,
+            min_in_sync: None,
+            complete: None,
             waiting_for,
             must_stop: Vec::new(),
             candidates: Vec::new(),

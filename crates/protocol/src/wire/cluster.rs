@@ -203,9 +203,9 @@ pub struct ResumeResponse {
     pub missing: Vec<NodeId>,
     /// Number of shards whose most complete copy becomes the primary.
     pub led: u64,
-    /// The first 100 shards without a complete copy.
+    /// The first 100 shards without a full copy.
     pub unheld: Vec<ShardId>,
-    /// Total number of shards without a complete copy.
+    /// Total number of shards without a full copy.
     pub unheld_total: u64,
 }
 

@@ -85,8 +85,11 @@ pub struct CollectionRecord {
     pub partition_separator: Option<Separator>,
     /// The wanted number of copies per shard.
     pub replication_factor: u32,
-    /// A shard with fewer in-sync copies refuses writes.
+    /// A shard with fewer in-sync copies refuses writes. It is 1 in the mode `auto`, where a shard's own minimum may be higher.
     pub min_in_sync: u32,
+    /// Whether each shard has its own minimum. `auto` takes effect with command version 13. Control nodes before 0.1.18 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync_mode: Option<super::MinInSyncMode>,
     /// Shards with more bytes than this are split. If null, no shard is split for its size.
     pub split_bytes: Option<u64>,
     /// Whether `split_bytes` applies only until the collection has a shard for each eligible data node. Apart from that, a shard
@@ -111,6 +114,11 @@ pub struct CollectionRecord {
 }
 
 impl CollectionRecord {
+    /// Returns `min_in_sync` as a request would set it.
+    pub fn min_in_sync_setting(&self) -> super::MinInSync {
+        super::MinInSync::from_fields(self.min_in_sync, self.min_in_sync_mode)
+    }
+
     /// Whether `name` is its name, one of its aliases or its `@ID`. A dropped collection has no names.
     pub fn has_name(&self, name: &str) -> bool {
         self.state != CollectionState::Dropped
@@ -135,7 +143,7 @@ pub struct Collection {
     /// Why a data node can't create its copies. Null while a creation can still finish on other nodes. Not replicated.
     pub error: Option<String>,
     /// A sentence for each way in which its placement rules do less than they seem to, such as a value that no node has. Others
-    /// name the data nodes that can't serve a partitioned collection.
+    /// name the data nodes that can't serve a partitioned collection, or a `min_in_sync` that needs every copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The primaries that may not have the last change yet. Once this is empty, no new request is served by a name that the

@@ -88,6 +88,7 @@ impl From<Heartbeat> for FullHeartbeat {
             integrity: None,
             memory: None,
             enforces_min_in_sync: false,
+            shard_minimums: false,
             incarnation,
             installed_revision,
             partial,

@@ -103,6 +103,9 @@ pub struct CopyExplained {
     pub role: Role,
     /// Whether the copy has every acknowledged write.
     pub in_sync: bool,
+    /// Whether it has every acknowledged write although it is not in sync, because the shard is below its `min_in_sync`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub complete: bool,
     /// Which migration or split brought the copy to the node, and when it became the primary.
     pub origin: Origin,
     /// A stable code for whether the copy will stay.

@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{MinInSync, MinInSyncMode};
 use crate::ids::{Revision, Thousandths};
 
 /// What a data node does once its lease has expired, for example because the control cluster has no quorum.
@@ -47,9 +48,12 @@ pub struct RuntimeSettings {
     /// The wanted number of copies per shard. Control nodes before 0.1.7 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// A shard with fewer in-sync copies refuses writes. Older control nodes omit it, which means 1.
+    /// A shard with fewer in-sync copies refuses writes. It is 1 in the mode `auto`, where a shard's own minimum may be higher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
+    /// Whether each shard has its own minimum. Absent before command version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync_mode: Option<MinInSyncMode>,
     /// How long the copies of a gracefully stopped data node are not rebuilt. Older control nodes omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
@@ -86,6 +90,7 @@ impl RuntimeSettings {
             longest_failure_timeout_ms: None,
             replication_factor: None,
             min_in_sync: None,
+            min_in_sync_mode: None,
             stop_grace_ms: None,
             start_limit_ms: None,
             start_stall_ms: None,
@@ -96,6 +101,11 @@ impl RuntimeSettings {
             split_interval_ms: None,
             revision,
         }
+    }
+
+    /// Returns `min_in_sync` as a request would set it.
+    pub fn min_in_sync_setting(&self) -> Option<MinInSync> {
+        Some(MinInSync::from_fields(self.min_in_sync?, self.min_in_sync_mode.or(Some(MinInSyncMode::Fixed))))
     }
 }
 
@@ -108,6 +118,7 @@ impl RuntimeSettings {
 /// - 8 for `min_in_sync` and `memory_watermark`
 /// - 10 for `stop_grace_ms`, `start_limit_ms` and `start_stall_ms`
 /// - 11 for `failure_timeout_ms` and `set_aside_slow_nodes`
+/// - 13 for a `min_in_sync` of `auto`
 /// - 7 for the others
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -124,9 +135,10 @@ pub struct PatchSettingsRequest {
     /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
+    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor, or `auto`: 2 for a shard that can have
+    /// three copies, and otherwise 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_in_sync: Option<u32>,
+    pub min_in_sync: Option<MinInSync>,
     /// How long the copies of a gracefully stopped data node are not rebuilt.
     /// Until you set it, it follows a `down_grace_ms` that you have changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -307,7 +307,9 @@ pub struct MigrateRequest {
 pub struct ForcePrimaryRequest {
     /// The node that becomes the primary and the only in-sync copy.
     pub node: NodeId,
-    /// Must be true. Writes that only other copies have are lost. If false, the request gets a 422 that says what would be lost.
+    /// Accepts that writes that only other copies have are lost. If false, the request gets a 422 that says what would be lost,
+    /// unless the node is in the shard's `complete`.
+    #[serde(default)]
     pub accept_data_loss: bool,
 }
 

@@ -156,6 +156,9 @@ pub struct FullRegistration {
     /// Whether the node can hold the copies of partitioned collections. It requires `collections`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partitions: bool,
+    /// Whether the node's primaries obey `min_in_sync` and `complete` in each shard's assignment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shard_minimums: bool,
     /// Whether the node holds no copies of `default`. It requires `collections`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub named_only: bool,
@@ -175,6 +178,7 @@ impl From<RegisterRequest> for FullRegistration {
             splits: false,
             collections: false,
             partitions: false,
+            shard_minimums: false,
             named_only: false,
             kind: None,
             seen: None,
@@ -218,6 +222,9 @@ pub struct FullAssignments {
     /// It applies to all of the node's shards of `default`, also in a delta.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
+    /// The mode of `default`. Absent before command version 13, when no shard has a minimum of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync_mode: Option<super::MinInSyncMode>,
     /// The collection of each shard in `assignments`. A shard that is not listed belongs to `default`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub collections: Vec<AssignedCollection>,
@@ -225,7 +232,14 @@ pub struct FullAssignments {
 
 impl From<AssignmentsResponse> for FullAssignments {
     fn from(assigned: AssignmentsResponse) -> Self {
-        Self { assigned, splits: Vec::new(), state_id: None, min_in_sync: None, collections: Vec::new() }
+        Self {
+            assigned,
+            splits: Vec::new(),
+            state_id: None,
+            min_in_sync: None,
+            min_in_sync_mode: None,
+            collections: Vec::new(),
+        }
     }
 }
 

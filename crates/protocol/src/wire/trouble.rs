@@ -43,6 +43,9 @@ pub struct FullHeartbeat {
     /// Whether the node's primaries obey the `min_in_sync` of their assignments.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub enforces_min_in_sync: bool,
+    /// The same as in the registration. It lets a cluster learn that of a node that registered before command version 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub shard_minimums: bool,
     /// The node's incarnation, once the node has persisted it. Later registrations of this store receive it in `checkpoints`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_incarnation: Option<Incarnation>,
@@ -109,6 +112,7 @@ impl FullHeartbeat {
             search_times: None,
             memory: None,
             enforces_min_in_sync: false,
+            shard_minimums: false,
             stored_incarnation: None,
             fenced_by_copies: false,
             follows_lease: false,

@@ -34,6 +34,7 @@ struct LaterFields {
     collections: Option<bool>,
     named_only: Option<bool>,
     partitions: Option<bool>,
+    shard_minimums: Option<bool>,
     kind: Option<String>,
 }
 
@@ -43,7 +44,10 @@ impl Extract for Registration {
             Write::<RegisterRequest>::extract(request)?;
         let mut body = FullRegistration::from(body);
         let is_later = |field: &String| {
-            matches!(field.as_str(), "splits" | "seen" | "collections" | "named_only" | "partitions" | "kind")
+            matches!(
+                field.as_str(),
+                "splits" | "seen" | "collections" | "named_only" | "partitions" | "shard_minimums" | "kind"
+            )
         };
         if ignored.iter().any(is_later) {
             ignored.retain(|field| !is_later(field));
@@ -52,6 +56,7 @@ impl Extract for Registration {
             body.collections = later.collections.unwrap_or_default();
             body.named_only = later.named_only.unwrap_or_default();
             body.partitions = later.partitions.unwrap_or_default();
+            body.shard_minimums = later.shard_minimums.unwrap_or_default();
             body.kind = later.kind;
         }
         Ok(Self(Write { caller, key, if_match, existence, body, ignored }))

@@ -252,7 +252,7 @@ fn copies_behind_the_backups_checkpoint_do_not_count() {
     let mut backup = world.metadata.clone();
     let (shard, index) = (ShardId(0), backup.revision().0 + 1);
     let shards = vec![(shard, backup.shard(shard).unwrap().epoch, u64::MAX)];
-    let raise = Op::RaiseCheckpoints(RaiseCheckpoints { shards, stores: Vec::new(), fenced: Vec::new() });
+    let raise = Op::RaiseCheckpoints(RaiseCheckpoints { shards, ..RaiseCheckpoints::default() });
     apply_log_entry(&mut backup, index, 0, &LogEntry::new("test", None, raise)).outcome.result.unwrap();
     world.restore(&backup);
     world.run_ms(2_000);

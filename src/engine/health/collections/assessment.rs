@@ -170,7 +170,7 @@ impl<'a> Assessor<'a> {
             }
         };
         for shard in shards {
-            if let Some(problem) = self.problem(row, shard) {
+            if let Some(problem) = self.problem(shard) {
                 by_problem.entry(problem).or_default().push(shard);
             }
         }
@@ -199,7 +199,7 @@ impl<'a> Assessor<'a> {
         by_collection
     }
 
-    fn problem(&self, row: &CollectionRow, shard: &'a ShardRow) -> Option<Problem> {
+    fn problem(&self, shard: &'a ShardRow) -> Option<Problem> {
         let status = self.state.shard_status(shard);
         let Some(primary) = shard.primary.as_ref().filter(|_| status != ShardStatus::Unassigned) else {
             return Some(Problem::Unassigned);
@@ -225,7 +225,7 @@ impl<'a> Assessor<'a> {
             Some(Problem::EpochBehind)
         } else if !is_served {
             Some(Problem::NotServed)
-        } else if live < row.settings.min_in_sync as usize {
+        } else if live < self.state.min_in_sync_of(shard.id) as usize {
             Some(Problem::BelowMinInSync)
         } else if shard.in_sync.iter().chain(&shard.replicas).any(is_failing) {
             Some(Problem::CopyFailing)

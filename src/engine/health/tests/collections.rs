@@ -256,7 +256,11 @@ fn each_collection_has_its_own_min_in_sync() {
     let mut cluster = Cluster::new();
     cluster.create_on("lax", &["d1", "d2"]);
     cluster.create_on("strict", &["d1", "d2"]);
-    cluster.update("strict", SettingsChange { min_in_sync: Some(2), ..SettingsChange::default() }, None);
+    cluster.update(
+        "strict",
+        SettingsChange { min_in_sync: Some(2.into()), ..SettingsChange::default() },
+        None,
+    );
     cluster.fail("d2");
     let parts = ["(1 in total): 5; affected collections: strict", "`collections set strict --min-in-sync 1`"];
     cluster.expect("below_min_in_sync", Unavailable, &parts);

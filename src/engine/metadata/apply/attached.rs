@@ -2,6 +2,7 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_protocol::wire::MinInSync;
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded};
@@ -56,13 +57,17 @@ impl Tx<'_> {
     pub(super) fn check_attached_settings(
         &self,
         factor: Option<u32>,
-        min_in_sync: Option<u32>,
+        min_in_sync: Option<MinInSync>,
         splits: SplitPolicyChange,
     ) -> Result<(), Rejection> {
         if splits.hot == Some(true) || splits.bytes.is_some_and(|bytes| bytes > 0) {
             self.refuse_if_attached(Unsupported::Splits)?;
         }
-        check_settings(self.state.attached_storage(), factor.unwrap_or(1), min_in_sync.unwrap_or(1))
+        check_settings(
+            self.state.attached_storage(),
+            factor.unwrap_or(1),
+            min_in_sync.map_or(1, MinInSync::lowest),
+        )
     }
 
     pub(super) fn refuse_if_attached(&self, what: Unsupported) -> Result<(), Rejection> {

@@ -22,7 +22,12 @@ impl Tx<'_> {
 
     pub(super) fn raise_checkpoints(&mut self, raise: &RaiseCheckpoints) -> Result<(), Rejection> {
         bounded(
-            raise.shards.len().max(raise.stores.len()).max(raise.fenced.len()),
+            raise
+                .shards
+                .len()
+                .max(raise.stores.len())
+                .max(raise.fenced.len())
+                .max(raise.shard_minimums.len()),
             MAX_BATCH,
             "checkpoints",
         )?;
@@ -46,6 +51,14 @@ impl Tx<'_> {
         for (node, incarnation) in &raise.fenced {
             if self.node_at_incarnation(node, *incarnation).is_ok() && !self.state.is_fenced_by_copies(node) {
                 self.unversioned.insert(self.state.tables.fenced.put(node.clone(), *incarnation));
+            }
+        }
+        for (node, incarnation) in &raise.shard_minimums {
+            if self.node_at_incarnation(node, *incarnation).is_ok() && !self.state.obeys_shard_minimums(node)
+            {
+                self.unversioned.insert(self.state.tables.shard_minimums.put(node.clone(), ()));
+                let shards = self.state.shards_of(node).collect();
+                self.settle_minimums_of(shards);
             }
         }
         Ok(())
@@ -107,7 +120,7 @@ impl Tx<'_> {
         // Until the first write after a forced primary or a restore, a longer log only adds writes that the operator discarded.
         let checkpoint = self.state.checkpoint(shard.id);
         let is_given_up = checkpoint.n == 0 && checkpoint.epoch > Epoch(0);
-        let has_copy = shard.is_in_sync(&to.node) || (shard.replicas.contains(&to.node) && !is_given_up);
+        let has_copy = shard.has_every_write(&to.node) || (shard.replicas.contains(&to.node) && !is_given_up);
         let is_running = self.node_at_incarnation(&to.node, to.incarnation).is_ok_and(|row| !row.is_down());
         if to.node == *node || !has_copy || !is_running {
             return self.restarted(shard.id, node);

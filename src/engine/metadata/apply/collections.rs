@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::Intent;
+use ruvector_cluster_protocol::wire::{Intent, MinInSync};
 
 use super::check_match;
 use super::tx::{About, Tx, cut};
@@ -101,7 +101,7 @@ impl Tx<'_> {
             aliases: Vec::new(),
             num_shards: 0,
             partition_separator: new.partition_separator,
-            settings: changed(self.inherited_settings(new.settings), new.settings),
+            settings: self.changed_settings(self.inherited_settings(new.settings), new.settings),
             config: new.config.clone(),
             placement: new.placement.clone(),
             is_initialized: false,
@@ -142,6 +142,21 @@ impl Tx<'_> {
         }
     }
 
+    fn changed_settings(&self, old: CollectionSettings, change: SettingsChange) -> CollectionSettings {
+        let splits = old.split_policy().with(change.splits);
+        let split_auto = change.split_auto.unwrap_or(old.split_auto && change.splits.bytes.is_none());
+        let min_in_sync = change.min_in_sync.unwrap_or(old.min_in_sync_setting());
+        CollectionSettings {
+            replication_factor: change.replication_factor.unwrap_or(old.replication_factor),
+            min_in_sync: min_in_sync.lowest(),
+            is_fixed_at_one: self.state.fixes_at_one(min_in_sync),
+            split_bytes: splits.bytes.or(split_auto.then_some(DEFAULT_SPLIT_BYTES)),
+            split_auto,
+            split_hot: splits.hot,
+            split_interval_ms: splits.interval_ms,
+        }
+    }
+
     fn add_first_shards(&mut self, collection: &CollectionRow) {
         for id in collection.first_shards() {
             self.use_shard_id(collection.id, id);
@@ -164,7 +179,7 @@ impl Tx<'_> {
         check_match(if_match, old.revision)?;
         let (id, placement) = (old.id, placement.unwrap_or(&old.placement));
         let mut new = CollectionRow {
-            settings: changed(old.settings, change),
+            settings: self.changed_settings(old.settings, change),
             placement: placement.clone(),
             ..(*old).clone()
         };
@@ -196,7 +211,7 @@ impl Tx<'_> {
             self.cancel_automatic_splits(id);
         }
         self.emit(About::default(), CollectionMessage::Changed { name: new.name.clone(), id });
-        self.with_changes(edits(&old, &new));
+        self.with_changes(edits(self, &old, &new));
         self.put_collection(new);
         Ok(id)
     }
@@ -213,7 +228,7 @@ impl Tx<'_> {
         if new.placement != old.placement {
             let new = CollectionRow { settings: old.settings, ..new };
             self.emit(About::default(), CollectionMessage::Changed { name: new.name.clone(), id: new.id });
-            self.with_changes(edits(old, &new));
+            self.with_changes(edits(self, old, &new));
             self.put_collection(new);
         }
         let SettingsChange { replication_factor, min_in_sync, splits, split_auto: _ } = change;
@@ -336,33 +351,21 @@ fn check_enough_nodes(factor: u32, nodes: usize) -> Result<(), Rejection> {
     if factor as usize > nodes { Err(CollectionReason::TooFewNodes { factor, nodes }.into()) } else { Ok(()) }
 }
 
-fn changed(old: CollectionSettings, change: SettingsChange) -> CollectionSettings {
-    let splits = old.split_policy().with(change.splits);
-    let split_auto = change.split_auto.unwrap_or(old.split_auto && change.splits.bytes.is_none());
-    CollectionSettings {
-        replication_factor: change.replication_factor.unwrap_or(old.replication_factor),
-        min_in_sync: change.min_in_sync.unwrap_or(old.min_in_sync),
-        split_bytes: splits.bytes.or(split_auto.then_some(DEFAULT_SPLIT_BYTES)),
-        split_auto,
-        split_hot: splits.hot,
-        split_interval_ms: splits.interval_ms,
-    }
-}
-
 /// Returns the fields that differ, for an event.
-fn edits(old: &CollectionRow, new: &CollectionRow) -> Vec<Edit> {
-    type Text = fn(&CollectionRow) -> String;
-    let fields: [(&str, Text); 10] = [
-        ("name", |row| row.name.clone()),
-        ("state", |row| row.state().name().to_owned()),
-        ("aliases", |row| cut(row.aliases.join(","))),
-        ("replication_factor", |row| row.settings.replication_factor.to_string()),
-        ("min_in_sync", |row| row.settings.min_in_sync.to_string()),
-        ("split_bytes", |row| row.settings.split_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
-        ("split_auto", |row| row.settings.split_auto.to_string()),
-        ("split_hot", |row| row.settings.split_hot.to_string()),
-        ("split_interval_ms", |row| row.settings.split_interval_ms.to_string()),
-        ("placement", |row| cut(row.placement.to_string())),
+fn edits(tx: &Tx<'_>, old: &CollectionRow, new: &CollectionRow) -> Vec<Edit> {
+    type Text<'a> = &'a dyn Fn(&CollectionRow) -> String;
+    let shown = |setting: MinInSync| tx.shown_minimum(setting);
+    let fields: [(&str, Text<'_>); 10] = [
+        ("name", &|row| row.name.clone()),
+        ("state", &|row| row.state().name().to_owned()),
+        ("aliases", &|row| cut(row.aliases.join(","))),
+        ("replication_factor", &|row| row.settings.replication_factor.to_string()),
+        ("min_in_sync", &|row| shown(row.settings.min_in_sync_setting()).to_string()),
+        ("split_bytes", &|row| row.settings.split_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
+        ("split_auto", &|row| row.settings.split_auto.to_string()),
+        ("split_hot", &|row| row.settings.split_hot.to_string()),
+        ("split_interval_ms", &|row| row.settings.split_interval_ms.to_string()),
+        ("placement", &|row| cut(row.placement.to_string())),
     ];
     fields.into_iter().filter_map(|(field, text)| Edit::of(field, Some(text(old)), Some(text(new)))).collect()
 }

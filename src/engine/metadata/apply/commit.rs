@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
+use ruvector_cluster_protocol::wire::{CompleteCopies, MigrationKind, Phase, Role};
 use smallvec::SmallVec;
 
 use super::node_effects::NodeEffects;
@@ -44,6 +44,8 @@ struct Shown<'a> {
     founding: bool,
     copies: (Option<&'a NodeId>, &'a [NodeId], &'a [NodeId]),
     in_sync: (u64, &'a [NodeId]),
+    min_in_sync: Option<u32>,
+    complete: Option<&'a CompleteCopies>,
     migration: Option<(MigrationId, Phase, MigrationKind, Option<&'a NodeId>)>,
 }
 
@@ -55,6 +57,8 @@ impl<'a> Shown<'a> {
             founding: row.founding,
             copies: (row.primary.as_ref(), &row.replicas, &row.learners),
             in_sync: (row.in_sync_version, &row.in_sync),
+            min_in_sync: row.min_in_sync,
+            complete: row.complete.as_deref(),
             migration: migration.map(|m| (m.id, m.phase, m.kind, m.to.as_ref())),
         }
     }
@@ -90,6 +94,7 @@ impl Tx<'_> {
     /// Finishes the command, and returns the rows to store and the changes. Checkpoints are stored but don't count as changes.
     pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
         self.settle_brought();
+        self.settle_minimums();
         self.drop_unchanged();
         self.record_returns();
         self.record_maintenance_ends();
@@ -238,8 +243,9 @@ impl Tx<'_> {
                 touched.entry(node.clone()).or_default();
             }
         }
-        // Every node's assignments carry `min_in_sync`.
-        if self.resumed || self.changes_limits() {
+        // Every node's assignments carry `min_in_sync`, and its mode once the command version has one.
+        if self.resumed || self.changes_limits() || (self.upgraded && self.state.min_in_sync_mode().is_some())
+        {
             let all = self.state.nodes().map(|row| row.id.clone());
             all.for_each(|node| _ = touched.entry(node).or_default());
         }

@@ -13,7 +13,7 @@ use super::{check_match, reject};
 use crate::engine::metadata::command::Wish;
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::location::{PLACE_CHANGED, RECORDS_LOCATIONS, describe_change};
-use crate::engine::metadata::messages::{BroughtReason, Message};
+use crate::engine::metadata::messages::{BroughtReason, Message, Reason};
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::{NodeRow, Verdict};
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
@@ -282,6 +282,9 @@ impl Tx<'_> {
             if !row.is_down() || shard.is_in_sync(id) {
                 let detail = format!("{id} still holds a copy of shard {}: drain it", shard.id);
                 return Err(reject(RejectionCode::HoldsShards, detail));
+            }
+            if shard.relies_on(id) && shard.needs_complete_copy(|node| self.state.is_alive(node)) {
+                return Err(Reason::CopyNeeded { node: id.clone(), shard: shard.id }.into());
             }
         }
         let parts = |m: &&MigrationRow| m.to.as_ref() == Some(id) || m.from.as_ref() == Some(id);

@@ -53,6 +53,7 @@ impl Tx<'_> {
         let (tables, rows) = (&mut self.state.tables, &mut self.rows);
         rows.extend(tables.capable.set(node, incarnation.filter(|_| profile.has(Feature::Collections))));
         rows.extend(tables.partition_support.set(node, profile.has(Feature::Partitions).then_some(())));
+        rows.extend(tables.shard_minimums.set(node, profile.has(Feature::ShardMinimums).then_some(())));
         rows.extend(tables.kinds.set(node, profile.kind.clone()));
         rows.extend(tables.named_only.set(node, profile.named_only.then_some(())));
     }

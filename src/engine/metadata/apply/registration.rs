@@ -130,7 +130,7 @@ impl Tx<'_> {
     }
 
     /// Checks that a new store may take over the node id. The old lease must have expired. The old store must not have held a
-    /// last in-sync copy, unless the request accepts data loss.
+    /// last in-sync copy, unless its shard has a complete copy, or the request accepts data loss.
     fn check_replaceable(&self, known: &NodeRow, request: &Register) -> Result<(), Rejection> {
         // The old process may still serve as primary, unless the leader has waited out this incarnation's
         // lease.
@@ -147,8 +147,8 @@ impl Tx<'_> {
         let held = self.state.shards_of(&known.id).filter_map(|id| self.state.shard(id));
         let has_rows =
             |shard: &ShardRow| !shard.founding || self.state.brought_copy(shard.id, &known.id).is_some();
-        let mut last =
-            held.filter(|shard| has_rows(shard) && !shard.lost && shard.in_sync == [known.id.clone()]);
+        let is_last = |shard: &ShardRow| shard.in_sync == [known.id.clone()] && shard.complete.is_none();
+        let mut last = held.filter(|shard| has_rows(shard) && !shard.lost && is_last(shard));
         let Some(first) = last.next() else { return Ok(()) };
         let detail = format!(
             "the store of {} had the last in-sync copy of shard {} and {} more: bring it back, or set accept_data_loss",
@@ -163,26 +163,30 @@ impl Tx<'_> {
     /// A migration to the node starts again.
     pub(super) fn restarted(&mut self, id: ShardId, node: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard(id)?;
-        let migration = self.migration_of(&shard);
         if shard.primary.as_ref() == Some(node) {
             // The copy may be readable again. If not, the node reports it as lost once more.
             shard.lost = false;
-            self.revoke_primary_role(node);
-            match migration {
-                Some(migration) if migration.phase == Phase::HandingOver => {
-                    self.restarted_in_hand_over(&mut shard, migration);
-                }
-                Some(migration) => {
-                    shard.raise_epoch();
-                    self.restart_migration(&mut shard, migration, "the primary restarted");
-                }
-                None => shard.raise_epoch(),
-            }
-        } else if let Some(migration) = migration.filter(|m| m.to.as_ref() == Some(node)) {
+            self.begin_next_epoch(&mut shard, node, "the primary restarted");
+        } else if let Some(migration) = self.migration_of(&shard).filter(|m| m.to.as_ref() == Some(node)) {
             self.restart_migration(&mut shard, migration, "the target restarted");
         }
         self.put_shard(shard);
         Ok(())
+    }
+
+    /// Ends the epoch of a `primary` that has stopped serving in it, or that its copies fence.
+    pub(super) fn begin_next_epoch(&mut self, shard: &mut ShardRow, primary: &NodeId, why: &str) {
+        self.revoke_primary_role(primary);
+        match self.migration_of(shard) {
+            Some(migration) if migration.phase == Phase::HandingOver => {
+                self.restarted_in_hand_over(shard, migration);
+            }
+            Some(migration) => {
+                shard.raise_epoch();
+                self.restart_migration(shard, migration, why);
+            }
+            None => shard.raise_epoch(),
+        }
     }
 
     /// Cuts over immediately if the target is eligible. Otherwise the primary continues, once it reports that it still has its

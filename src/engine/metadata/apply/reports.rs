@@ -169,35 +169,56 @@ impl Tx<'_> {
             let detail = format!("the in-sync set is at version {version}, not {}", proposal.if_version);
             return Err(reject(RejectionCode::StaleVersion, detail));
         }
+        // The leader may have chosen a complete copy by the previous seal.
+        if report.seal.is_some() && !self.state.is_alive(node) {
+            return Err(reject(RejectionCode::Conflict, format!("{node} is down")));
+        }
         let migration = self.migration_of(&shard);
         migration.as_ref().map_or(Ok(()), |migration| self.check_reporter_alive(migration, node))?;
         self.check_members(&shard, migration.as_ref(), proposal)?;
-        shard.set_in_sync(proposal.members.iter().map(|member| member.node.clone()).collect());
+        let members: Vec<NodeId> = proposal.members.iter().map(|member| member.node.clone()).collect();
+        let dropped: Vec<NodeId> =
+            shard.in_sync.iter().filter(|old| !members.contains(old)).cloned().collect();
+        shard.set_in_sync(members);
+        // The first copies of an initializing shard may not exist.
+        let ends_epoch = !shard.founding && self.keep_complete(&mut shard, node, &dropped);
+        if let Some(seal) = report.seal {
+            shard.seal(seal);
+        }
         // The version rises even if the set is unchanged. A primary proposes the current set to invalidate its earlier proposals,
         // whose outcome it does not know.
         shard.in_sync_version = version + 1;
         shard.founding = false;
         if let Some(migration) = migration {
-            let has_target = migration.to.as_ref().is_some_and(|to| shard.is_in_sync(to));
-            match migration.phase {
-                Phase::Admitting if has_target => self.admitted(&mut shard, migration),
-                // The target is primary, and has now reported.
-                Phase::HandingOver if migration.has_arrived(&shard) => self.finish(&mut shard, migration),
-                // The primary goes on without the target, which may then miss writes.
-                Phase::HandingOver if !has_target => {
-                    self.roll_back_hand_over(&mut shard, migration, "the primary dropped the target");
-                }
-                Phase::Queued
-                | Phase::Preparing
-                | Phase::Copying
-                | Phase::Admitting
-                | Phase::HandingOver
-                | Phase::Done
-                | Phase::Aborted => {}
-            }
+            self.follow_in_sync_set(&mut shard, migration);
+        }
+        // In a new epoch, the primary drops its writes in flight. Otherwise it would store what the complete copies lack.
+        if ends_epoch {
+            self.begin_next_epoch(&mut shard, node, "the shard fell below min_in_sync");
         }
         self.put_shard(shard);
         Ok(())
+    }
+
+    /// Advances or ends the shard's migration, after its primary's proposal was accepted.
+    fn follow_in_sync_set(&mut self, shard: &mut ShardRow, migration: MigrationRow) {
+        let has_target = migration.to.as_ref().is_some_and(|to| shard.is_in_sync(to));
+        match migration.phase {
+            Phase::Admitting if has_target => self.admitted(shard, migration),
+            // The target is primary, and has now reported.
+            Phase::HandingOver if migration.has_arrived(shard) => self.finish(shard, migration),
+            // The primary goes on without the target, which may then miss writes.
+            Phase::HandingOver if !has_target => {
+                self.roll_back_hand_over(shard, migration, "the primary dropped the target");
+            }
+            Phase::Queued
+            | Phase::Preparing
+            | Phase::Copying
+            | Phase::Admitting
+            | Phase::HandingOver
+            | Phase::Done
+            | Phase::Aborted => {}
+        }
     }
 
     /// Checks that each member is listed once, with its current incarnation. A new member must be alive, and must be a replica or

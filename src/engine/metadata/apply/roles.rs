@@ -75,7 +75,7 @@ impl ShardRow {
     }
 
     /// Turns the learner copy `to` into a replica, at the position of `from` or at the end of the list.
-    fn admit_replica(&mut self, to: &NodeId, from: Option<&NodeId>) {
+    pub(super) fn admit_replica(&mut self, to: &NodeId, from: Option<&NodeId>) {
         if !self.learners.contains(to) {
             return;
         }

@@ -1,7 +1,7 @@
 //! Applies an operator's change of the run-time settings, and gives a new cluster its defaults.
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Thousandths};
-use ruvector_cluster_protocol::wire::{MigrationKind, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{MigrationKind, MinInSync, WithoutQuorum};
 
 use super::restarts::check_restart_settings;
 use super::tx::{About, Tx};
@@ -9,6 +9,7 @@ use super::{check_match, reject};
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::messages::{Message, Reason};
 use crate::engine::metadata::migration::MigrationRow;
+use crate::engine::metadata::min_in_sync::{KNOWS_SHARD_MINIMUMS, stored_setting};
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::engine::metadata::runtime_settings::{
     KNOWS_SETTINGS, LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow, SettingsCommand,
@@ -39,8 +40,10 @@ impl Tx<'_> {
                 self.check_attached_settings(replication_factor, min_in_sync, splits)?;
                 failure_timeout_ms.map_or(Ok(()), |timeout_ms| self.check_timeout(timeout_ms))?;
                 let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
+                let min_in_sync = min_in_sync.unwrap_or(self.state.min_in_sync_setting());
                 let limits = LimitsRow {
-                    min_in_sync: min_in_sync.unwrap_or(self.state.min_in_sync()),
+                    min_in_sync: min_in_sync.lowest(),
+                    is_fixed_at_one: self.state.fixes_at_one(min_in_sync),
                     memory_watermark: memory_watermark.unwrap_or(self.state.memory_watermark()),
                     revision: self.revision,
                 };
@@ -75,8 +78,10 @@ impl Tx<'_> {
     }
 
     fn set_limits(&mut self, new: LimitsRow) {
+        let old = self.shown_minimum(self.state.min_in_sync_setting());
+        let minimum = self.shown_minimum(stored_setting(new.min_in_sync, new.is_fixed_at_one));
         let edits = [
-            Edit::of("min_in_sync", Some(self.state.min_in_sync()), Some(new.min_in_sync)),
+            Edit::of("min_in_sync", Some(old), Some(minimum)),
             Edit::of("memory_watermark", Some(self.state.memory_watermark()), Some(new.memory_watermark)),
         ];
         if edits.iter().any(Option::is_some) {
@@ -87,17 +92,23 @@ impl Tx<'_> {
         }
     }
 
+    /// Returns a `min_in_sync` as events store it.
+    pub(super) fn shown_minimum(&self, setting: MinInSync) -> MinInSync {
+        if self.state.command_version() >= KNOWS_SHARD_MINIMUMS { setting } else { setting.lowest().into() }
+    }
+
     /// Returns whether this command changed `min_in_sync` or `memory_watermark`.
     pub(super) fn changes_limits(&self) -> bool {
         self.state.runtime_settings().limits.is_some_and(|row| row.revision == self.revision)
     }
 
-    /// Returns whether `shard` needs its copy on `node` to reach `min_in_sync`. The default of 1 keeps the
-    /// rules of earlier command versions.
+    /// Returns whether `shard` needs its copy on `node` to reach `min_in_sync`, or to survive its primary. A minimum of 1
+    /// keeps the rules of earlier command versions.
     pub(super) fn is_needed_for_writes(&self, shard: &ShardRow, node: &NodeId) -> bool {
         let minimum = self.state.min_in_sync_of(shard.id) as usize;
         let live = || shard.in_sync.iter().filter(|member| self.state.is_alive(member));
-        minimum > 1 && live().any(|member| member == node) && live().count() <= minimum
+        shard.relies_on(node)
+            || (minimum > 1 && live().any(|member| member == node) && live().count() <= minimum)
     }
 
     /// Only a higher factor needs enough nodes, so a cluster that has lost nodes can always lower it.

@@ -120,9 +120,12 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Promotes an in-sync copy. The primary's node must be committed as down, or be fenced by copies.
+    /// Promotes an in-sync or complete copy. The primary's node must be committed as down, or be fenced by copies.
     pub(super) fn failover(&mut self, id: ShardId, if_epoch: Epoch, to: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard_at(id, if_epoch)?;
+        if shard.complete_copies().contains(to) {
+            return self.promote_complete(shard, to);
+        }
         let conflict = |detail: String| Err(reject(RejectionCode::Conflict, detail));
         let Some(primary) = shard.primary.clone() else {
             return conflict(format!("shard {id} has no primary"));
@@ -163,8 +166,9 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::Invalid, format!("{node} is down")));
         }
         let leads = shard.primary.as_ref() == Some(node);
-        // A retry of a request that has succeeded.
+        // Unless the primary waits for a complete copy, this is a retry of a request that has succeeded.
         if leads && !shard.lost && shard.in_sync == [node.clone()] {
+            self.give_up_comparison(shard, node);
             return Ok(());
         }
         // A copy that was brought along replaces all of the shard's rows, so those that a live primary still accepts are given up
@@ -176,6 +180,11 @@ impl Tx<'_> {
         if let Some(alive) = shard.in_sync.iter().find(|member| is_intact && self.state.is_alive(member)) {
             let detail = format!("{alive} is in sync and alive: nothing needs to be given up");
             return Err(reject(RejectionCode::Conflict, detail));
+        }
+        // A complete copy has every acknowledged write, so only the unacknowledged ones are given up.
+        if shard.complete_copies().contains(node) {
+            shard.forget_reads();
+            return self.promote_complete(shard, node);
         }
         // An operator may override a rule, but the node must be able to serve the shard.
         let no_rules = Rules::default();
@@ -212,6 +221,7 @@ impl Tx<'_> {
         shard.name_primary(node);
         shard.raise_epoch();
         shard.set_in_sync(vec![node.clone()]);
+        shard.complete = None;
         // The old primary has lost its copy, so it is refilled instead of being caught up.
         if let Some(old) = gone {
             shard.demote_to_learner(&old);

@@ -4,6 +4,7 @@
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::super::migration::MigrationRow;
+use super::super::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::Metadata;
 use super::Findings;
@@ -44,11 +45,25 @@ pub(super) fn check_shard(state: &Metadata, row: &ShardRow, findings: &mut Findi
     findings.require(named && known, 5, || {
         format!("shard {id} does not match its migration: {row:?} {migration:?}")
     });
+    check_minimum(state, row, findings);
     for node in copies {
         findings.require(state.node(node).is_some(), 7, || {
             format!("shard {id} names the unregistered node {node}")
         });
     }
+}
+
+fn check_minimum(state: &Metadata, row: &ShardRow, findings: &mut Findings) {
+    let is_possible = state.command_version() >= KNOWS_SHARD_MINIMUMS
+        && (2..=state.replication_factor_of(row.id)).contains(&row.minimum());
+    findings.require(row.min_in_sync.is_none() || is_possible, 27, || format!("invalid minimum: {row:?}"));
+    let Some(complete) = &row.complete else { return };
+    let is_outside = |node| row.replicas.contains(node) && !row.in_sync.contains(node);
+    let holds = !complete.nodes.is_empty()
+        && complete.nodes.iter().all(is_outside)
+        && (row.in_sync.len() < row.minimum() || mutants::is_on(mutants::Mutant::CompleteAboveMinimum))
+        && row.primary.as_ref().is_some_and(|primary| state.obeys_shard_minimums(primary));
+    findings.require(holds, 27, || format!("invalid complete copies: {row:?}"));
 }
 
 pub(super) fn check_migration(state: &Metadata, row: &MigrationRow, findings: &mut Findings) {

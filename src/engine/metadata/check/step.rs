@@ -94,7 +94,7 @@ pub(super) fn check_shard_step(
         || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));
     let unchecked = mutants::is_on(mutants::Mutant::PromoteUnchecked);
     let was_member = |node: &NodeId| {
-        was.in_sync.contains(node) || command.is_some_and(|command| admits_first(command, was, node))
+        was.has_every_write(node) || command.is_some_and(|command| admits_first(command, was, node))
     };
     let was_in_sync = now.primary.as_ref().is_none_or(was_member);
     let kept = !other_primary
@@ -111,7 +111,8 @@ pub(super) fn check_shard_step(
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
     let spares = before.command_version() < AWAITS_PRIMARY_REPORT
         || !is_verdict(operation)
-        || now.in_sync == was.in_sync;
+        || now.in_sync == was.in_sync
+        || (was.complete.is_some() && now.epoch > was.epoch);
     findings.require(spares, 14, || {
         format!("a liveness verdict changed the in-sync set of shard {id}: {was:?} became {now:?}")
     });

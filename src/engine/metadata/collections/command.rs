@@ -3,6 +3,7 @@
 
 use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::MinInSync;
 use serde::{Deserialize, Serialize};
 
 use super::row::CollectionRow;
@@ -108,7 +109,7 @@ pub(crate) struct NewCollection {
 #[serde(deny_unknown_fields)]
 pub(crate) struct SettingsChange {
     pub(crate) replication_factor: Option<u32>,
-    pub(crate) min_in_sync: Option<u32>,
+    pub(crate) min_in_sync: Option<MinInSync>,
     pub(crate) splits: SplitPolicyChange,
     /// If this is `None`, a change of `split_bytes` turns it off.
     #[serde(default, skip_serializing_if = "Option::is_none")]

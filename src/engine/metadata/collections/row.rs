@@ -55,6 +55,9 @@ pub(crate) struct Purged {
 pub(crate) struct CollectionSettings {
     pub(crate) replication_factor: u32,
     pub(crate) min_in_sync: u32,
+    /// Whether an operator has chosen a `min_in_sync` of 1. Otherwise 1 stands for `auto`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_fixed_at_one: bool,
     pub(crate) split_bytes: Option<u64>,
     /// Whether the size limit grows with the collection (`leader_view/split_limits.rs`). Never set for `default`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

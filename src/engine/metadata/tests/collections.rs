@@ -233,7 +233,8 @@ fn bad_requests_are_refused_with_their_cause() {
     for name in ["docs", "default"] {
         cluster.refuses(create(new(name)), Conflict, "already");
     }
-    let with = |replication_factor, min_in_sync| {
+    let with = |replication_factor, min_in_sync: Option<u32>| {
+        let min_in_sync = min_in_sync.map(Into::into);
         let settings = SettingsChange { replication_factor, min_in_sync, ..SettingsChange::default() };
         create(NewCollection { settings, ..new("x") })
     };

@@ -70,6 +70,7 @@ pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullA
     full.collections = collections::assigned(state, full.assigned.assignments.iter().map(|one| one.shard));
     full.state_id = state.state_id();
     full.min_in_sync = Some(state.min_in_sync()).filter(|copies| *copies > 1);
+    full.min_in_sync_mode = state.min_in_sync_mode();
     full
 }
 
@@ -100,6 +101,8 @@ pub fn assignment(state: &Metadata, shard: ShardId, node: &NodeId) -> Option<Ass
         role,
         in_sync_version: row.in_sync_version,
         in_sync: row.in_sync.clone(),
+        min_in_sync: row.min_in_sync,
+        complete: row.complete.clone(),
         copies: copies.filter_map(|copy| copy_info(state, row, copy)).collect(),
         migration: migration.map(|migration| assigned(state, row, migration)),
     })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, PlacementRules, Time,
+    AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, MinInSync, PlacementRules, Time,
 };
 use serde_json::Value;
 
@@ -37,6 +37,7 @@ pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord 
     let CollectionSettings {
         replication_factor,
         min_in_sync,
+        is_fixed_at_one: _,
         split_bytes,
         split_auto,
         split_hot,
@@ -45,6 +46,7 @@ pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord 
     (record.id, record.state, record.num_shards) = (row.id, row.state(), row.num_shards);
     (record.name, record.aliases) = (row.name.clone(), row.aliases.clone());
     (record.replication_factor, record.min_in_sync) = (replication_factor, min_in_sync);
+    record.min_in_sync_mode = Some(row.settings.min_in_sync_setting().mode());
     (record.split_bytes, record.split_hot, record.split_interval_ms) =
         (split_bytes, split_hot, split_interval_ms);
     (record.split_auto, record.partition_separator) = (split_auto, row.partition_separator);
@@ -78,6 +80,7 @@ pub(crate) fn row(record: &CollectionRecord) -> CollectionRow {
         settings: CollectionSettings {
             replication_factor,
             min_in_sync,
+            is_fixed_at_one: record.min_in_sync_setting() == MinInSync::Fixed(1),
             split_bytes,
             split_auto: record.split_auto,
             split_hot,

@@ -19,14 +19,24 @@ impl Case<'_> {
             let role = self.row.role_of(node)?;
             let (code, detail) = self.stays(node, role, infeasible);
             let in_sync = self.row.in_sync.contains(node);
+            let complete = self.row.complete_copies().contains(node);
             let origin = self.origin(node, role);
-            Some(CopyExplained { node: node.clone(), role, in_sync, origin, code: code.to_owned(), detail })
+            Some(CopyExplained {
+                node: node.clone(),
+                role,
+                in_sync,
+                complete,
+                origin,
+                code: code.to_owned(),
+                detail,
+            })
         });
         let metadata = self.describer.metadata;
         let retiring = metadata.retiring_in(self.row.id).map(|row| CopyExplained {
             node: row.node.clone(),
             role: Role::Retiring,
             in_sync: false,
+            complete: false,
             origin: Origin { migration: None, detail: "left over: the shard no longer needs it".to_owned() },
             code: "deleting".to_owned(),
             detail: format!(

@@ -31,9 +31,19 @@ impl Case<'_> {
         };
         let away = away.filter(move |node| !is_stalled_primary(self.describer.name(*node)));
         away.filter_map(|node| {
-            let from_ms = self.describer.replaced_from_ms(self.describer.row(node)?)?;
+            let row = self.describer.row(node)?;
+            let from_ms = if self.may_be_held() {
+                self.describer.replaced_from_ms(row)
+            } else {
+                self.describer.grace_over_ms(row)
+            }?;
             Some((node, from_ms.max(self.awaited_until_ms(node).unwrap_or(0))))
         })
+    }
+
+    /// Whether a mass failure would delay this shard's rebuild.
+    fn may_be_held(&self) -> bool {
+        !self.describer.metadata.is_below_minimum(self.row)
     }
 
     /// Returns the log time until which this shard waits for the restart of `node`.
@@ -87,7 +97,9 @@ impl Case<'_> {
             "; no other node can take its copy".to_owned()
         } else if metadata.paused() {
             format!("; its copy is not rebuilt while rebalancing is paused, nor before {from}")
-        } else if metadata.is_suspended() || is_mass_cut_off(metadata, leader_view, policy) {
+        } else if metadata.is_suspended()
+            || (self.may_be_held() && is_mass_cut_off(metadata, leader_view, policy))
+        {
             "; its copy is not rebuilt for now".to_owned()
         } else if let Some(limit_ms) = self.start_limit_ms(node).filter(|limit_ms| *limit_ms >= from_ms) {
             let limit = at(metadata.day_ms(limit_ms));
@@ -100,7 +112,7 @@ impl Case<'_> {
     /// Returns what blocks a rebuild, other than the grace period and a pause.
     pub(super) fn rebuild_waits(&self) -> Vec<Reason> {
         let Describer { metadata, leader_view, policy, log_ms, .. } = self.describer;
-        let hold = if self.absent().next().is_none() {
+        let hold = if self.absent().next().is_none() || !self.may_be_held() {
             None
         } else if let Some(until_ms) = held_until_ms(metadata, policy, log_ms) {
             Some(format!(

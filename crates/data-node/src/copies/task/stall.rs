@@ -26,7 +26,7 @@ fn steps_back(
             .is_some_and(|target| target.node != *node);
     }
     let others = assignment.in_sync.iter().filter(|member| *member != node && !is_stalled(member)).count();
-    others >= min_in_sync.max(1) as usize
+    others >= min_in_sync.max(assignment.min_in_sync.unwrap_or(1)) as usize
 }
 
 impl CopyTask {

@@ -397,6 +397,8 @@ pub(super) fn assignment(of: u64, nodes: u64, epoch: u64, founding: bool) -> Ass
         founding,
         role: role(of),
         in_sync_version: 1,
+        min_in_sync: None,
+        complete: None,
         in_sync: (1..=nodes).map(name).collect(),
         copies: (1..=nodes).map(copy).collect(),
         migration: None,

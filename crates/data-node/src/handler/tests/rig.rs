@@ -277,6 +277,8 @@ pub(super) fn assigned(role: Role) -> Assignment {
         founding: false,
         role,
         in_sync_version: 1,
+        min_in_sync: None,
+        complete: None,
         in_sync: if role == Role::Learner { vec![node(2)] } else { vec![node(1), node(2)] },
         copies,
         migration: None,

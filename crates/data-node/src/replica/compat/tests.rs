@@ -34,6 +34,8 @@ fn primary() -> Replica {
         founding: false,
         role: Role::Primary,
         in_sync_version: 1,
+        min_in_sync: None,
+        complete: None,
         in_sync: vec![node("a"), node("b")],
         copies: [("a", Role::Primary), ("b", Role::Replica)].map(copy).into(),
         migration: None,

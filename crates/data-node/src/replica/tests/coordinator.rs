@@ -90,6 +90,8 @@ impl Coordinator {
             founding: self.founding,
             role,
             in_sync_version: self.version,
+            min_in_sync: None,
+            complete: None,
             in_sync: self.in_sync.iter().cloned().collect(),
             copies: copies.collect(),
             migration: self.migration.as_ref().map(|migration| AssignedMigration {

@@ -139,6 +139,8 @@ fn failed_learner_is_recreated_only_in_preparing() {
         assigned_input(Assignment {
             role: Role::Learner,
             in_sync_version: version,
+            min_in_sync: None,
+            complete: None,
             migration: Some(migration),
             ..of_primary
         })

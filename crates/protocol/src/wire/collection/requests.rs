@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Collection, CollectionConfig, PlacementRules};
 use crate::hashing::Separator;
+use crate::wire::MinInSync;
 use crate::wire::settings::present;
 
 /// The request body of `POST /v1/collections`. An absent setting is taken from the cluster's settings.
@@ -26,9 +27,10 @@ pub struct CreateCollectionRequest {
     /// The wanted number of copies per shard, from 1 to 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
+    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor, or `auto`: 2 for a shard that can have
+    /// three copies, and otherwise 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_in_sync: Option<u32>,
+    pub min_in_sync: Option<MinInSync>,
     /// Shards with more bytes than this are split. Null turns that off. Defaults to the cluster's setting, or to 1 GiB if the
     /// cluster has none.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
@@ -71,9 +73,10 @@ pub struct PatchCollectionRequest {
     /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
+    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor, or `auto`: 2 for a shard that can have
+    /// three copies, and otherwise 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_in_sync: Option<u32>,
+    pub min_in_sync: Option<MinInSync>,
     /// Shards with more bytes than this are split. Null turns that off.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,

@@ -5,10 +5,12 @@
 
 use super::{PatchSettingsRequest, RuntimeSettings, WithoutQuorum};
 use crate::ids::Thousandths;
+use crate::wire::MinInSync;
 
+// After `=>`, a setting names the method that converts its value for responses.
 // If the compiler says that a pattern here "requires `..`", a wire type has a field that the list below lacks.
 macro_rules! setting_values {
-    ($($key:ident: $type:ty,)*) => {
+    ($($key:ident: $type:ty $(=> $shown:ident)?,)*) => {
         /// An optional value for each cluster setting. Build it and take it apart without `..`, so that the compiler asks for a
         /// new setting.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,10 +33,16 @@ macro_rules! setting_values {
 
             /// Writes the values that are present into `settings`.
             pub fn overlay(self, settings: &mut RuntimeSettings) {
-                let RuntimeSettings { $($key,)* longest_failure_timeout_ms: _, revision: _ } = settings;
+                let RuntimeSettings { $($key,)* min_in_sync_mode, longest_failure_timeout_ms: _, revision: _ } = settings;
+                // A cluster that shows no mode has none yet.
+                if let Some(value) = self.min_in_sync
+                    && (min_in_sync_mode.is_some() || value == MinInSync::Auto)
+                {
+                    *min_in_sync_mode = Some(value.mode());
+                }
                 $(
                     if let Some(value) = self.$key {
-                        *$key = value.into();
+                        *$key = value$(.$shown())?.into();
                     }
                 )*
             }
@@ -48,7 +56,7 @@ setting_values! {
     split_bytes: Option<u64>,
     split_hot: bool,
     split_interval_ms: u64,
-    min_in_sync: u32,
+    min_in_sync: MinInSync => lowest,
     memory_watermark: Thousandths,
     failure_timeout_ms: u64,
     stop_grace_ms: u64,

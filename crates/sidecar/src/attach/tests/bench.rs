@@ -31,6 +31,8 @@ pub(super) fn assignment(role: Role, epoch: u64, copies: usize) -> Assignment {
         founding: false,
         role,
         in_sync_version: 1,
+        min_in_sync: None,
+        complete: None,
         in_sync: (0..copies).map(name).collect(),
         copies: (0..copies.max(1)).map(copy).collect(),
         migration: None,

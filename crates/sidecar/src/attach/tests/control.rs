@@ -132,6 +132,8 @@ impl Control {
             founding: self.founding && role != Role::Retiring,
             role,
             in_sync_version: self.version,
+            min_in_sync: None,
+            complete: None,
             in_sync: self.in_sync.iter().copied().map(name).collect(),
             copies: (0..NODES).filter(|other| self.has_copy(*other) || *other == node).map(copy).collect(),
             migration,

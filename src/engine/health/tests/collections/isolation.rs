@@ -63,7 +63,7 @@ fn down_node_affects_only_the_collections_that_it_holds() {
     cluster.fail("d2");
     cluster.expect_of("orders", Unavailable, "shards_unavailable", "d2 is down");
     cluster.expect_of("docs", Degraded, "shards_degraded", "1 shard of docs");
-    cluster.update("docs", SettingsChange { min_in_sync: Some(2), ..SettingsChange::default() }, None);
+    cluster.update("docs", SettingsChange { min_in_sync: Some(2.into()), ..SettingsChange::default() }, None);
     cluster.expect_of("docs", Unavailable, "below_min_in_sync", "d2 is down");
 
     let shop = cluster.state.resolve_collection("shop").unwrap();

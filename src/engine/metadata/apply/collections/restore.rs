@@ -48,12 +48,12 @@ impl Tx<'_> {
                 Some(old) if *old == row => continue,
                 Some(old) => {
                     self.emit(About::default(), CollectionMessage::RecordRestored { name, id });
-                    self.with_changes(edits(&old, &row));
+                    self.with_changes(edits(self, &old, &row));
                 }
                 None => {
                     self.emit(About::default(), CollectionMessage::Recovered { name, id });
                     let plain = CollectionRow { aliases: Vec::new(), is_dropped: false, ..row.clone() };
-                    self.with_changes(edits(&plain, &row));
+                    self.with_changes(edits(self, &plain, &row));
                 }
             }
             self.store_collection(row);

@@ -5,6 +5,7 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use super::commands::{incarnation_of, register};
 use super::operations::Generator;
 use crate::engine::metadata::attached::TakeOver;
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::engine::metadata::{Change, Command, Op};
 
@@ -20,7 +21,12 @@ impl Generator<'_> {
             Some(storage) => NodeProfile::new(&[], Some(storage.kind()), false),
             None => {
                 let features = &[Feature::Collections, Feature::Partitions][..self.dice.below(5).min(2)];
-                NodeProfile::new(features, None, !features.is_empty() && self.dice.one_in(6))
+                let mut profile =
+                    NodeProfile::new(features, None, !features.is_empty() && self.dice.one_in(6));
+                if self.version >= KNOWS_SHARD_MINIMUMS && !self.dice.one_in(5) {
+                    profile.features.insert(Feature::ShardMinimums);
+                }
+                profile
             }
         };
         Op::RegisterNode(RegisterNode { register: register(self.state, self.dice), profile })

@@ -1,6 +1,7 @@
 //! Generates the commands for collections.
 
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::MinInSync;
 
 use super::commands::{incarnation_of, register};
 use super::kinds::CollectionKind;
@@ -9,6 +10,7 @@ use crate::engine::metadata::collections::{
     AliasEdit, CollectionCommand, CollectionRow, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection, Rules,
     SettingsChange,
 };
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Metadata, Register, SplitPolicyChange};
 
 impl Generator<'_> {
@@ -118,7 +120,10 @@ impl Generator<'_> {
     pub(super) fn settings_change(&mut self) -> SettingsChange {
         SettingsChange {
             replication_factor: self.dice.maybe(1..=4),
-            min_in_sync: self.dice.maybe([0, 1, 2, 2]),
+            min_in_sync: self.dice.maybe([0, 1, 2, 2]).map(|copies| {
+                let is_auto = self.version >= KNOWS_SHARD_MINIMUMS && self.dice.one_in(3);
+                if is_auto { MinInSync::Auto } else { MinInSync::Fixed(copies) }
+            }),
             split_auto: self.dice.maybe([false, true]).filter(|_| self.version >= KNOWS_SPLIT_AUTO),
             splits: SplitPolicyChange {
                 bytes: self.dice.maybe([0, 100, 200]),

@@ -15,6 +15,7 @@ use crate::engine::metadata::integrity::{DamageCounts, DamageRecord, IntegrityCh
 use crate::engine::metadata::maintenance::GrantMaintenance;
 use crate::engine::metadata::members::{MemberChange, SeenMember, SeenMembers};
 use crate::engine::metadata::messages::AsideObstacle;
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
 use crate::engine::metadata::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
 use crate::engine::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
@@ -347,7 +348,9 @@ impl Generator<'_> {
     fn checkpoints(&mut self) -> RaiseCheckpoints {
         let (shard, node) = (self.shard_where(ShardRow::was_opened), self.dice.of(self.state.nodes()));
         let fenced = node.filter(|_| self.dice.one_in(2));
+        let obeying = node.filter(|_| self.version >= KNOWS_SHARD_MINIMUMS);
         RaiseCheckpoints {
+            shard_minimums: Vec::from_iter(obeying.map(|row| (row.id.clone(), row.incarnation))),
             shards: vec![(
                 shard.id,
                 Epoch(shard.epoch.0 + u64::from(self.dice.one_in(6))),
