@@ -63,10 +63,13 @@ class Operating(unittest.TestCase):
         wait_for("the shards of d2", lambda: shards(rack="r2") == shards(zone="z2") == shards(node="d2"))
 
     def test_limits_are_changed(self) -> None:
-        self.addCleanup(self.client.set_settings, min_in_sync=1, memory_watermark=0.9)
+        self.addCleanup(self.client.set_settings, min_in_sync="auto", memory_watermark=0.9)
         changed = self.client.set_settings(min_in_sync=2, memory_watermark=0.95)
         self.assertEqual((changed.min_in_sync, changed.memory_watermark), (2, 0.95))
         self.assertEqual(self.client.settings(), changed)
+        self.assertEqual((changed.min_in_sync_mode, self.client.shard(0).min_in_sync), ("fixed", 2))
+        automatic = self.client.set_settings(min_in_sync="auto")
+        self.assertEqual((automatic.min_in_sync, automatic.min_in_sync_mode), (1, "auto"))
 
     def test_the_failure_timeout_is_a_setting(self) -> None:
         settings = self.client.set_settings(failure_timeout_ms=2_500)

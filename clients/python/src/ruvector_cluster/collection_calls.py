@@ -75,7 +75,7 @@ class CollectionCalls(Reads, Writes):
         num_shards: Optional[int] = None,
         partition_separator: Optional[str] = None,
         replication_factor: Optional[int] = None,
-        min_in_sync: Optional[int] = None,
+        min_in_sync: Union[int, Literal["auto"], None] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
         split_auto: Optional[bool] = None,
         split_hot: Optional[bool] = None,
@@ -151,7 +151,7 @@ class CollectionCalls(Reads, Writes):
         name: str,
         *,
         replication_factor: Optional[int] = None,
-        min_in_sync: Optional[int] = None,
+        min_in_sync: Union[int, Literal["auto"], None] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
         split_auto: Optional[bool] = None,
         split_hot: Optional[bool] = None,
@@ -264,6 +264,9 @@ def _differences(existing: Collection, request: Mapping[str, object]) -> list[st
     differences = []
     for name, value in json.loads(to_json("request", wanted)).items():
         actual = getattr(existing, name)
+        if name == "min_in_sync" and existing.min_in_sync_mode == "auto":
+            # A request for 1 is met too, since that is what an upgrade has turned into "auto".
+            actual = 1 if value == 1 else "auto"
         if name == "placement":
             actual, value = _as_sets(actual), _as_sets(Placement(**value))
         if actual != value:
@@ -278,7 +281,7 @@ def _as_sets(placement: Placement) -> dict[str, dict[str, set[str]]]:
 
 def _settings(
     replication_factor: Optional[int],
-    min_in_sync: Optional[int],
+    min_in_sync: Union[int, Literal["auto"], None],
     split_bytes: Union[int, None, Literal[Marker.OMITTED]],
     split_auto: Optional[bool],
     split_hot: Optional[bool],

@@ -94,7 +94,7 @@ class Writes:
         *,
         without_quorum: Union[WithoutQuorum, str, None] = None,
         replication_factor: Optional[int] = None,
-        min_in_sync: Optional[int] = None,
+        min_in_sync: Union[int, Literal["auto"], None] = None,
         memory_watermark: Optional[float] = None,
         failure_timeout_ms: Optional[int] = None,
         stop_grace_ms: Optional[int] = None,
@@ -111,8 +111,8 @@ class Writes:
 
         `without_quorum` says what a data node does once its lease has expired: "serve" keeps serving, and "stop" refuses requests.
         `replication_factor` is the number of copies per shard. Migrations add or remove them after this returns.
-        A shard with fewer than `min_in_sync` in-sync copies refuses writes. A data node takes no new copies
-        once it uses the fraction `memory_watermark` of its memory.
+        A shard with fewer than `min_in_sync` in-sync copies refuses writes. With "auto", the default, that is 2 for a shard
+        that can have three copies, and otherwise 1. A data node takes no new copies once it uses the fraction `memory_watermark` of its memory.
 
         A data node is declared down after `failure_timeout_ms` without a heartbeat.
         Its copies are not rebuilt for `stop_grace_ms` after a graceful stop, nor while it starts. A start may take
@@ -236,13 +236,13 @@ class Writes:
         return self._write("POST", "/v1/verifications", body, idempotency_key).read(Verification)
 
     def force_primary(
-        self, shard: int, node: str, *, accept_data_loss: bool, idempotency_key: Optional[str] = None
+        self, shard: int, node: str, *, accept_data_loss: bool = False, idempotency_key: Optional[str] = None
     ) -> Shard:
         """Makes a node the shard's primary and its only in-sync copy. Use it when no in-sync copy will come back.
 
-        Writes that only other copies have are lost, so `accept_data_loss` must be True. First stop the nodes in
-        `Shard.must_stop`: one that is only cut off would keep serving the shard. The node overwrites all other
-        copies, so choose the first of `Shard.candidates`, which is the newest.
+        Writes that only other copies have are lost, so `accept_data_loss` must be True, unless the node is in `Shard.complete`.
+        First stop the nodes in `Shard.must_stop`: one that is only cut off would keep serving the shard. The node overwrites all
+        other copies, so choose the first of `Shard.candidates`, which is the newest.
         """
         body = {"node": node, "accept_data_loss": accept_data_loss}
         return self._write("POST", f"{shard_path(shard)}/force-primary", body, idempotency_key).read(Shard)

@@ -142,7 +142,7 @@ class ResumeReport:
     missing: tuple[str, ...]
     #: How many shards get a primary.
     led: int
-    #: The first 100 shards without a complete copy, and the total number of such shards.
+    #: The first 100 shards without a full copy, and the total number of such shards.
     unheld: tuple[int, ...]
     unheld_total: int
     extra: Extra = extra_field()
@@ -175,7 +175,7 @@ class Settings:
     split_hot: bool = False
     #: How long after its last split a shard is not split automatically. None from control nodes before 0.1.7.
     split_interval_ms: Optional[int] = None
-    #: A shard with fewer in-sync copies refuses writes. None from older control nodes, which means 1.
+    #: A shard with fewer in-sync copies refuses writes. It is 1 in the mode "auto", where a shard's own minimum may be higher.
     min_in_sync: Optional[int] = None
     #: The fraction of its memory at which a data node takes no new copies. None from older control nodes.
     memory_watermark: Optional[float] = None
@@ -191,3 +191,5 @@ class Settings:
     longest_failure_timeout_ms: Optional[int] = None
     #: Whether the leader takes a slow data node out of service. None from control nodes before 0.1.16.
     set_aside_slow_nodes: Optional[bool] = None
+    #: "auto" or "fixed". None before command version 13.
+    min_in_sync_mode: Optional[str] = None

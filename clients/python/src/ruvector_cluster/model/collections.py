@@ -60,6 +60,12 @@ class CollectionRecord:
         return self.extra.get("split_auto") is True
 
     @property
+    def min_in_sync_mode(self) -> str:
+        """Either "fixed", or "auto": `min_in_sync` is then 1, and each shard has its own minimum."""
+        mode: str = self.extra.get("min_in_sync_mode", "auto" if self.min_in_sync == 1 else "fixed")
+        return mode
+
+    @property
     def partition_separator(self) -> Optional[str]:
         """The character that ends the partition in each id, or None if the collection has no partitions. It never changes."""
         separator: Optional[str] = self.extra.get("partition_separator")

@@ -80,7 +80,7 @@ class Shard:
     split: Optional[Split] = field(default=None, compare=False)
     #: Only from `split_shard`: the id of the new shard. After a retry, that split may have ended.
     requested: Optional[int] = field(default=None, compare=False)
-    #: Only for an unavailable shard: the complete copies on live nodes, newest first. Not replicated.
+    #: Only for an unavailable shard: the full copies on live nodes, newest first. Not replicated.
     candidates: tuple[Candidate, ...] = field(default=(), compare=False)
     #: Only for an unavailable shard: nodes that may have a newer copy, but have not reported it.
     unreported: tuple[str, ...] = field(default=(), compare=False)
@@ -88,11 +88,18 @@ class Shard:
     collection: int = 0
     #: The hash of the partition that was spread when this shard was split off.
     spread: Optional[HexHash] = None
+    #: It refuses writes while it has fewer in-sync copies. None in watches, and from control nodes before 0.1.18.
+    min_in_sync: Optional[int] = field(default=None, compare=False)
 
     @property
     def must_stop(self) -> tuple[str, ...]:
         """The nodes that are down, but may still serve the shard. Stop them before `force_primary`. Empty in watches."""
         return tuple(self.extra.get("must_stop", ()))
+
+    @property
+    def complete(self) -> tuple[str, ...]:
+        """While it is below `min_in_sync`: the nodes outside `in_sync` that have every acknowledged write. Empty in watches."""
+        return tuple(self.extra.get("complete", {}).get("nodes", ()))
 
 
 @dataclass(frozen=True)
