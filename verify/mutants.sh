@@ -26,6 +26,12 @@ epoch-not-stored replication 100000
 answer-without-lease leases 100000
 ack-before-replicas replication 100000
 ack-below-min-in-sync min-in-sync 100000
+auto-stays-one auto-lost-disk 100000
+no-complete-copies auto-lost-disk 100000
+complete-above-minimum auto-lost-disk 100000
+sole-copy-ignores-lease auto-sole-primary 100000
+seal-ignored auto-seal 100000
+restarted-primary-trusted auto-rolled-back 100000
 readable-before-replicas replication 100000
 no-reconciliation reconciliation 100000
 chunk-over-forward copying 200000
@@ -101,7 +107,7 @@ MUTANTS
 
 say "== phases that the simulation's first 100 seeds lack"
 for mutant in raised-wait-ignored lowered-wait-at-once new-leader-waits-granted-lease registered-lease-ignored \
-    unheard-{node,voter}-is-healthy lateness-{counts-as-silence,restarts-timers}; do
+    unheard-{node,voter}-is-healthy lateness-{counts-as-silence,restarts-timers} auto-stays-one no-complete-copies; do
     "$built/ruvector-cluster-simulation" --mutant $mutant --from 101 | tee -a "$results" || true
 done
 

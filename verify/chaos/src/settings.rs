@@ -30,7 +30,9 @@ pub(crate) async fn write(cluster: &Cluster, value: WithoutQuorum) {
 pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value) {
     cluster.log(&format!("set {name}={value}"));
     let request = ApiRequest::write(Method::PATCH, PATH, Some(json!({ name: value })));
-    let is_set = |response: &ApiResponse| response.status == 200 && response.body[name] == value;
+    // A response has a number for `min_in_sync`, and shows `auto` as its mode.
+    let shown = if value == "auto" { format!("{name}_mode") } else { name.to_owned() };
+    let is_set = |response: &ApiResponse| response.status == 200 && response.body[&shown] == value;
     if let Err(why) = cluster.retry_until(&request, TIMEOUT, is_set).await {
         cluster.recorder.violation("the cluster accepts a change of its settings", why);
     }

@@ -322,6 +322,7 @@ impl World {
             }
             Action::SetBack(at) => {
                 self.left.set_backs -= 1;
+                self.rolled_back = Some(at);
                 let node = self.node(at);
                 node.replace_disk(node.snapshot.clone(), node.snapshot_run);
             }

@@ -61,7 +61,8 @@ impl World {
             world.tick();
             world.heal_all();
         }
-        unserved.into_iter().all(|key| world.has_lost_all_stores(key))
+        // With two disks per write, one lost store never needs an operator.
+        self.min_in_sync == 1 && unserved.into_iter().all(|key| world.has_lost_all_stores(key))
     }
 
     /// Checks liveness in an outage that never ends: once all data nodes run and reach each other, each key is served although

@@ -63,10 +63,11 @@ impl Model for Space {
             always("no read is stale, and no write that was acknowledged or read is lost", |_, world| {
                 holds(world, Rule::NothingIsLost)
             }),
-            always("each in-sync copy is full and has all that was acknowledged or read", |_, world| {
-                holds(world, Rule::InSyncHasAll)
-            }),
-            always("a primary was in sync when it was promoted", |_, world| {
+            always(
+                "each in-sync copy has all that was acknowledged or read, each complete one all that was acknowledged",
+                |_, world| holds(world, Rule::InSyncHasAll),
+            ),
+            always("a primary was in sync or complete when it was promoted", |_, world| {
                 holds(world, Rule::PromotedInSync)
             }),
             always("a failover replaces only a primary that is down or fenced", |_, world| {

@@ -15,7 +15,9 @@ use ruvector_cluster::unstable::{
     Decision, Heartbeat, Lane, LogEntry, Observed, Op, apply_log_entry, decide, handle_heartbeat,
 };
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, PEER_AHEAD, RebalancePolicy};
+use ruvector_cluster_protocol::wire::{
+    FullHeartbeat, FullHeartbeatResponse, MinInSync, PEER_AHEAD, RebalancePolicy,
+};
 
 use crate::ghost::{Ghost, Rule};
 use crate::node::SHARD;
@@ -42,7 +44,7 @@ pub(crate) fn leader_now(now_ms: u64) -> Now {
 
 impl Control {
     /// Creates a newly bootstrapped cluster with one shard and its first leader.
-    pub(crate) fn founded(copies: u32, min_in_sync: u32, now_ms: u64) -> Self {
+    pub(crate) fn founded(copies: u32, min_in_sync: MinInSync, now_ms: u64) -> Self {
         let mut control = Self {
             metadata: Metadata::new(),
             index: 0,
@@ -65,14 +67,14 @@ impl Control {
         let mut ghost = Ghost::default();
         control.commit(now_ms, Command::Found { cluster_id: "model".to_owned(), settings }, &mut ghost);
         control.commit(now_ms, Command::SetPolicy { policy, if_match: None }, &mut ghost);
-        if min_in_sync > 1 {
+        if min_in_sync != MinInSync::Auto {
             control.set_min_in_sync(now_ms, min_in_sync);
         }
         control.begin_leading(now_ms);
         control
     }
 
-    fn set_min_in_sync(&mut self, now_ms: u64, copies: u32) {
+    fn set_min_in_sync(&mut self, now_ms: u64, copies: MinInSync) {
         // The command is non-exhaustive, so only decoding can build it here.
         let command = serde_json::from_value(serde_json::json!({"set": {"min_in_sync": copies}}));
         self.index += 1;
@@ -87,7 +89,7 @@ impl Control {
     pub(crate) fn commit(&mut self, now_ms: u64, op: impl Into<Op>, ghost: &mut Ghost) -> Outcome {
         let entry = LogEntry::upgrading("model", op);
         // Each registration starts a new incarnation.
-        let is_repeatable = !matches!(entry.op, Op::Command(Command::Register(_)));
+        let is_repeatable = !matches!(entry.op, Op::Command(Command::Register(_)) | Op::RegisterNode { .. });
         self.index += 1;
         let before = self.metadata.clone();
         let outcome = apply_log_entry(&mut self.metadata, self.index, now_ms, &entry).outcome;
@@ -221,21 +223,24 @@ fn is_yield(op: &Op) -> bool {
     reports.iter().any(|report| report.error.as_deref() == Some(PEER_AHEAD))
 }
 
-/// Checks that a new primary of an initialized shard was in sync. The model has no `force-primary`.
+/// Checks that a new primary of an initialized shard was in sync or complete. The model has no `force-primary`.
 fn check_promotion(was: &ShardRow, now: &ShardRow, ghost: &mut Ghost) {
     let is_named = now.primary != was.primary && was.primary.is_some() && !was.founding;
-    if is_named && now.primary.as_ref().is_some_and(|primary| !was.in_sync.contains(primary)) {
+    if is_named && now.primary.as_ref().is_some_and(|primary| !was.has_every_write(primary)) {
         ghost.violate(Rule::PromotedInSync, format!("{:?} leads, of {:?} in sync", now.primary, was.in_sync));
     }
 }
 
-/// Checks that a failover replaces only a primary whose node is down or fenced by copies.
+/// Checks that a failover replaces only a primary whose node is down or fenced by copies, or whose copy is lost.
 fn check_failover((before, after): (&Metadata, &Metadata), id: ShardId, op: &Op, ghost: &mut Ghost) {
     let Some(changes) = op.changes() else { return };
     let fails_over =
         changes.iter().any(|change| matches!(change, Change::Failover { shard, .. } if *shard == id));
     let (Some(was), Some(now)) = (before.shard(id), after.shard(id)) else { return };
-    let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !before.is_fenced_by_copies(primary);
+    // A complete copy doesn't fence the primary.
+    let is_in_sync = now.primary.as_ref().is_some_and(|new| was.in_sync.contains(new));
+    let is_fenced = |primary: &NodeId| is_in_sync && before.is_fenced_by_copies(primary);
+    let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !is_fenced(primary) && !was.lost;
     if fails_over && was.primary.as_ref().is_some_and(may_hold_lease) && was.primary != now.primary {
         let how = format!("{:?} is alive and not fenced by copies, but {op:?} replaced it", was.primary);
         ghost.violate(Rule::FailedOverWhenDownOrFenced, how);

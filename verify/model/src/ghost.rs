@@ -59,6 +59,8 @@ pub(crate) struct Began {
 pub(crate) struct History {
     /// The newest value that was acknowledged or read.
     pub(crate) seen: Seen,
+    /// The position of the newest acknowledged write.
+    pub(crate) acknowledged: Position,
     /// The stamp of the first write, which precedes the exploration.
     pub(crate) first_stamp: Position,
     /// The conditions of the acknowledged conditional writes.
@@ -108,6 +110,8 @@ impl Ghost {
             let how = format!("a write at {:?} comes before what was seen at {began:?}", seen.position);
             self.violate(Rule::NothingIsLost, how);
         }
+        let history = &mut self.keys[key.0];
+        history.acknowledged = history.acknowledged.max(seen.position);
         self.observe(key, seen);
     }
 

@@ -24,15 +24,17 @@
 //! - A failover replaces only a primary that is down or fenced.
 //! - With the setting `stop`, a primary serves only while it has a lease.
 //! - A primary persists its epoch before serving.
-//! - Every in-sync copy is full, and has every value that was acknowledged or read.
-//! - A new primary was in sync, unless the old primary yielded to it because the new one had later writes.
+//! - Every in-sync copy is full, and has every value that was acknowledged or read. Every complete copy has the acknowledged
+//!   ones. With two disks per write, that holds for all other copies even if a disk is rolled back past its checkpoint.
+//! - A new primary was in sync or complete, unless the old primary yielded to it because the new one had later writes.
 //! - An in-sync set names its members' current incarnations, and keeps its last copy.
 //! - A repeated command or report changes nothing.
 //! - Each key has one shard. No copy stores a key that its cuts give to another shard, so a search finds no key twice.
 //! - A copy's cuts are a prefix of its shard's. A copy that lacks a cut has adopted at most the cut's epoch, and has adopted
 //!   exactly that epoch if its node has the split-off copy.
 //! - Without faults, a split fails no request, and no copy leaves an in-sync set.
-//! - Without further faults, a write and a read are served within 40 clock steps, and hand-overs and cuts end.
+//! - Without further faults, a write and a read are served within 40 clock steps, and hand-overs and cuts end. With two
+//!   disks per write, that holds even after the last in-sync copy has lost its disk.
 //! - If the control cluster never returns, a fenced primary with the setting `serve` still serves after its lease has expired,
 //!   once all data nodes run. This requires that the primary has not restarted, and that no data node knows a higher epoch.
 //!   If the primary knows of a cut, each in-sync copy must have made that cut, or have fetched it since its last restart.

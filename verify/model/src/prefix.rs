@@ -102,11 +102,44 @@ impl World {
         Some(())
     }
 
-    fn write_after_snapshots(&mut self, leader: CopyId) -> Option<()> {
+    fn take_snapshots(&mut self) {
         for at in 0..NODES {
             let node = self.node(at);
             (node.snapshot, node.snapshot_run) = (node.copies[0].disk.clone(), node.stored_run);
         }
+    }
+
+    fn write_without_checkpoint(&mut self, leader: CopyId) -> Option<()> {
+        self.take_snapshots();
+        self.drop_replica()?;
+        self.write(leader, KEY, "d".to_owned());
+        self.settle();
+        Some(())
+    }
+
+    fn crash_during_write(&mut self, leader: CopyId) -> Option<()> {
+        self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
+        self.write(leader, KEY, "d".to_owned());
+        self.settle();
+        // Deliver only the first request, so that one replica has the write and the other does not.
+        self.deliver_first(|_| true)?;
+        self.crash(leader.node, true);
+        self.settle();
+        Some(())
+    }
+
+    fn replace_during_write(&mut self, leader: CopyId) -> Option<()> {
+        self.crash_during_write(leader)?;
+        self.at_once = AtOnce::ALL;
+        for _ in 0..6 {
+            self.tick();
+            self.settle();
+        }
+        (self.leader_of_shard()? != leader).then_some(())
+    }
+
+    fn write_after_snapshots(&mut self, leader: CopyId) -> Option<()> {
+        self.take_snapshots();
         self.write(leader, KEY, "d".to_owned());
         self.settle();
         let (now_ms, position) = (self.now_ms, self.ghost.keys[KEY.0].seen.position);
@@ -211,16 +244,9 @@ impl World {
                 self.settle();
                 Some(())
             }
-            Before::WriteThenCrash => {
-                self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
-                self.write(leader, KEY, "d".to_owned());
-                self.settle();
-                // Deliver only the first request, so that one replica has the write and the other does not.
-                self.deliver_first(|_| true)?;
-                self.crash(leader.node, true);
-                self.settle();
-                Some(())
-            }
+            Before::WriteThenCrash => self.crash_during_write(leader),
+            Before::ReplacedDuringWrite => self.replace_during_write(leader),
+            Before::SnapshotsWithoutCheckpoint => self.write_without_checkpoint(leader),
             Before::AlignInFlight => self.begin_to_align(leader),
             Before::Snapshots => self.write_after_snapshots(leader),
             Before::ReplicaDropped => self.drop_replica(),

@@ -6,7 +6,7 @@ mod leases;
 mod min_in_sync;
 mod splits;
 
-use ruvector_cluster_protocol::wire::WithoutQuorum;
+use ruvector_cluster_protocol::wire::{MinInSync, WithoutQuorum};
 
 use crate::node::NODES;
 
@@ -146,7 +146,7 @@ pub struct Scenario {
     /// The replication factor.
     pub copies: u32,
     /// The setting `min_in_sync`.
-    pub min_in_sync: u32,
+    pub min_in_sync: MinInSync,
     /// The builds that the data nodes run.
     pub builds: Builds,
     /// What a node that is fenced by copies does once its lease has expired.
@@ -169,6 +169,14 @@ impl Scenario {
     /// Returns the maximum number of splits in one execution.
     pub(crate) fn splits(&self) -> usize {
         usize::from(self.bounds.splits) + self.prefix.iter().filter(|step| **step == Before::Split).count()
+    }
+
+    /// Returns on how many disks an acknowledged write must be.
+    pub(crate) fn disks_per_write(&self) -> usize {
+        match self.min_in_sync {
+            MinInSync::Auto if self.copies >= MinInSync::AUTO_FROM => MinInSync::AUTO_COPIES as usize,
+            setting => setting.lowest() as usize,
+        }
     }
 
     /// Whether nothing happens besides one split and clients' requests.
@@ -200,6 +208,10 @@ pub enum Before {
     ReplicaDropped,
     /// Each disk is snapshotted. Then a write and its checkpoint are committed.
     Snapshots,
+    /// Each disk is snapshotted. Then a replica is dropped, and the other copies get a write that no checkpoint covers.
+    SnapshotsWithoutCheckpoint,
+    /// The primary has crashed during a write that only one replica has, and has been replaced.
+    ReplacedDuringWrite,
     /// The primary fetches no more assignments.
     NoAssignments,
     /// The primary is cut off from the control nodes.
@@ -251,7 +263,7 @@ const BASE: Scenario = Scenario {
     name: "",
     about: "",
     copies: 2,
-    min_in_sync: 1,
+    min_in_sync: MinInSync::Fixed(1),
     builds: Builds::Released,
     without_quorum: WithoutQuorum::Serve,
     bounds: NONE,
@@ -309,6 +321,12 @@ pub const ALL: &[Scenario] = &[
     min_in_sync::MOVE,
     min_in_sync::SPLIT,
     min_in_sync::TWO_OF_THREE,
+    min_in_sync::LOST_DISK,
+    min_in_sync::IN_FLIGHT,
+    min_in_sync::SOLE_PRIMARY,
+    min_in_sync::SEAL,
+    min_in_sync::ROLLED_BACK,
+    min_in_sync::SPLIT_BELOW,
     splits::SPLIT,
     splits::READS,
     splits::CRASHES,

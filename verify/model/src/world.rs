@@ -87,6 +87,8 @@ pub struct World {
     pub(crate) apart: Option<usize>,
     /// The node that fetches no assignments.
     pub(crate) deaf: Option<usize>,
+    /// The node whose disk was rolled back.
+    pub(crate) rolled_back: Option<usize>,
     /// Whether the control cluster is down. Every node is then cut off.
     pub(crate) is_outage: bool,
     pub(crate) without_quorum: WithoutQuorum,
@@ -138,9 +140,10 @@ impl World {
             cut: [false; NODES],
             apart: None,
             deaf: None,
+            rolled_back: None,
             is_outage: false,
             without_quorum: scenario.without_quorum,
-            min_in_sync: scenario.min_in_sync as usize,
+            min_in_sync: scenario.disks_per_write(),
             reads_served: 0,
             left: Bounds::default(),
             at_once: AtOnce::ALL,

@@ -44,7 +44,7 @@ pub struct Monitor {
     pub terms: BTreeSet<u64>,
     /// Number of states that were checked.
     pub states: u64,
-    /// The keys of the shards whose last in-sync copy was lost at some time.
+    /// The keys of the shards whose last in-sync copy was lost at some time, without a complete copy to take over.
     pub lost: BTreeSet<KeySet>,
 }
 
@@ -157,7 +157,7 @@ impl Monitor {
         for shard in state.shards() {
             self.look_at_primary(shard);
             // A restored state marks every copy as lost until the data nodes have reported theirs.
-            if shard.lost && !state.is_suspended() {
+            if shard.lost && shard.complete.is_none() && !state.is_suspended() {
                 self.lost.insert(KeySet::of_shard(shard.id, &state.cuts_of(shard.id)));
             }
         }

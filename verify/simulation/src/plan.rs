@@ -181,6 +181,11 @@ impl Plan {
         is_recent(self.seed) && !self.mixes_transports
     }
 
+    /// Whether the run ends by losing a disk while two other nodes are away. Collections may have fewer than three copies.
+    pub(crate) fn loses_a_disk(&self) -> bool {
+        self.breaks_links() && !self.has_collections()
+    }
+
     /// Returns the run's lasting fault of the control nodes. Any eight consecutive seeds cover all, and each meets each
     /// round trip.
     pub(crate) fn voter_fault(&self) -> Option<VoterFault> {

@@ -2,6 +2,7 @@
 
 mod broken_links;
 mod collections;
+mod lost_disk;
 mod new_leader;
 mod outage;
 mod overload;
@@ -422,6 +423,9 @@ impl Run {
         }
         for client in std::mem::take(&mut self.data_clients) {
             self.watching(client.stop()).await;
+        }
+        if self.world().plan.loses_a_disk() && !self.world().recorder.is_broken() {
+            self.lost_disk(bound).await;
         }
         self.watchers.abort_all();
         self.read_back(bound).await;

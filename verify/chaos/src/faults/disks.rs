@@ -87,7 +87,7 @@ impl Faults {
         let led =
             shards.filter(|shard| shard.primary.as_ref().is_some_and(|node| node.as_str() == victim)).count();
         let fault = format!("disk-hang ({stall:?}) of {victim}, with primary roles: {led}");
-        // Two copies of each shard remain, so the recommended minimum must fail no write.
+        // Two copies of each shard remain, so a minimum of 2 must fail no write.
         let min_in_sync = if must_serve { self.rng.between(1, 2) } else { 1 };
         settings::set(cluster, "min_in_sync", json!(min_in_sync)).await;
 
@@ -120,7 +120,7 @@ impl Faults {
                 cluster.recorder.violation(SERVED, format!("{fault}: {probe}: {why}"));
             }
         }
-        settings::set(cluster, "min_in_sync", json!(1)).await;
+        settings::set(cluster, "min_in_sync", json!("auto")).await;
         Ok(vec![victim])
     }
 }

@@ -38,7 +38,7 @@ impl Faults {
         kind: Kind,
     ) -> Result<()> {
         self.wait_for_splits(cluster).await;
-        // A majority of each shard stays connected, so the recommended minimum must fail no write.
+        // A majority of each shard stays connected, so a minimum of 2 must fail no write.
         settings::set(cluster, "min_in_sync", json!(self.rng.between(1, 2))).await;
         let Some(baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
         let (nodes, client) = (cluster.data_nodes()?, DataClient::new(cluster.config.dialect)?);
@@ -75,7 +75,7 @@ impl Faults {
                 cluster.recorder.violation(SERVED, format!("{}: {probe}: {why}", kind.name()));
             }
         }
-        settings::set(cluster, "min_in_sync", json!(1)).await;
+        settings::set(cluster, "min_in_sync", json!("auto")).await;
         cluster.recorder.recovered();
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register};
-use ruvector_cluster::unstable::{Lane, Op, full_assignments};
+use ruvector_cluster::unstable::{Lane, Op, full_assignments, register_with_minimums};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::unstable::Input;
@@ -123,7 +123,12 @@ impl World {
             lease_over_of,
             if_match: None,
         };
-        let Ok(Answer::Registered { node: row }) = self.commit(Command::Register(ask)).result else {
+        let op = if self.nodes[at].is_fenced {
+            register_with_minimums(ask)
+        } else {
+            Command::Register(ask).into()
+        };
+        let Ok(Answer::Registered { node: row }) = self.commit(op).result else {
             return false;
         };
         let boot_ms = leader_now(self.now_ms).boot_ms;
@@ -133,7 +138,7 @@ impl World {
         }
         self.node(at).run = row.incarnation;
         for id in self.copies_on(at) {
-            if self.control.metadata.shard(id.shard).is_some_and(|shard| shard.in_sync.contains(&name)) {
+            if self.control.metadata.shard(id.shard).is_some_and(|shard| shard.has_every_write(&name)) {
                 let checkpoint = self.control.metadata.checkpoint(id.shard);
                 self.open(id);
                 self.step(id, Input::Checkpoint(checkpoint));

@@ -62,7 +62,8 @@ impl World {
     fn check_shard(&self, shard: &ShardRow) -> Result<(), Violation> {
         let primary = shard.primary.as_ref().and_then(|primary| self.number_of(primary));
         let is_set_back = primary.is_some_and(|node| self.is_set_back(CopyId { node, shard: shard.id }));
-        require(!shard.founding && (!shard.lost || is_set_back), Rule::LastCopyStays, || {
+        let is_kept = !shard.lost || is_set_back || shard.complete.is_some();
+        require(!shard.founding && is_kept, Rule::LastCopyStays, || {
             format!("the last in-sync copy of shard {} was given up", shard.id)
         })?;
         let is_whole = || shard.full_copies().all(|node| shard.in_sync.contains(node));
@@ -83,13 +84,25 @@ impl World {
         }
         for id in (0..NODES).map(|node| CopyId { node, shard: owner }) {
             let node = &self.nodes[id.node];
-            let is_member = metadata.shard(owner).is_some_and(|shard| shard.in_sync.contains(&node.name))
-                && metadata.node(&node.name).is_some_and(|row| row.store_id == node.store_id());
-            if !is_member || self.is_set_back(id) {
+            let Some(shard) = metadata.shard(owner).filter(|shard| shard.has_every_write(&node.name)) else {
+                continue;
+            };
+            let has_store = metadata.node(&node.name).is_some_and(|row| row.store_id == node.store_id());
+            // With two disks per write, the other copies must keep each write even if no checkpoint shows the rollback.
+            let is_excused =
+                self.is_set_back(id) || (self.min_in_sync > 1 && self.rolled_back == Some(id.node));
+            if !has_store || is_excused || (shard.lost && shard.primary.as_ref() == Some(&node.name)) {
                 continue;
             }
             let copy = self.containing(id).unwrap_or(&self[id]);
             let found = copy.found(key);
+            if !shard.in_sync.contains(&node.name) {
+                let acknowledged = self.ghost.keys[key.0].acknowledged;
+                require(found.position >= acknowledged, Rule::InSyncHasAll, || {
+                    format!("{id:?} is complete, but has {found:?} for {key:?}, not {acknowledged:?}")
+                })?;
+                continue;
+            }
             let is_full = copy.disk.as_ref().is_some_and(|disk| disk.state.full);
             require(
                 is_full && (found.position > seen.position || found == *seen),

@@ -70,10 +70,11 @@ fn replace_removed(cluster: &Cluster, outside: &[Arc<ControlNode>]) {
     }
 }
 
-/// Calls `force-primary` for each shard that lost its last in-sync copy, since such a shard waits for an operator.
+/// Calls `force-primary` for each shard that lost its last in-sync copy and has no complete one, since such a shard waits for an operator.
 async fn force_lost(cluster: &Cluster) {
     let Some(state) = cluster.newest_state() else { return };
-    let lost: BTreeSet<ShardId> = state.shards().filter(|row| row.lost).map(|row| row.id).collect();
+    let lost: BTreeSet<ShardId> =
+        state.shards().filter(|row| row.lost && row.complete.is_none()).map(|row| row.id).collect();
     let mut nodes = BTreeMap::new();
     for row in state.shards().filter(|row| lost.contains(&row.id)) {
         nodes.extend(row.primary.clone().map(|primary| (row.id, primary)));
