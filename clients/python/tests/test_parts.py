@@ -7,7 +7,7 @@ import random
 import unittest
 from datetime import datetime, timezone
 
-from ruvector_cluster import ClusterError, ConfigError, MigrationChanged, NodeRemoved, OtherChange, ShardMap
+from ruvector_cluster import Access, ClusterError, ConfigError, MigrationChanged, NodeRemoved, OtherChange, ShardMap
 from ruvector_cluster.changes import Changes, read_event
 from ruvector_cluster.decode import BadShape, decode
 from ruvector_cluster.judge import retry_after_s
@@ -81,6 +81,17 @@ class Seeds(unittest.TestCase):
         urls = ["http://127.0.0.1:7001", "http://control-1.example:7001", "http://[::1]:7001", "http://[fe80::1]:80"]
         self.assertEqual([origin.url for origin in origins], urls)
         self.assertEqual(parse_seeds(" h:1, h:2 "), (Origin("h", 1), Origin("h", 2)))
+
+    def test_secret_in_the_wrong_place_is_not_quoted(self) -> None:
+        token = "rvc_" + "0123456789abcdef" * 4
+        for seeds in ["http://ann:secret@h:1", "ann:secret,2@h:1", [b"ann:secret@h:1"], token, f'{{"token": "{token}"}}']:
+            with self.assertRaises(ConfigError) as caught:
+                parse_seeds(seeds)  # type: ignore[arg-type]
+            self.assertNotRegex(str(caught.exception), "secret|0123456789")
+        for path in [f"Bearer {token}", "c2VjcmV0" * 80]:
+            with self.assertRaises(ConfigError) as caught:
+                Access.read(path)
+            self.assertNotRegex(str(caught.exception), "c2VjcmV0|0123456789")
 
     def test_invalid_seeds_are_named_with_a_remedy(self) -> None:
         for seeds, told in [

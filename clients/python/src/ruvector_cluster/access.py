@@ -16,6 +16,7 @@ from .data_connection import DataConnection
 from .errors import ConfigError
 from .forks import notice_fork, register
 from .origin import parse_origin
+from .redact import redact
 
 #: Minimum interval between two reads of the file, in seconds.
 REREAD_EVERY_S = 1.0
@@ -77,7 +78,7 @@ class Access:
         """
         origin = parse_origin(addr, "https") if isinstance(addr, str) else None
         if origin is None:
-            raise ConfigError(f"addr is {addr!r}: give HOST:PORT of a data node, such as `route.primary.addr`")
+            raise ConfigError(f"addr is {redact(repr(addr))}: give HOST:PORT of a data node, such as `route.primary.addr`")
         return DataConnection(origin, self._current, bound("timeout", timeout))
 
     def _current(self) -> Credentials:

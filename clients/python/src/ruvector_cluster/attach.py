@@ -98,6 +98,8 @@ class Attachment:
     ) -> None:
         if any(inspect.iscoroutinefunction(callback) for callback in (run_task, stored, usage)):
             raise TypeError("run_task, stored and usage must not be async, since they run on threads")
+        if "@" in sidecar:
+            raise ValueError("sidecar has a user name or a password: give HOST:PORT")
         self._sidecar = sidecar
         self._run_task = run_task
         self._stored = stored

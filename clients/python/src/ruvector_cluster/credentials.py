@@ -17,9 +17,12 @@ from typing import Any, Literal, Optional
 
 from .errors import ConfigError
 from .origin import Origin, parse_origin
+from .redact import redact
 
 #: The environment variable whose token overrides that of an access file.
 TOKEN_VARIABLE = "RUVECTOR_CLUSTER_TOKEN"
+#: A longer path that doesn't exist is taken for a file's content, such as an access file in base64.
+_MAX_MISSING_PATH = 512
 
 #: The same limit as in the Rust client. An access file has about 1 kB.
 _MAX_BYTES = 16 << 20
@@ -156,4 +159,6 @@ def _is_token(text: object) -> bool:
 
 
 def _file_error(path: Path, why: str) -> ConfigError:
-    return ConfigError(f"{path}: {why}: {_REMEDY}")
+    if len(str(path)) > _MAX_MISSING_PATH and not os.path.exists(path):
+        return ConfigError("access is not a path: give the path of an access file, not its content")
+    return ConfigError(f"{redact(str(path))}: {why}: {_REMEDY}")

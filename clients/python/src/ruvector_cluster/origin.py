@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Iterable, Optional, Union
 
 from .errors import ConfigError
+from .redact import redact
 
 _ORIGIN = re.compile(r"(?:https?://)?(\[[^\]]*\]|[A-Za-z0-9._-]+):([0-9]{1,5})/?", re.IGNORECASE)
 
@@ -53,13 +54,17 @@ def parse_seeds(seeds: Union[str, Iterable[str]], scheme: str = "http") -> tuple
     Raises ConfigError, which names the invalid seed.
     """
     given = seeds.split(",") if isinstance(seeds, str) else list(seeds)
+    for index, seed in enumerate(given):
+        # This comes first, since a comma in the password leaves a part of it in the seed before.
+        if isinstance(seed, str) and "@" in seed:
+            raise ConfigError(f"seeds[{index}] has a user name or a password: give HOST:PORT, and an access file as `access`")
     origins: dict[Origin, None] = {}
     for index, seed in enumerate(given):
         if not isinstance(seed, str):
-            raise ConfigError(f"seeds[{index}] is {seed!r}: give a string such as '10.0.0.1:7001'")
+            raise ConfigError(f"seeds[{index}] is {redact(repr(seed))}: give a string such as '10.0.0.1:7001'")
         origin = parse_origin(seed, scheme)
         if origin is None:
-            raise ConfigError(f"seeds[{index}] is {seed!r}: {_remedy(seed, scheme)}")
+            raise ConfigError(f"seeds[{index}] is {redact(repr(seed))}: {_remedy(seed, scheme)}")
         origins[origin] = None
     if not origins:
         raise ConfigError("seeds is empty: give the address of at least one node, such as '10.0.0.1:7001'")

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import argparse
 from dataclasses import dataclass
-from typing import Optional
+from typing import NoReturn, Optional
 
 from ..model.collections import DEFAULT_COLLECTION
+from ..redact import redact
 from ..tables import ID_NAMES, VECTOR_NAMES
 from .column_types import TYPES
 
@@ -46,9 +47,15 @@ class Options:
         return self.partition is not None or self.partition_column is not None
 
 
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        """Exits with a message that quotes no secret."""
+        super().error(redact(message))
+
+
 def parse_options() -> Options:
     """Parses `sys.argv`. Exits after bad usage, and after printing the help."""
-    parser = argparse.ArgumentParser(prog="python -m ruvector_cluster")
+    parser = _Parser(prog="python -m ruvector_cluster")
     summary = "Imports Parquet files. Columns other than the id and the vector become metadata."
     command = parser.add_subparsers(required=True, metavar="COMMAND").add_parser("import", help=summary, description=summary)
     add = command.add_argument
