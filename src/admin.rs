@@ -45,6 +45,7 @@ mod waiting;
 use std::ffi::OsString;
 
 use clap::{Args, Command, FromArgMatches, Subcommand};
+use ruvector_cluster_process::arguments::exit_if_secret;
 
 pub use failure::Failure;
 use new_file::unless_interrupted;
@@ -150,7 +151,8 @@ pub fn run(grammar: Command, args: &[OsString]) -> Option<Result<(), Failure>> {
     if !is_save && !Group::has_subcommand(name) {
         return None;
     }
-    let matches = grammar.clone().get_matches_from(args);
+    let matches = grammar.clone().try_get_matches_from(args).inspect_err(exit_if_secret);
+    let matches = matches.unwrap_or_else(|error| error.exit());
     let running = async {
         let Some(("snapshot", Some((_, save)))) =
             matches.subcommand().map(|(name, given)| (name, given.subcommand()))

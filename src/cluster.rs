@@ -29,7 +29,8 @@
 //!
 //! Caveats: the Cluster's tasks run on the async runtime that called `start`. If that runtime shuts down before the Cluster is
 //! stopped, the control node ends as if it had crashed. The node's files are designed to survive a crash. Only a Cluster created
-//! by [`Cluster::secure`] has TLS and role-based access control.
+//! by [`Cluster::secure`] has TLS and role-based access control. Any other serves the private network, and refuses public
+//! addresses other than those of its seeds and members ([`ClusterConfig::insecure_listen`]).
 
 mod collections;
 mod config;

@@ -18,6 +18,7 @@ use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_process::filter;
 use ruvector_cluster_protocol::ids::{NodeId, check_host_port};
 use ruvector_cluster_raft::Timing;
+use ruvector_cluster_security::Audience;
 
 use crate::engine::metadata::Settings;
 
@@ -41,6 +42,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The address for traffic between control nodes.
     pub peer_listen: SocketAddr,
+    /// Whom both listeners serve without authentication, unless security is enforced.
+    pub audience: Audience,
     /// The advertised `host:port` of the client API. Defaults to the bound address.
     pub advertise: Option<String>,
     /// The advertised `host:port` of the peer listener. Defaults to the bound address.
@@ -98,13 +101,12 @@ impl Config {
         let peer_listen = peer_listen(&values, listen)?;
         let advertise = advertised_address(&values, "advertise", "listen", listen)?;
         let peer_advertise = peer_advertise(&values, peer_listen, advertise.as_deref())?;
-        let may_be_reached = values.switch("insecure-listen")? || values.text("security-dir").is_some();
-        for (key, addr) in [("listen", listen), ("peer-listen", peer_listen)] {
-            if !addr.ip().is_loopback() && !may_be_reached {
-                return Err(values.refuse(
-                    key,
-                    format!("{addr} is not a loopback address, and TLS is off: pass --security-dir (see `security init`), or --insecure-listen if the network is trusted"),
-                ));
+        let audience = if values.switch("insecure-listen")? { Audience::Anyone } else { Audience::Loopback };
+        if values.text("security-dir").is_none() {
+            for (key, addr) in [("listen", listen), ("peer-listen", peer_listen)] {
+                let refuse =
+                    |why| values.refuse(key, format!("{why}, or else --security-dir (see `security init`)"));
+                audience.check_listener(addr).map_err(refuse)?;
             }
         }
         let bootstrap_expect = match values.text("bootstrap-expect") {
@@ -116,6 +118,7 @@ impl Config {
             data_dir,
             listen,
             peer_listen,
+            audience,
             advertise,
             peer_advertise,
             seeds: seeds(&values)?,

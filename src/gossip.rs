@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach, host_port_of};
 use ruvector_cluster_raft::Node;
-use ruvector_cluster_security::Credentials;
+use ruvector_cluster_security::{Credentials, Gate};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
@@ -27,7 +27,13 @@ use crate::engine::leader_view::HeardOf;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts gossip for a running control node.
-pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Option<Credentials>) -> Gossip {
+pub(crate) fn start(
+    config: &Config,
+    node: &Node,
+    reach: Reach,
+    gate: Gate,
+    credentials: Option<Credentials>,
+) -> Gossip {
     let info = node.info();
     let advertise = host_port_of(&info.peer_url).map_or_else(|| node.peer_addr().to_string(), str::to_owned);
     let (client_url, peer_url) = (info.client_url, info.peer_url);
@@ -37,6 +43,7 @@ pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Opt
         advertise,
         seeds: GossipConfig::seeds_of(config.seeds.iter().map(String::as_str)),
         reach,
+        gate,
     };
     Gossip::start_sealed(config, credentials)
 }

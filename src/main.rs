@@ -17,7 +17,7 @@ use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts};
 use ruvector_cluster::{admin, unstable};
 use ruvector_cluster_data_node::node::raise_open_files;
-use ruvector_cluster_process::{Format, Log, filter, signals, supervisor};
+use ruvector_cluster_process::{Format, Log, arguments, filter, signals, supervisor};
 use ruvector_cluster_storage::unstable::{Verifier, verified_rows};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Handle, Runtime};
@@ -75,7 +75,10 @@ fn run_action(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
     let unknown = config::unknown_variables(&environment);
     let (action, extras) = match cli::parse_all(args.clone(), environment) {
         Ok(action) => action,
-        Err(CliError::Usage(error)) => error.exit(),
+        Err(CliError::Usage(error)) => {
+            arguments::exit_if_secret(&error);
+            error.exit()
+        }
         Err(CliError::Config(error)) => return Err(Failure::Usage(error.to_string())),
     };
     match action {

@@ -9,6 +9,7 @@ mod error;
 mod event_log;
 mod forwarding;
 mod host;
+mod members;
 mod parts;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
 use ruvector_cluster_raft::unstable::{NodeOptions, SwapPolicy, announce_stop, loaded_state, start_node};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
+use ruvector_cluster_security::{Audience, Gate};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
@@ -112,7 +114,7 @@ pub(crate) async fn start_queued(
     parts: Parts,
     simulated: Option<Queue>,
 ) -> Result<Running, ServerError> {
-    let setup = setup(config, &extras, security.as_deref())?;
+    let setup = setup(config, &extras, security.as_deref(), &parts.gate)?;
     let (state_machine, state, changes) = Machine::new(parts.observer.clone());
     let log_clock = Arc::new(LogClock::new(parts.clock.clone(), state.clone()));
     let clock: Arc<dyn Clock> = log_clock.clone();
@@ -146,8 +148,13 @@ pub(crate) async fn start_queued(
         let enforcing = enforcement::begin(security.clone(), marker, node.clone(), state.clone());
         tasks.push((node.spawn(ending.clone().run_until_cancelled_owned(enforcing).map(drop)), "security"));
     }
+    if config.audience == Audience::Private {
+        let following =
+            members::follow(parts.gate.clone(), config.seeds.clone(), node.clone(), state.clone());
+        tasks.push((node.spawn(ending.clone().run_until_cancelled_owned(following).map(drop)), "members"));
+    }
     let credentials = security.as_ref().map(|security| security.credentials().clone());
-    let gossip = parts.gossip.map(|reach| gossip::start(config, &node, reach, credentials));
+    let gossip = parts.gossip.map(|reach| gossip::start(config, &node, reach, parts.gate, credentials));
     let sightings = gossip.as_ref().map(Gossip::sightings);
     if let Some(gossip) = gossip {
         let relaying = gossip::pass_on(gossip, node.clone(), coordinator.clone(), ending.clone());
@@ -201,7 +208,12 @@ async fn check_enforcement(
 }
 
 /// Rejects options that need `security` if there is none.
-fn setup(config: &Config, extras: &Extras, security: Option<&Security>) -> Result<Setup, ServerError> {
+fn setup(
+    config: &Config,
+    extras: &Extras,
+    security: Option<&Security>,
+    gate: &Gate,
+) -> Result<Setup, ServerError> {
     if security.is_none() {
         extras.check_dispensable().map_err(|error| ServerError::Setup(error.into()))?;
     }
@@ -209,6 +221,7 @@ fn setup(config: &Config, extras: &Extras, security: Option<&Security>) -> Resul
         data_dir: config.data_dir.clone(),
         settings: format!("{config:#?}\n{extras:#?}"),
         options: node_options(extras),
+        gate: gate.clone(),
     })
 }
 

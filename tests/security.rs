@@ -1,5 +1,6 @@
 //! Secure clusters of the built binaries on loopback, used with too few rights, bad files, and while their secrets are replaced.
 
+mod audience;
 mod backups;
 mod bad_input;
 mod certificates;
@@ -12,6 +13,7 @@ mod restored;
 mod revocation;
 mod roles;
 mod rotation;
+mod secrets;
 mod tokens;
 mod transition;
 mod unready;

@@ -140,6 +140,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
     ("system_memory", &[]),
     ("replica", &[]),
     ("agent", &["files"]),
+    ("audience", &["files"]),
     ("security", &["control_thread", "files"]),
     ("copies", &["agent", "replica"]),
     ("handler", &["agent", "control_thread", "copies", "replica"]),
@@ -154,6 +155,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
         "node",
         &[
             "agent",
+            "audience",
             "control_thread",
             "copies",
             "disk",

@@ -34,7 +34,7 @@ use futures::{StreamExt, TryStreamExt};
 use reqwest::dns::Resolve;
 use reqwest::{RequestBuilder, Response, StatusCode};
 use ruvector_cluster_process::serving::Tls;
-use ruvector_cluster_security::{Credentials, Https, NodeKind, PeerClient, ReceiveWindow, SendError};
+use ruvector_cluster_security::{Credentials, Gate, Https, NodeKind, PeerClient, ReceiveWindow, SendError};
 
 use crate::transport::{
     Envelope, Listening, Messages, PeerHandler, Refusal, RpcKind, Transport, TransportError, WIRE_VERSION,
@@ -62,6 +62,8 @@ pub struct HttpTransport {
     /// Carries large or rare messages, and requests caused by clients.
     bulk: Pool,
     credentials: Option<Credentials>,
+    /// Admits the peers that connect without TLS.
+    gate: Gate,
     /// Ensures that a seed's refusal of this node is logged only once.
     refused: Once,
 }
@@ -109,6 +111,12 @@ impl HttpTransport {
         Ok(secure)
     }
 
+    /// Accepts plaintext messages from the callers that `gate` admits, instead of only from loopback.
+    #[must_use]
+    pub fn behind(self, gate: Gate) -> Self {
+        Self { gate, ..self }
+    }
+
     fn over(resolver: Option<Arc<dyn Resolve>>) -> Result<Self, reqwest::Error> {
         let client = || {
             PeerClient::new(resolver.clone(), CONNECT_TIMEOUT, ReceiveWindow::Fixed)
@@ -120,6 +128,7 @@ impl HttpTransport {
             calls: client()?,
             bulk: client()?,
             credentials: None,
+            gate: Gate::default(),
             refused: Once::new(),
         })
     }
@@ -199,6 +208,10 @@ async fn accepted(peer: &str, response: Response) -> Result<Response, TransportE
                 .unwrap_or_else(|_| Refusal::Unable("cannot parse the reason in the response".to_owned()));
             Err(TransportError::Refused { peer: peer.to_owned(), refusal })
         }
+        StatusCode::FORBIDDEN => {
+            let why = response.text().await.map_err(|error| failed(peer, error))?;
+            Err(TransportError::NoAnswer { peer: peer.to_owned(), why })
+        }
         // Only a refusal guarantees that the request had no effect. A closing listener aborts requests that it has started.
         status => {
             Err(TransportError::NoAnswer { peer: peer.to_owned(), why: format!("HTTP status {status}") })
@@ -251,6 +264,11 @@ impl Transport for HttpTransport {
                     tracing::warn!(seed, "a seed enforces security and rejected this node; {remedy}")
                 });
             }
+            if response.status() == StatusCode::FORBIDDEN {
+                let remedy = "add this node to that seed's seeds, or set `insecure_listen` there if the network is trusted";
+                self.refused
+                    .call_once(|| tracing::warn!(seed, "a seed doesn't serve this node's address; {remedy}"));
+            }
             if response.status() == StatusCode::NOT_FOUND {
                 let refusal =
                     Refusal::Unable("GET /v1/hello returned 404, so this is not a control node".to_owned());
@@ -271,7 +289,8 @@ impl Transport for HttpTransport {
     }
 
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> io::Result<Listening> {
-        server::listen(addr, self.credentials.clone().map(Tls::ForControlNodes), handler).await
+        server::listen(addr, self.credentials.clone().map(Tls::ForControlNodes), self.gate.clone(), handler)
+            .await
     }
 
     fn credentials_version(&self) -> u64 {

@@ -26,11 +26,17 @@ const ATTEMPT_TIMEOUT_MS: u64 = 8_000;
 pub(super) struct Target {
     /// An access file with the cluster's addresses, CA and a token; RUVECTOR_CLUSTER_TOKEN overrides the token
     /// [default: ~/.config/ruvector-cluster/access.json]
-    #[arg(long, global = true, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
+    #[arg(long, global = true, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS", hide_env_values = true)]
     #[arg(overrides_with = "access")]
     access: Option<PathBuf>,
     /// The control nodes' addresses [default: those in the access file, or else 127.0.0.1:7000]
-    #[arg(long, global = true, value_name = "HOST:PORT,...", env = "RUVECTOR_CLUSTER_URL")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "HOST:PORT,...",
+        env = "RUVECTOR_CLUSTER_URL",
+        hide_env_values = true
+    )]
     #[arg(aliases = ["seeds", "coordinators", "endpoints"])]
     #[arg(overrides_with = "url")]
     url: Option<String>,

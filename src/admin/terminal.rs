@@ -2,11 +2,13 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use ruvector_cluster_security::redact;
+
 use super::failure::{Exit, Failure, printable};
 
 fn write(text: &str) {
     // The command continues even if stderr is closed.
-    io::stderr().write_all(text.as_bytes()).ok();
+    io::stderr().write_all(redact(text).as_bytes()).ok();
 }
 
 pub(super) fn note(text: &str) {

@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Sighting;
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::{Leadership, Node, ReadError};
+use ruvector_cluster_security::{Audience, Gate};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -57,6 +58,7 @@ pub(crate) struct Setup {
     /// All options as text.
     pub(crate) settings: String,
     pub(crate) options: ruvector_cluster_raft::unstable::NodeOptions,
+    pub(crate) gate: Gate,
 }
 
 /// Shared state of the HTTP handlers.
@@ -168,6 +170,11 @@ impl App {
             self.security.get_or_init(|| security);
         }
         self
+    }
+
+    /// Returns whom this node serves without authentication, unless security is enforced.
+    pub(crate) fn audience(&self) -> Audience {
+        self.setup.get().map(|setup| setup.gate.audience()).unwrap_or_default()
     }
 
     /// # Errors

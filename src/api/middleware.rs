@@ -1,8 +1,9 @@
 //! The steps that every request passes through before and after its handler. The names below are submodules.
 //!
 //! 1. `observe` assigns the request id.
-//! 2. A request that is meant for another cluster is rejected (`local/foreign_nodes.rs`).
-//! 3. `cross_origin` rejects writes from web pages of other origins.
+//! 2. A node without security rejects a caller outside its audience. Any node rejects a request that is meant for another cluster
+//!    (`local/foreign_nodes.rs`).
+//! 3. `cross_origin` rejects requests from web pages of other origins.
 //! 4. `authorization` checks the caller's permission. For a token with a list of collections, `limited_token` later
 //!    filters the response.
 //! 5. The query string is checked against the route's list of parameters.
@@ -116,6 +117,7 @@ impl Endpoint {
         body: &mut RequestBody,
         observation: &Observation,
     ) -> Result<Response, HttpError> {
+        authorization::check_audience(app, parts)?;
         let is_credible = || !authorization::is_anonymous(app, parts);
         app.foreign_nodes.check(&parts.headers, observation.cluster.as_ref(), is_credible)?;
         cross_origin::check(app, parts, &self.allowed)?;

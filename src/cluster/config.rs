@@ -13,6 +13,7 @@ use ruvector_cluster_process::arguments::host_port;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
 use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_raft::{StartError, Timing};
+use ruvector_cluster_security::Audience;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::time::timeout;
 
@@ -64,6 +65,9 @@ pub struct ClusterConfig {
     pub seed_names: Vec<String>,
     /// The address for traffic between control nodes. Default: the port of `listen_addr` + 1000.
     pub peer_addr: Option<SocketAddr>,
+    /// Serves all callers without authentication, unless security is enforced. Default: false, which serves only loopback,
+    /// private addresses, the seeds and the cluster's members. NAT or a proxy in front of the process hides a caller's address.
+    pub insecure_listen: bool,
     /// The `host:port` to advertise instead of `listen_addr`.
     pub advertise_addr: Option<String>,
     /// The `host:port` of your data node, which clients get when they look up a shard. Default: the same as `listen_addr`.
@@ -106,6 +110,7 @@ impl Default for ClusterConfig {
             failure_timeout: Duration::from_secs(5),
             seed_names: Vec::new(),
             peer_addr: None,
+            insecure_listen: false,
             advertise_addr: None,
             data_addr: None,
             data_dir: None,
@@ -186,6 +191,7 @@ impl Checked {
             }
         }
         let peer_listen = peer_listen(&config)?;
+        let audience = audience(&config, peer_listen);
         let own_host = own_host(&config).await?;
         let listener = listen(config.listen_addr).await?;
         // If the port was 0, later starts reuse the one that was assigned.
@@ -217,6 +223,7 @@ impl Checked {
             data_dir: folder.join("control-node"),
             listen: bound,
             peer_listen,
+            audience,
             advertise: Some(advertised.clone()),
             peer_advertise: Some(peer_addr),
             seeds,
@@ -266,6 +273,15 @@ impl Checked {
             other => ClusterError::Start(other),
         }
     }
+}
+
+fn audience(config: &ClusterConfig, peer_listen: SocketAddr) -> Audience {
+    if config.insecure_listen {
+        return Audience::Anyone;
+    }
+    // Data nodes inherit the audience, so a process on loopback must not name the private network.
+    let reach = Audience::of(config.listen_addr.ip()).max(Audience::of(peer_listen.ip()));
+    reach.min(Audience::Private)
 }
 
 async fn listen(addr: SocketAddr) -> Result<TcpListener> {

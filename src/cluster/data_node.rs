@@ -16,7 +16,7 @@ use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_protocol::wire::security::CertificateRequest;
-use ruvector_cluster_security::{Credentials, REREAD_EVERY};
+use ruvector_cluster_security::{Credentials, Gate, REREAD_EVERY};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -42,11 +42,11 @@ pub(super) struct DataNode {
 }
 
 impl DataNode {
-    pub(super) fn open(checked: &Checked, credentials: Option<Credentials>) -> Result<Self> {
+    pub(super) fn open(checked: &Checked, gate: Gate, credentials: Option<Credentials>) -> Result<Self> {
         let node = checked.server.node_id.clone();
         let dir = Arc::new(DataDir::open(&checked.data_node_dir, &node, LAYOUT)?);
         let registration = checked.registration(dir.identity().store_id);
-        let gossip = checked.server.gossip.then(|| gossip_config(checked, &registration));
+        let gossip = checked.server.gossip.then(|| gossip_config(checked, &registration, gate));
         Ok(Self { node, registration, dir, handler: checked.handler.clone(), gossip, credentials })
     }
 
@@ -109,7 +109,7 @@ async fn reserve_name(node: NodeId, control: ControlClient, state: watch::Receiv
 }
 
 /// Builds the data node's gossip configuration, which uses the address of the API.
-fn gossip_config(checked: &Checked, registration: &RegisterRequest) -> GossipConfig {
+fn gossip_config(checked: &Checked, registration: &RegisterRequest, gate: Gate) -> GossipConfig {
     let (node, addr) = (checked.server.node_id.clone(), registration.addr.clone());
     GossipConfig {
         me: Me::Data { node, addr, store_id: registration.store_id.clone() },
@@ -117,6 +117,7 @@ fn gossip_config(checked: &Checked, registration: &RegisterRequest) -> GossipCon
         advertise: checked.advertised().to_owned(),
         seeds: GossipConfig::seeds_of(checked.server.seeds.iter().map(String::as_str)),
         reach: Reach::default(),
+        gate,
     }
 }
 

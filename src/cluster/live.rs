@@ -172,8 +172,8 @@ async fn begin(
 ) -> Result<(Live, Started)> {
     let security = checked.open_security()?;
     let credentials = security.as_ref().map(|security| security.credentials().clone());
-    let part = DataNode::open(checked, credentials.clone())?;
     let parts = Parts::with_security(&checked.server, security.as_deref()).map_err(ClusterError::Start)?;
+    let part = DataNode::open(checked, parts.gate.clone(), credentials.clone())?;
     let bound = listener.local_addr().map_err(|e| ClusterError::Start(ServerError::Serve(e)))?;
     let own = checked.advertised().to_owned();
     let coordinators = std::iter::once(own.clone()).chain(checked.server.seeds.iter().cloned());

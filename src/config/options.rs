@@ -129,13 +129,13 @@ pub const OPTIONS: &[OptionSpec] = &[
         key: "insecure-listen",
         value: None,
         default: None,
-        help: "Allow listening on a non-loopback address without TLS or authentication",
+        help: "Serve callers beyond loopback without TLS or authentication, unless security is enforced; the data nodes then do so too",
     },
     option(
         "allow-origin",
         "ORIGIN,...",
         None,
-        "Origins, such as https://ui.example.com, whose web pages may send writes; the cluster's own origin is always allowed",
+        "Origins, such as https://ui.example.com, whose web pages may use this node; the cluster's own origin is always allowed",
     ),
     option(
         "log",

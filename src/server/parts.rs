@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::resolve;
 use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::Transport;
+use ruvector_cluster_security::Gate;
 use ruvector_cluster_storage::unstable::verified_rows;
 use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows};
 use tokio::runtime::Handle;
@@ -25,6 +26,8 @@ pub struct Parts {
     pub rows: Arc<dyn Rows>,
     /// The transport to other control nodes.
     pub transport: Arc<dyn Transport>,
+    /// Admits the callers that don't authenticate. The transport must use the same gate.
+    pub gate: Gate,
     /// The boot clock and the wall clock.
     pub clock: Arc<dyn Clock>,
     /// The addresses that it may gossip with. `None` disables gossip.
@@ -58,10 +61,12 @@ impl Parts {
     /// # Errors
     /// The same as for `of_this_machine`.
     pub fn with_security(config: &Config, security: Option<&Security>) -> Result<Self, ServerError> {
+        let gate = Gate::new(config.audience);
         Ok(Self {
             disk: Arc::new(RealDisk::new(config.data_dir.clone())),
             rows: Arc::new(verified_rows(config.data_dir.join("rows"), None)),
-            transport: Arc::new(transport(security)?),
+            transport: Arc::new(transport(security)?.behind(gate.clone())),
+            gate,
             clock: Arc::new(SystemClock),
             gossip: config.gossip.then(Reach::default),
             open: OpenOptions::new(config.node_id.as_str()),

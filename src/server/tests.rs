@@ -27,6 +27,7 @@ async fn alone() -> Running {
         disk: Arc::new(SimDisk::new()),
         rows: Arc::new(MemRows::new()),
         transport: MemoryNetwork::new().transport(&config.peer_listen.to_string()),
+        gate: Gate::default(),
         clock: Arc::new(SystemClock),
         gossip: None,
         open: OpenOptions::new("n1"),

@@ -255,7 +255,7 @@ async fn control_cluster(served: &Served) {
     has(
         &cluster,
         "",
-        "cluster_id generation version leader term revision members num_shards replication_factor lease_ms",
+        "cluster_id generation version leader term revision members num_shards replication_factor lease_ms audience",
     );
     has(&cluster, "leader", "id url");
     has(&cluster, "members[]", MEMBER);

@@ -47,8 +47,13 @@ async fn a_page_of_another_origin_changes_nothing() {
             assert!(detail.contains("only trusted origins") && detail.contains("--allow-origin"), "{detail}");
             assert!(!is_readable_by_pages(&answer));
         }
+        // A browser would let a page read the responses for its own name.
+        let status = if headers == rebound { 403 } else { 200 };
         for path in ["/v1/nodes", "/v1/map", "/v1/health"] {
-            assert!(!is_readable_by_pages(&call_with(api, "GET", path, headers, None, 200).await), "{path}");
+            assert!(
+                !is_readable_by_pages(&call_with(api, "GET", path, headers, None, status).await),
+                "{path}"
+            );
         }
     }
     assert!(!is_readable_by_pages(
@@ -56,6 +61,12 @@ async fn a_page_of_another_origin_changes_nothing() {
     ));
     let untouched = call(api, "GET", "/v1/nodes/d2", None, 200).await;
     assert_eq!((&untouched.body["intent"], &untouched.body["labels"]), (&json!("schedulable"), &json!({})));
+
+    for (host, status) in [("elsewhere.example", 403), ("ui.example", 200), ("localhost:7000", 200)] {
+        call_with(api, "GET", "/v1/map", &[("host", host), ("user-agent", "Mozilla/5.0")], None, status)
+            .await;
+    }
+    call_with(api, "GET", "/v1/map", &[("host", "elsewhere.example")], None, 200).await;
 
     let before = revision(api).await;
     let own = format!("http://{}", cluster.addr(0));

@@ -108,5 +108,5 @@ pub fn print_line(line: &str) {
 }
 
 fn write(text: &str) {
-    stderr().write_all(text.as_bytes()).ok();
+    stderr().write_all(ruvector_cluster_security::redact(text).as_bytes()).ok();
 }

@@ -40,6 +40,7 @@
 //!   a [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;
+mod audience;
 mod control_thread;
 pub mod copies;
 mod disk;

@@ -27,8 +27,9 @@
 //! There, the copy's replication state machine has to approve the response. For a linearizable read, the shard's other copies
 //! must have confirmed that this node is still the primary.
 //!
-//! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and role-based
-//! authorization (docs/operating/security.md).
+//! A node opened with [`DataNode::open`] authenticates nobody. It serves the same callers as its control nodes, which is only
+//! loopback unless they have `--insecure-listen`. [`DataNode::open_secure`] adds TLS and role-based authorization
+//! (docs/operating/security.md).
 
 mod admission;
 mod collection_handle;
@@ -60,9 +61,10 @@ use ruvector_cluster_protocol::gossip::{GossipConfig, Me, Reach};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId, Thousandths};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::RegisterRequest;
-use ruvector_cluster_security::Credentials;
+use ruvector_cluster_security::{Credentials, Gate, redact};
 
 use crate::agent::{AgentError, HostError, LeaseWatch};
+use crate::audience::NodeAudience;
 use crate::copies::CopySize;
 use crate::replica::input::ClientWrite;
 use crate::replica::{Key, Status, Value};
@@ -119,6 +121,9 @@ pub struct NodeConfig {
     pub accept_data_loss: bool,
     /// The settings for gossip; `None` turns it off.
     pub gossip: Option<NodeGossip>,
+    /// Serves all callers without authentication, unless security is enforced. By default, the node serves the same callers as
+    /// its control nodes.
+    pub insecure_listen: bool,
 }
 
 /// A data node's settings for gossip.
@@ -161,6 +166,7 @@ impl NodeConfig {
             capacity_bytes: None,
             accept_data_loss: false,
             gossip: listen.map(NodeGossip::at),
+            insecure_listen: false,
         }
     }
 
@@ -169,12 +175,12 @@ impl NodeConfig {
         RegisterRequest { addr, store_id, zone, rack, labels, capacity, capacity_bytes, accept_data_loss }
     }
 
-    fn gossip_config(&self, store_id: &str) -> Option<GossipConfig> {
+    fn gossip_config(&self, store_id: &str, gate: Gate) -> Option<GossipConfig> {
         let NodeGossip { listen, reach } = self.gossip.clone()?;
         let me =
             Me::Data { node: self.node_id.clone(), addr: self.addr.clone(), store_id: store_id.to_owned() };
         let seeds = GossipConfig::seeds_of(self.coordinators.iter().map(String::as_str));
-        Some(GossipConfig { me, listen, advertise: self.addr.clone(), seeds, reach })
+        Some(GossipConfig { me, listen, advertise: self.addr.clone(), seeds, reach, gate })
     }
 }
 
@@ -211,6 +217,7 @@ pub(crate) struct Inner<S: ShardStore> {
     control: ControlClient,
     peers: Peers,
     security: Option<Arc<NodeSecurity>>,
+    audience: Arc<NodeAudience>,
     pub(crate) for_agent: Arc<host::NodeHost<S>>,
     pub(crate) lease: LeaseWatch,
     readiness: Mutex<readiness::Readiness>,
@@ -399,7 +406,10 @@ impl<S: ShardStore> DataNode<S> {
     /// Returns the addresses of the control nodes that this node knows, as `host:port`.
     pub fn coordinators(&self) -> Vec<String> {
         let control = &self.inner.control;
-        let address = |url: String| url.split_once("://").map_or(url.as_str(), |(_, rest)| rest).to_owned();
+        let address = |url: String| {
+            let url = redact(&url);
+            url.split_once("://").map_or(&*url, |(_, rest)| rest).to_owned()
+        };
         (0..control.coordinators()).map(|index| address(control.url_of(index))).collect()
     }
 

@@ -3,6 +3,9 @@
 mod typed;
 
 use std::ffi::OsString;
+use std::io::Write;
+
+use ruvector_cluster_security::redact;
 
 pub use typed::{duration_ms, host_port, is_https, listen_address, ratio_thousandths, size_bytes, switch};
 
@@ -24,6 +27,17 @@ pub fn not_utf8(args: &[OsString], paths: &[&str]) -> Option<String> {
         }
     }
     None
+}
+
+/// If a usage error quotes a token or a password, prints the error without it, and exits with 2. Otherwise returns, so that the
+/// argument parser can print the error in its own style.
+pub fn exit_if_secret(usage_error: &impl ToString) {
+    let text = usage_error.to_string();
+    let shown = redact(&text);
+    if shown != text {
+        std::io::stderr().write_all(shown.as_bytes()).ok();
+        std::process::exit(2);
+    }
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 //!
 //! A dedicated thread writes the lines from a bounded queue. A line is dropped and counted if the queue is full, or if stderr is
 //! a closed pipe. After the next successful write, the thread logs how many lines were dropped. Only [`Log::drain`] blocks, for
-//! at most a second.
+//! at most a second. Tokens and the passwords of URLs are hidden in every line.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,6 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use ruvector_cluster_security::redact;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -142,7 +144,10 @@ impl Log {
         }
     }
 
-    fn push(&self, line: Vec<u8>) {
+    fn push(&self, mut line: Vec<u8>) {
+        if let Ok(Cow::Owned(shown)) = str::from_utf8(&line).map(redact) {
+            line = shown.into_bytes();
+        }
         let bytes = line.len();
         let queued = self.counts.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let has_capacity = queued == 0 || queued + bytes <= MAX_QUEUED_BYTES || IS_WRITER_THREAD.get();

@@ -39,7 +39,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use ruvector_cluster_security::{Credentials, Peer, Stream, accept, begins_tls};
+use ruvector_cluster_security::{CallerAddress, Credentials, Peer, Stream, accept, begins_tls};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -234,7 +234,7 @@ impl Drop for RequestGuard {
 }
 
 /// Serves until `stop`, then finishes the requests in progress. Dropping the future drops all connections. Each request has
-/// the [`ConnectInfo`] of its sender as an extension.
+/// the [`ConnectInfo`] and the [`CallerAddress`] of its sender as extensions.
 pub async fn serve(listener: TcpListener, router: Router, bounds: Bounds, stop: CancellationToken) {
     serve_with(listener, router, bounds, None, stop).await;
 }
@@ -387,6 +387,7 @@ async fn run(
         }
         if let Some(address) = address {
             request.extensions_mut().insert(ConnectInfo(address));
+            request.extensions_mut().insert(CallerAddress(address.ip()));
         }
         let guard = RequestGuard::new(&connection);
         if request.body().is_end_stream() {

@@ -30,6 +30,7 @@ mod binding;
 mod budget;
 mod call;
 mod calls;
+pub(crate) mod consent;
 mod endpoints;
 mod exchange;
 mod gzip;
@@ -47,7 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{StatusCode, header};
-use ruvector_cluster_security::{Access, Credentials, SecurityError};
+use ruvector_cluster_security::{Access, Credentials, SecurityError, redact};
 use serde::de::DeserializeOwned;
 
 use crate::ids::NodeId;
@@ -105,7 +106,7 @@ pub enum ControlError {
     #[error("refused with {} {}: {}", .0.status, .0.code, .0.detail)]
     Refused(Box<Problem>),
     /// A response could not be parsed.
-    #[error("cannot parse the response from {url}: {why}")]
+    #[error("cannot parse the response from {}: {why}", redact(.url))]
     Malformed {
         /// The control node that sent it.
         url: String,
@@ -113,7 +114,7 @@ pub enum ControlError {
         why: String,
     },
     /// No control node responded in time. The request may have taken effect.
-    #[error("no control node answered within {waited_ms} ms; last attempt: {last}")]
+    #[error("no control node answered within {waited_ms} ms; last attempt: {}", redact(.last))]
     Unavailable {
         /// How long the client tried, in milliseconds.
         waited_ms: u64,
@@ -121,7 +122,7 @@ pub enum ControlError {
         last: String,
     },
     /// The retry budget is exhausted. The request may have taken effect.
-    #[error("the retry budget is exhausted (attempts made: {tries}); last attempt: {last}")]
+    #[error("the retry budget is exhausted (attempts made: {tries}); last attempt: {}", redact(.last))]
     RetriesExhausted {
         /// Attempts made.
         tries: u32,

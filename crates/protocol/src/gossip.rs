@@ -34,7 +34,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_security::Credentials;
+use ruvector_cluster_security::{Credentials, Gate};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -62,6 +62,8 @@ pub struct GossipConfig {
     pub seeds: Vec<String>,
     /// The addresses that the node may send to.
     pub reach: Reach,
+    /// The senders whose datagrams are accepted while security is not enforced: the gate's audience and its members.
+    pub gate: Gate,
 }
 
 impl GossipConfig {

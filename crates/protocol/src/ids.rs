@@ -147,7 +147,10 @@ impl fmt::Display for NodeId {
 /// # Errors
 /// A message that says what was expected.
 pub fn check_host_port(text: &str) -> Result<(), String> {
-    let refuse = || format!("{text:?} is not HOST:PORT");
+    if let Some((_, address)) = text.rsplit_once('@') {
+        return Err(format!("\"***@{address}\" is not HOST:PORT: leave out the user name and the password"));
+    }
+    let refuse = || format!("{:?} is not HOST:PORT", ruvector_cluster_security::redact(text));
     let (host, port) = text.rsplit_once(':').ok_or_else(refuse)?;
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));

@@ -43,6 +43,7 @@ pub use body::{BodyError, decode_json_body};
 pub mod unstable {
     pub use crate::attached::AttachedStorage;
     pub use crate::control::attempt::retry_delay_ms;
+    pub use crate::control::consent::{Consent, ask_for_consent};
     pub use crate::rules::{BrokenRule, Labelled, broken_rule};
     pub use crate::wire::map_changes::{ChangedShard, MapChanges};
     pub use crate::wire::settings::values::SettingValues;

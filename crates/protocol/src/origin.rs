@@ -1,4 +1,5 @@
-//! Rejects state-changing requests from web pages of another origin. This check protects against cross-site request forgery.
+//! Rejects requests from web pages of another origin. [`check`] protects against cross-site request forgery, and [`check_host`]
+//! against reads by DNS rebinding.
 //!
 //! Any page that a user visits can make the browser send requests from inside the user's network. The page can't read the
 //! response, but the request takes effect. Browsers say where a request comes from in two headers. They send `Origin` with all
@@ -14,10 +15,13 @@
 
 use std::net::IpAddr;
 
+use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, Method, header};
+use ruvector_cluster_security::{Audience, Peer};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
 /// Additional origins whose pages may make changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,14 +46,32 @@ impl AllowedOrigins {
     fn has(&self, origin: &str) -> bool {
         normal(origin).is_some_and(|origin| self.0.contains(&origin))
     }
+
+    fn has_host(&self, host: &str) -> bool {
+        self.0.iter().any(|origin| host_of(origin).as_deref() == Some(host))
+    }
 }
 
-/// The error for a state-changing request from a page of another origin.
+/// The error for a request from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("rejected a cross-origin request from a web page {}: only trusted origins may make changes", of(.origin.as_deref()))]
+#[error("rejected a cross-origin request from a web page {}: only trusted origins may use this node", of(.origin.as_deref()))]
 pub struct ForeignPage {
     /// The page's origin, or `None` if the browser did not send one, as for sandboxed pages.
     pub origin: Option<String>,
+}
+
+impl ForeignPage {
+    /// Returns the error with its remedy. `program` names what has the flag `--allow-origin`, such as "the proxy".
+    pub fn with_remedy(&self, program: &str) -> String {
+        match &self.origin {
+            Some(origin) => {
+                format!("{self}; to allow that page, start {program} with --allow-origin {origin}")
+            }
+            None => {
+                format!("{self}; to allow that page, serve it from an origin that --allow-origin can name")
+            }
+        }
+    }
 }
 
 fn of(origin: Option<&str>) -> String {
@@ -86,6 +108,54 @@ pub fn check(
     };
     let foreign = || ForeignPage { origin: origin.and_then(normal) };
     if is_own { Ok(()) } else { Err(foreign()) }
+}
+
+/// Rejects a browser's request for a foreign host name. A page whose name has come to resolve to this node can read the responses,
+/// and its requests come from the user's machine, which is in the node's `audience`. `is_own_host` is the same as for [`check`].
+///
+/// Three kinds of request may name any host: those of other clients, those with TLS, and those from the network to a node that
+/// serves anyone. Names that the node can't know, such as a load balancer's, are usual there.
+///
+/// # Errors
+/// [`ForeignPage`].
+pub fn check_host(
+    head: &Parts,
+    audience: Audience,
+    allowed: &AllowedOrigins,
+    is_own_host: impl FnOnce(&str) -> bool,
+) -> Result<(), ForeignPage> {
+    if !is_browser(&head.headers) {
+        return Ok(());
+    }
+    let proof = Peer::proof(&head.headers, &head.extensions);
+    let is_remote = proof.address.is_some_and(|caller| Audience::of(caller) != Audience::Loopback);
+    if proof.is_tls || (is_remote && audience == Audience::Anyone) {
+        return Ok(());
+    }
+    let requested = match (head.headers.get(header::HOST), head.uri.authority()) {
+        (Some(host), _) => host.to_str().unwrap_or_default(),
+        (None, Some(authority)) => authority.as_str(),
+        (None, None) => return Ok(()),
+    };
+    let origin = format!("http://{requested}");
+    let is_trusted = host_of(&origin).is_some_and(|host| {
+        // Browsers resolve `localhost` and its subdomains themselves (RFC 6761).
+        let is_local = host == "localhost" || host.ends_with(".localhost");
+        is_local || host.parse::<IpAddr>().is_ok() || allowed.has_host(&host) || is_own_host(&host)
+    });
+    if is_trusted { Ok(()) } else { Err(ForeignPage { origin: normal(&origin) }) }
+}
+
+/// A page can suppress `Referer`, and some browsers let it set `User-Agent`, but it can't remove `Accept-Language`. The `fetch` of
+/// Node.js sends that header too, but with `Sec-Fetch-Mode` alone, which a browser never does.
+fn is_browser(headers: &HeaderMap) -> bool {
+    [header::ORIGIN, header::REFERER, SEC_FETCH_SITE].iter().any(|name| headers.contains_key(name))
+        || headers.get(header::USER_AGENT).is_some_and(|agent| is_browser_agent(agent.as_bytes()))
+        || (headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key(SEC_FETCH_MODE))
+}
+
+fn is_browser_agent(agent: &[u8]) -> bool {
+    agent.starts_with(b"Mozilla/") && !agent.windows(10).any(|word| word == b"PowerShell")
 }
 
 fn is_own(host: &str, headers: &HeaderMap, is_own_host: impl FnOnce(&str) -> bool) -> bool {
@@ -125,6 +195,8 @@ fn normal(origin: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use ruvector_cluster_security::CallerAddress;
+
     use super::*;
 
     /// Whether a POST passes at a cluster that publishes `n1.db` and `10.0.0.2`, and allows `https://ui.example`.
@@ -188,6 +260,37 @@ mod tests {
             let refused = check(method).unwrap_err().to_string();
             assert!(refused.contains("a web page at http://elsewhere.example:"), "{refused}");
         }
+    }
+
+    /// Whether a GET from `caller` passes at a cluster that publishes `n1.db`, and allows `https://ui.example`.
+    fn is_read(audience: Audience, caller: [u8; 4], host: &str, headers: &[(&str, &str)]) -> bool {
+        let request = http::Request::get("/").header("host", host).extension(CallerAddress(caller.into()));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        let allowed = AllowedOrigins::parse("https://ui.example").unwrap();
+        check_host(&head, audience, &allowed, |host| host == "n1.db").is_ok()
+    }
+
+    #[test]
+    fn rebound_page_reads_nothing() {
+        let local =
+            |host, headers: &[(&str, &str)]| is_read(Audience::Loopback, [127, 0, 0, 1], host, headers);
+        let browser = [("user-agent", "Mozilla/5.0")];
+        assert!(!local("page.example:7000", &browser) && !local("localhost.page.example", &browser));
+        assert!(!local("page.example", &[("referer", "http://page.example/")]));
+        assert!(!local("page.example", &[("user-agent", "curl/8"), ("accept-language", "*")]));
+        for own in
+            ["localhost:7000", "a.localhost", "127.0.0.1:1", "[::1]:1", "10.0.0.1", "N1.db:1", "ui.example"]
+        {
+            assert!(local(own, &browser), "{own}");
+        }
+        assert!(local("page.example", &[("user-agent", "curl/8")]));
+        assert!(local("page.example", &[("user-agent", "Mozilla/5.0 (Linux) PowerShell/7.5")]));
+        assert!(local("page.example", &[("accept-language", "*"), ("sec-fetch-mode", "cors")]));
+
+        assert!(!is_read(Audience::Private, [10, 0, 0, 9], "page.example", &browser));
+        assert!(!is_read(Audience::Anyone, [127, 0, 0, 1], "page.example", &browser));
+        assert!(is_read(Audience::Anyone, [10, 0, 0, 9], "balancer.example", &browser));
     }
 
     #[test]

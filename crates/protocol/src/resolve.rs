@@ -14,7 +14,7 @@
 //!
 //! Caveat: a process that starts during a DNS outage has an empty cache.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -25,9 +25,13 @@ use futures::future::{BoxFuture, Shared};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::sync::Semaphore;
 
+use crate::origin::host_of;
+
 /// How long a caller waits for a fresh result if a cached one exists. A nearby name server takes a few milliseconds. An election,
 /// which may have to open connections, has 100 ms.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(20);
+/// How long [`addresses_of`] waits for a name that is not cached. The lookup continues, so a later call gets its result.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of cached names, at a few hundred bytes each. The least recently used name is evicted.
 const MAX_NAMES: usize = 16_384;
 /// Maximum number of concurrent lookups. During a DNS outage, each holds one of tokio's 512 blocking threads for seconds, and
@@ -68,6 +72,24 @@ struct CachedName {
 /// Returns the process-wide resolver, for `reqwest`'s `dns_resolver`.
 pub fn shared() -> Arc<dyn Resolve> {
     Arc::new(Resolver::of_this_process())
+}
+
+/// Returns the IP addresses of the nodes at `addrs`, which are URLs or `host:port`. Leaves out the names that don't resolve in time.
+pub async fn addresses_of<'a>(addrs: impl IntoIterator<Item = &'a str>) -> BTreeSet<IpAddr> {
+    let url = |addr: &str| if addr.contains("://") { addr.to_owned() } else { format!("http://{addr}") };
+    let hosts: BTreeSet<String> = addrs.into_iter().filter_map(|addr| host_of(&url(addr))).collect();
+    let found = futures::future::join_all(hosts.into_iter().map(addresses_of_host)).await;
+    found.into_iter().flatten().collect()
+}
+
+async fn addresses_of_host(host: String) -> Vec<IpAddr> {
+    if let Ok(address) = host.parse() {
+        return vec![address];
+    }
+    match tokio::time::timeout(LIST_TIMEOUT, Resolver::of_this_process().addresses(&host)).await {
+        Ok(Ok(addresses)) => addresses.to_vec(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
 }
 
 impl Resolver {

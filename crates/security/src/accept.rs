@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use tokio_util::either::Either;
 
+use crate::audience::CallerAddress;
 use crate::certificate::{Certificate, Validity, now_ms};
 use crate::credentials::Credentials;
 use crate::provider::PROVIDER;
@@ -143,7 +144,8 @@ impl Peer {
     /// Returns the credentials presented with a request. An in-process request may carry a [`Proof`] as an extension instead.
     pub fn proof(headers: &HeaderMap, extensions: &Extensions) -> Proof {
         let Some(peer) = extensions.get::<Self>() else {
-            return extensions.get().cloned().unwrap_or_default();
+            let address = extensions.get().map(|CallerAddress(address)| address.to_canonical());
+            return extensions.get().cloned().unwrap_or(Proof { address, ..Proof::default() });
         };
         let authorization =
             headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));

@@ -8,6 +8,8 @@
 //! | server and client handshakes | [`accept`], [`Https`] |
 //! | calls between nodes, with or without TLS | [`PeerClient`] |
 //! | authentication and authorization | [`Peer::proof`] gets the credentials, and [`Roster::judge`] (pure) checks them |
+//! | callers that don't authenticate | [`Audience`], [`Gate`] |
+//! | secrets in messages | [`redact`] |
 //!
 //! Invariants:
 //! - No `Debug`, `Display` or error reveals a secret.
@@ -17,6 +19,7 @@
 
 mod accept;
 mod access;
+mod audience;
 mod audit;
 mod authority;
 mod certificate;
@@ -29,6 +32,7 @@ mod https;
 mod own_certificate;
 mod peer_client;
 mod provider;
+mod redact;
 mod roles;
 mod roster;
 mod scope;
@@ -42,6 +46,7 @@ mod verify;
 
 pub use accept::{Peer, Stream, accept, begins_tls};
 pub use access::{Access, TOKEN_VARIABLE};
+pub use audience::{Audience, CallerAddress, Gate};
 pub use audit::{Audit, Refused};
 pub use authority::{Authority, Issued, NodeKey, Stage};
 pub use certificate::{Validity, now_ms, time_text};
@@ -51,6 +56,7 @@ pub use error::SecurityError;
 pub use https::{Https, SendError, send};
 pub use own_certificate::OwnCertificate;
 pub use peer_client::{PeerClient, ReceiveWindow};
+pub use redact::redact;
 pub use roles::{Identity, Need, Role};
 pub use roster::{Denied, Proof, Roster};
 pub use scope::ScopedToken;

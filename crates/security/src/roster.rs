@@ -73,6 +73,17 @@ enum Cause {
 }
 
 impl Denied {
+    pub(crate) fn outside_audience(detail: String) -> Self {
+        Self { who: None, cause: Cause::Forbidden, detail }
+    }
+
+    /// Returns the denial of a data node that doesn't know its [`Audience`](crate::Audience) yet.
+    pub fn audience_unknown() -> Self {
+        let detail = "this node serves callers beyond loopback once a control node has consented, but none has responded yet; \
+                      nothing was done";
+        Self { who: None, cause: Cause::Undecided, detail: detail.to_owned() }
+    }
+
     /// Returns 401 for an unauthenticated caller, 403 for an unauthorized one, and 503 if the denial is
     /// [undecided](Self::undecided).
     pub fn status(&self) -> StatusCode {

@@ -23,9 +23,13 @@ macro_rules! node_options {
             /// The node's unique name: 1 to 64 characters from A-Z a-z 0-9 . _ -
             #[arg(long)]
             pub node_id: ruvector_cluster_protocol::ids::NodeId,
-            /// The address to listen on for clients and other data nodes. Without --access there is no TLS, so use a trusted network.
+            /// The address to listen on for clients and other data nodes.
             #[arg(long, default_value = "127.0.0.1:7100", value_parser = ruvector_cluster_process::arguments::listen_address)]
             pub listen: std::net::SocketAddr,
+            /// Serves callers beyond loopback without TLS or authentication, unless security is enforced. Not needed if the control
+            /// nodes have this flag.
+            #[arg(long)]
+            pub insecure_listen: bool,
             /// The host:port that clients and other nodes connect to. Defaults to --listen; required if that is a wildcard (0.0.0.0).
             #[arg(long, value_parser = $crate::flags::advertised_address)]
             pub advertise: Option<String>,
@@ -101,6 +105,7 @@ macro_rules! node_options {
                 (config.zone, config.rack, config.capacity) = (self.zone, self.rack, self.capacity);
                 config.gossip = (self.gossip == Gossip::On).then(|| NodeGossip::at(self.listen));
                 config.accept_data_loss = accept_data_loss;
+                config.insecure_listen = self.insecure_listen;
                 $crate::startup::Settings::new(config, labels, self.access, self.tls_cert.zip(self.tls_key))
             }
         }

@@ -18,15 +18,17 @@ mod scroll;
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_data_node::node::{DataNode, HeldCopy, ShardStore};
 use ruvector_cluster_process::log::last_lines;
+use ruvector_cluster_protocol::origin::{self, AllowedOrigins};
+use ruvector_cluster_security::Audience;
 use serde_json::json;
 
 pub use crate::fields::{MAX_ROWS, partition_field};
@@ -88,6 +90,17 @@ pub fn readiness<S: ShardStore>(node: &DataNode<S>, fault: Option<&str>) -> Resp
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("data node: {why}")).into_response(),
         None => "data node: ready".into_response(),
     }
+}
+
+/// Middleware for `--probe-listen`, which serves anyone, but no page that reads a loopback address by a foreign name.
+///
+/// # Errors
+/// 403.
+pub async fn refuse_foreign_host(request: Request, next: Next) -> Result<Response, ApiError> {
+    let (head, body) = request.into_parts();
+    origin::check_host(&head, Audience::Anyone, &AllowedOrigins::default(), |_| false)
+        .map_err(|page| ApiError::foreign_page(page.to_string()))?;
+    Ok(next.run(Request::from_parts(head, body)).await)
 }
 
 /// Lets a client that was given this node's address find the control nodes.

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use ruvector_cluster_process::arguments::not_utf8;
+use ruvector_cluster_process::arguments::{exit_if_secret, not_utf8};
 use ruvector_cluster_process::{Format, Log, filter, signals};
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +54,13 @@ pub fn parse<P: clap::Parser>(mut args: Vec<OsString>) -> P {
     if let Some(name) = not_utf8(&args, &["--data-dir"]) {
         clap::Error::raw(clap::error::ErrorKind::InvalidUtf8, format!("{name}: is not UTF-8\n")).exit();
     }
-    P::parse_from(args)
+    parse_or_exit(&args)
+}
+
+/// Like `P::parse_from`, but a usage error shows no token or password.
+#[must_use]
+pub fn parse_or_exit<P: clap::Parser>(args: &[OsString]) -> P {
+    P::try_parse_from(args).inspect_err(exit_if_secret).unwrap_or_else(|error| error.exit())
 }
 
 /// Runs `node` until it ends. The first SIGTERM or SIGINT cancels its token. `is_usage` recognizes the errors that a restart

@@ -9,7 +9,9 @@ use std::time::Duration;
 use clap::{Args, Parser};
 use ruvector_cluster_process::arguments::{duration_ms, listen_address, size_bytes};
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
+use ruvector_cluster_security::Audience;
 use ruvector_cluster_server::flags::{
     MEMORY_LIMIT_VARIABLE, advertised_address, coordinator, label, memory_limit,
 };
@@ -163,6 +165,9 @@ pub(crate) struct ProxyFlags {
     /// Allows a --listen address other than loopback. All who reach it can send requests to your servers.
     #[arg(long)]
     pub(crate) insecure_listen: bool,
+    /// The origins (SCHEME://HOST:PORT) whose web pages may send requests. Pages on localhost always may.
+    #[arg(long, value_name = "ORIGIN,...", value_parser = AllowedOrigins::parse)]
+    pub(crate) allow_origin: Option<AllowedOrigins>,
     /// A second address, which serves only /livez, /readyz and /metrics, without authentication.
     #[arg(long, value_parser = listen_address)]
     pub(crate) probe_listen: Option<SocketAddr>,
@@ -223,7 +228,7 @@ fn storage(text: &str) -> Result<AttachedStorage, String> {
 
 fn loopback_address(text: &str) -> Result<SocketAddr, String> {
     let addr = listen_address(text)?;
-    if !addr.ip().to_canonical().is_loopback() {
+    if Audience::of(addr.ip()) != Audience::Loopback {
         return Err(
             "expected a loopback address, since polls are not authenticated; --probe-listen takes any"
                 .to_owned(),

@@ -28,7 +28,7 @@ use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
-use ruvector_cluster_security::{Access, Credentials};
+use ruvector_cluster_security::{Access, Audience, Credentials};
 use ruvector_cluster_server::startup::{self, ServerError};
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -55,21 +55,22 @@ struct Node {
 }
 
 pub(crate) async fn run(flags: ProxyFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
-    if !flags.listen.ip().to_canonical().is_loopback() && !flags.insecure_listen {
-        return Err(ServerError::Options(format!(
-            "--listen {} is not a loopback address, and the proxy has no authentication: pass --insecure-listen if the \
-             network is trusted",
-            flags.listen
-        )));
-    }
+    let audience = if flags.insecure_listen { Audience::Anyone } else { Audience::Loopback };
+    audience.check_listener(flags.listen).map_err(|why| ServerError::Options(format!("--listen {why}")))?;
     let control = control_client(&flags).map_err(ServerError::Options)?;
     let selector = flags.key.map(Selector::Key).or(flags.shard.map(Selector::Shard));
     let selector = selector.ok_or_else(|| ServerError::Options("pass --key or --shard".to_owned()))?;
     raise_open_files();
     let listener = startup::listen(flags.listen)?;
     let probe_listener = flags.probe_listen.map(startup::listen).transpose()?;
-    let options =
-        Options { selector, zone: flags.zone, timeout: flags.timeout, max_body_bytes: flags.max_body };
+    let options = Options {
+        selector,
+        zone: flags.zone,
+        timeout: flags.timeout,
+        max_body_bytes: flags.max_body,
+        audience,
+        allowed_origins: flags.allow_origin.unwrap_or_default(),
+    };
     // The requests in progress need the map during the shutdown too.
     let proxy = Arc::new(Proxy::new(Router::start(control.clone(), CancellationToken::new()), options));
     tracing::info!(addr = listener.local_addr().ok().map(tracing::field::display), "listening");

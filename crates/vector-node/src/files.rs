@@ -39,6 +39,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use ruvector_cluster_backup::{EXIT_CODES, UsageError, client, progress, run_command, until_signal};
+use ruvector_cluster_server::process::parse_or_exit;
 
 /// A command that copies points between a file and a cluster.
 #[derive(Parser)]
@@ -65,7 +66,7 @@ impl Command {
     /// Parses the arguments if the first one names a command. Exits the process after `--help` or a bad flag.
     pub(crate) fn from_arguments(args: &[OsString]) -> Option<Self> {
         let name = args.get(1)?.to_str()?;
-        <Self as clap::Subcommand>::has_subcommand(name).then(|| Self::parse_from(args))
+        <Self as clap::Subcommand>::has_subcommand(name).then(|| parse_or_exit(args))
     }
 
     /// Runs the command, and reports its outcome on stderr.

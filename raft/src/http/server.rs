@@ -13,6 +13,7 @@ use axum::routing::post;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use ruvector_cluster_process::serving::{self, Bounds, Tls};
+use ruvector_cluster_security::{Gate, Peer};
 use tokio_util::sync::CancellationToken;
 
 use super::{HEADER_CLUSTER, HEADER_FROM, HEADER_TO, HEADER_WIRE, MESSAGE_LIMIT_BYTES, framing};
@@ -30,6 +31,7 @@ const BIND_RETRY: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 struct Server {
     handler: Arc<dyn PeerHandler>,
+    gate: Gate,
     closed: CancellationToken,
 }
 
@@ -37,6 +39,7 @@ struct Server {
 pub(super) async fn listen(
     addr: SocketAddr,
     tls: Option<Tls>,
+    gate: Gate,
     handler: Arc<dyn PeerHandler>,
 ) -> std::io::Result<Listening> {
     let listener = bind(addr).await?;
@@ -45,7 +48,7 @@ pub(super) async fn listen(
     let router = Router::new()
         .route("/peer/v1/{kind}", post(receive))
         .layer(DefaultBodyLimit::max(MESSAGE_LIMIT_BYTES))
-        .with_state(Server { handler, closed: closed.clone() });
+        .with_state(Server { handler, gate, closed: closed.clone() });
     let bounds = Bounds { connections: MAX_CONNECTIONS, streams: MAX_STREAMS, refusal: Bytes::new() };
     tokio::spawn(serving::serve_with(listener, router, bounds, tls, closed.clone()));
     Ok(Listening::new(addr, closed.drop_guard()))
@@ -68,6 +71,13 @@ async fn bind(addr: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
 }
 
 async fn receive(State(server): State<Server>, Path(kind): Path<String>, request: Request) -> Response {
+    // With TLS, the listener has already authenticated the caller as a control node.
+    let proof = Peer::proof(request.headers(), request.extensions());
+    if !proof.is_tls
+        && let Some(Err(denied)) = proof.address.map(|caller| server.gate.check(caller))
+    {
+        return (denied.status(), denied.to_string()).into_response();
+    }
     let closed = server.closed.clone();
     match closed.run_until_cancelled(handle(server, &kind, request)).await {
         Some(Ok(response)) => response,

@@ -57,6 +57,7 @@ pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Hand
         lease_ms: state.timeout().granted_lease_ms,
         suspended: state.is_suspended(),
         state_hash,
+        audience: Some(app.audience()),
     };
     response::ok(state.revision(), &FullClusterView { view, command_version: state.command_version() })
 }

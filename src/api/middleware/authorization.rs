@@ -12,7 +12,9 @@
 //!   the caller loses the permission.
 //! - The routes for tokens, keys and security settings are protected even while access control is not yet enforced for the other
 //!   routes. Otherwise anybody could create a token, and use it after an operator has turned enforcement on.
+//! - A caller outside the node's audience is treated as if security were enforced. A node without security serves it nothing.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ use futures::StreamExt;
 use http::header;
 use http::request::Parts;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
+use ruvector_cluster_security::{CallerAddress, Denied, Gate, Identity, Need, Peer, Proof};
 
 use super::limited_token::LimitedToken;
 use crate::api::app::App;
@@ -45,12 +47,30 @@ pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpErr
     }
 }
 
-/// Returns whether security is enforced and the caller has neither a valid token nor a certificate of the cluster's CA.
+/// Returns the gate and the caller's address, if the gate doesn't admit it. Only a request from the listener has that address: a
+/// follower has already judged the requests that it forwards.
+fn outsider<'a>(app: &'a App, parts: &Parts) -> Option<(&'a Gate, IpAddr)> {
+    let gate = &app.setup.get()?.gate;
+    let caller = parts.extensions.get::<CallerAddress>()?.0;
+    if gate.admits(caller) { None } else { Some((gate, caller)) }
+}
+
+/// Rejects a caller outside the audience of a node without security.
+pub(super) fn check_audience(app: &App, parts: &Parts) -> Result<(), HttpError> {
+    match outsider(app, parts) {
+        Some((gate, caller)) if app.security.get().is_none() => {
+            gate.check(caller).map_err(|denied| HttpError::from(&denied))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns whether the caller must authenticate, and has neither a valid token nor a certificate of the cluster's CA.
 pub(super) fn is_anonymous(app: &App, parts: &Parts) -> bool {
     app.security.get().is_some_and(|security| {
         let (roster, proof) =
             (security.roster(&app.published()), Peer::proof(&parts.headers, &parts.extensions));
-        roster.enforced
+        (roster.enforced || outsider(app, parts).is_some())
             && !matches!(proof.certificate, Some(Ok(_)))
             && roster.identify(&proof, security.now_ms()).is_err()
     })
@@ -67,6 +87,8 @@ pub(super) struct Authorization {
     /// The data node named in the path, if the route's requirement depends on it.
     node: Option<String>,
     is_forwarded: bool,
+    /// Whether the caller must authenticate even while security is not enforced.
+    is_outsider: bool,
 }
 
 impl Authorization {
@@ -88,6 +110,7 @@ impl Authorization {
             peer: parts.extensions.get().cloned(),
             node,
             is_forwarded: request.is_forwarded(),
+            is_outsider: outsider(request.app, parts).is_some(),
         })
     }
 
@@ -140,6 +163,10 @@ impl Authorization {
     /// resume.
     fn error(&self, denied: &Denied) -> HttpError {
         let (state, mut error) = (self.app.published(), HttpError::from(denied));
+        if self.is_outsider && !self.proof.is_tls && !self.security.credentials().roster().enforced {
+            error.detail += ". Security is not enforced, but only a control node with --insecure-listen serves callers beyond \
+                loopback without it";
+        }
         if state.restored().is_none() || !denied.may_be_outdated() {
             return error;
         }
@@ -188,7 +215,7 @@ impl Authorization {
     }
 
     fn is_enforced(&self) -> bool {
-        self.security.credentials().roster().enforced || self.route.is_security_route()
+        self.security.credentials().roster().enforced || self.is_outsider || self.route.is_security_route()
     }
 
     /// Audits a denial. Returns it as an error only if it is enforced.

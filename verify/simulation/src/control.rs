@@ -14,6 +14,7 @@ use ruvector_cluster::server::{Parts, Running};
 use ruvector_cluster::unstable::start_queued;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::{Node, Phase, REMOVED_BEFORE, Timing};
+use ruvector_cluster_security::{Audience, Gate};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -256,6 +257,7 @@ impl ControlNode {
             data_dir: "/simulated".into(),
             listen: self.listen,
             peer_listen: self.peer_addr(),
+            audience: Audience::Anyone,
             advertise: None,
             peer_advertise: None,
             seeds: self.seeds.clone(),
@@ -279,6 +281,7 @@ impl ControlNode {
             disk: Arc::new(state.disk.clone()),
             rows: Arc::new(state.rows.clone()),
             transport: self.world.net.transport(host),
+            gate: Gate::new(Audience::Anyone),
             clock: self.clock.clone(),
             // Gossip would bypass the simulated network.
             gossip: None,

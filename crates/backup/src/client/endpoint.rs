@@ -29,7 +29,7 @@ pub struct Endpoint {
     #[arg(long, value_name = "HOST:PORT,...", value_parser = url_list, aliases = ["seeds", "coordinators"])]
     pub url: Option<String>,
     /// An access file with the addresses, the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
-    #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
+    #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS", hide_env_values = true)]
     pub access: Option<PathBuf>,
     /// How long to retry a request while the nodes are unreachable, unavailable or overloaded.
     #[arg(long = "retry-for", value_name = "DURATION", default_value = "60s", value_parser = duration_ms)]

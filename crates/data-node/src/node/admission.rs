@@ -1,10 +1,11 @@
 //! Checks a request before the data node acts on it. All of these conditions must hold:
 //! - The request is meant for this node.
-//! - The caller is authorized.
-//! - If the request changes data, it is not a cross-origin request from a browser.
+//! - The caller is authorized, or is in the node's audience while security is not enforced.
+//! - The request is not from a foreign web page.
 //! - The request fits the node's limits.
 
 use std::borrow::Cow;
+use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
 use futures::stream::Stream;
@@ -24,8 +25,11 @@ use crate::store::ShardStore;
 
 impl<S: ShardStore> DataNode<S> {
     /// Reads the request body of a client or another node, within the node's limits. Rejects requests that are addressed to
-    /// another node, and cross-origin browser requests that would change data. Call this before doing anything else with the
+    /// another node, callers that the node doesn't serve, and foreign web pages. Call this before doing anything else with the
     /// request, and keep the returned body until you have responded.
+    ///
+    /// The caller's address is the request's extension [`CallerAddress`](ruvector_cluster_security::CallerAddress). Without it,
+    /// the caller counts as being at the node's own advertised address.
     ///
     /// In a secure cluster, `GET` and `HEAD` require the reader role, and other methods the writer role. Paths under
     /// [`PEER_PATH`] require a data node. A token that is limited to collections must cover the `NAME` of a path under
@@ -82,6 +86,8 @@ impl<S: ShardStore> DataNode<S> {
         }
         self.check_addressee(&head.headers)?;
         origin::check(&head.method, &head.headers, &AllowedOrigins::default(), |page| page == host)?;
+        let audience = self.inner.audience.gate.audience();
+        origin::check_host(head, audience, &AllowedOrigins::default(), |requested| requested == host)?;
         Ok(body)
     }
 
@@ -154,9 +160,21 @@ impl<S: ShardStore> DataNode<S> {
         proof: &Proof,
         need: Need,
     ) -> Result<Option<Identity>, Denied> {
-        match &self.inner.security {
-            Some(security) => security.admit_to(collection, proof, need).await,
-            None => Ok(None),
+        let identity = match &self.inner.security {
+            Some(security) => security.admit_to(collection, proof, need).await?,
+            None => None,
+        };
+        if identity.is_none() && need != Need::Anyone {
+            self.inner.audience.admit(proof.address.unwrap_or_else(|| self.own_address())).await?;
+        }
+        Ok(identity)
+    }
+
+    /// Returns the advertised IP address. For a host name, returns one that only a node that serves anyone admits.
+    fn own_address(&self) -> IpAddr {
+        match self.inner.host.as_str() {
+            "localhost" => Ipv4Addr::LOCALHOST.into(),
+            host => host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
         }
     }
 

@@ -7,13 +7,14 @@ use ruvector_cluster_protocol::control::{ControlClient, ControlOptions, Http};
 use ruvector_cluster_protocol::metrics::latencies;
 use ruvector_cluster_protocol::origin::host_of;
 use ruvector_cluster_protocol::router::Router;
-use ruvector_cluster_security::SecurityError;
+use ruvector_cluster_security::{SecurityError, redact};
 use tokio_util::sync::CancellationToken;
 
 use super::host::NodeHost;
 use super::starting::open_copies;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
 use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox, Reporter};
+use crate::audience::NodeAudience;
 use crate::control_thread::ControlThread;
 use crate::copies::{Parts, TokioSpawn};
 use crate::gateway::Gateway;
@@ -136,7 +137,9 @@ impl<S: ShardStore> DataNode<S> {
             reachability,
             server_state: server_state.clone(),
         });
-        let (gossip, settings) = (config.gossip_config(&store_id), format!("{config:#?}"));
+        let audience = Arc::new(open_audience(&config).await);
+        let gossip = config.gossip_config(&store_id, audience.gate.clone());
+        let settings = redact(&format!("{config:#?}")).into_owned();
         let host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
         let agent_config = AgentConfig::new(node_id.clone(), config.registration(store_id));
         let agent =
@@ -152,6 +155,7 @@ impl<S: ShardStore> DataNode<S> {
             control: control.clone(),
             peers,
             security,
+            audience,
             for_agent,
             lease,
             readiness: Mutex::default(),
@@ -179,6 +183,14 @@ fn send_forks<S: ShardStore>(peers: &Peers, copies: &Arc<NodeCopies<S>>) {
         let store = copies.upgrade().and_then(|copies| copies.store(shard));
         store.map(|store| store.inner().forks_in(epoch)).unwrap_or_default()
     });
+}
+
+async fn open_audience(config: &NodeConfig) -> NodeAudience {
+    if config.insecure_listen {
+        NodeAudience::anyone()
+    } else {
+        NodeAudience::inherited(&config.data_dir).await
+    }
 }
 
 fn parts_of(

@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{DataNode, NodeError, shutdown};
 use crate::agent::{Agent, LeaseWatch};
+use crate::audience::Sources;
 use crate::gateway::server_state::ServerState;
 use crate::storage::disk_watch;
 use crate::store::ShardStore;
@@ -67,6 +68,14 @@ impl<S: ShardStore> NodeTask<S> {
         if let Some(security) = node.inner.security.clone() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
         }
+        let audience = node.inner.audience.clone();
+        let sources = Sources {
+            control: control.clone(),
+            map: node.inner.router.cache().clone(),
+            credentials: node.credentials(),
+            gossip_seeds: gossip.iter().flat_map(|config| config.seeds.clone()).collect(),
+        };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move { audience.follow(sources).await }));
         if let Some(config) = gossip {
             let map = node.inner.router.cache().clone();
             // This task ends when the node has stopped, and gossip ends with it.

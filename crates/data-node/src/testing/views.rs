@@ -188,6 +188,7 @@ impl Rows {
             lease_ms: self.options.lease_ms,
             suspended: false,
             state_hash: None,
+            audience: Some(ruvector_cluster_security::Audience::Loopback),
         }
     }
 }

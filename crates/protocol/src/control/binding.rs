@@ -59,9 +59,10 @@ enum Proof {
 /// A response from a control node of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{url} is a control node of cluster {theirs}, and this client belongs to cluster {ours}: if {ours} lost its control nodes, restore \
+    "{} is a control node of cluster {theirs}, and this client belongs to cluster {ours}: if {ours} lost its control nodes, restore \
      them from a backup (`ruvector-cluster snapshot restore`); to join {theirs}, start this node with an empty data directory, \
-     which discards the shard copies that it holds for {ours}"
+     which discards the shard copies that it holds for {ours}",
+    ruvector_cluster_security::redact(.url)
 )]
 pub struct Stranger {
     /// Base URL of the control node that responded.

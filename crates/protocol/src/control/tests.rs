@@ -148,6 +148,7 @@ fn view_of(leader: Option<&Scripted>, members: &[&Scripted]) -> String {
         lease_ms: 4_000,
         suspended: false,
         state_hash: None,
+        audience: None,
     };
     serde_json::to_string(&view).unwrap()
 }

@@ -80,6 +80,7 @@ pub(super) async fn run(
     let transport = FilteredTransport {
         filter: filter.clone(),
         reach: config.reach.clone(),
+        gate: config.gate.clone(),
         credentials: shared.credentials.clone(),
     };
     let mut cluster_id = shared.cluster_id.subscribe();

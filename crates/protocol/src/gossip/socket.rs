@@ -17,7 +17,7 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport, UdpSocket};
-use ruvector_cluster_security::Credentials;
+use ruvector_cluster_security::{Credentials, Gate};
 use tokio::time::Instant;
 
 use super::datagram::{MemberId, Own, Refusal, admit};
@@ -83,6 +83,7 @@ impl Filter {
 pub(super) struct FilteredTransport {
     pub(super) filter: Arc<Filter>,
     pub(super) reach: Reach,
+    pub(super) gate: Gate,
     pub(super) credentials: Option<Credentials>,
 }
 
@@ -106,6 +107,7 @@ impl Transport for FilteredTransport {
             relay_addr,
             filter,
             reach,
+            gate: self.gate.clone(),
             credentials,
             buffer,
             in_flight: None,
@@ -121,6 +123,7 @@ struct FilteredSocket {
     relay_addr: SocketAddr,
     filter: Arc<Filter>,
     reach: Reach,
+    gate: Gate,
     credentials: Option<Credentials>,
     buffer: Vec<u8>,
     /// The sender of the datagram in flight to `inner`, and the deadline for its arrival.
@@ -138,6 +141,12 @@ impl FilteredSocket {
         }
     }
 
+    /// Whether a datagram from this sender is read. While security is enforced, its seal authenticates it.
+    fn admits(&self, from: SocketAddr) -> bool {
+        let is_enforced = self.credentials.as_ref().is_some_and(|credentials| credentials.roster().enforced);
+        is_enforced || self.gate.admits(from.ip()) || self.gate.is_member(from.ip())
+    }
+
     /// Forwards the next accepted datagram to `inner`.
     async fn relay_inbound(&mut self) -> anyhow::Result<(SocketAddr, Instant)> {
         loop {
@@ -146,6 +155,9 @@ impl FilteredSocket {
                 Err(error) if is_transient(&error) => continue,
                 Err(error) => return Err(error).context("failed to receive a gossip datagram"),
             };
+            if !self.admits(from) {
+                continue;
+            }
             let received = &self.buffer[..length];
             let opened =
                 self.credentials.as_ref().map_or(Some(received.into()), |keys| keys.unseal(received));

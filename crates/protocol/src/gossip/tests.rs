@@ -31,6 +31,7 @@ fn data(name: &str, listen: SocketAddr, seeds: &[SocketAddr]) -> GossipConfig {
         advertise: listen.to_string(),
         seeds: seeds.iter().map(SocketAddr::to_string).collect(),
         reach: Reach::default(),
+        gate: Gate::default(),
     }
 }
 

@@ -80,6 +80,10 @@ pub struct ClusterView {
     /// the same hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_hash: Option<String>,
+    /// Whom this control node serves without authentication, unless security is enforced. Data nodes serve the same callers.
+    /// Absent before 0.1.18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audience: Option<ruvector_cluster_security::Audience>,
 }
 
 /// The cluster's overall health. If several values apply, the worst is reported.

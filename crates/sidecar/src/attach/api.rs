@@ -75,6 +75,7 @@ pub(super) fn probes(shell: Arc<Shell>) -> Router {
                 "such path: a server polls `POST /v1/sync` at the address of --listen, whose /openapi.json describes that; the probes are /livez and /readyz",
             )
         })
+        .layer(from_fn(ruvector_cluster_server::http::refuse_foreign_host))
         .with_state(shell)
 }
 

@@ -12,8 +12,10 @@ use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::origin::{self, AllowedOrigins};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{NodeStatus, RouteNode};
+use ruvector_cluster_security::Audience;
 use ruvector_cluster_server::http::ApiError;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -42,6 +44,8 @@ pub(super) struct Options {
     pub(super) zone: Option<String>,
     pub(super) timeout: Duration,
     pub(super) max_body_bytes: usize,
+    pub(super) audience: Audience,
+    pub(super) allowed_origins: AllowedOrigins,
 }
 
 pub(super) struct Proxy {
@@ -102,6 +106,7 @@ impl Proxy {
     }
 
     async fn serve(&self, request: &mut Parts, body: &mut Body) -> Result<Response, ApiError> {
+        self.check_page(request)?;
         message::accept(request)?;
         let shard = self.shard_of(request).await?;
         request.headers.insert(X_SHARD, shard.0.into());
@@ -117,6 +122,14 @@ impl Proxy {
             bytes = timeout(limit, buffering).await.map_err(too_slow)??;
         }
         self.forward(shard, request, &reservation.into_body(bytes)).await
+    }
+
+    /// Refuses foreign web pages, which would otherwise reach the servers from inside the network.
+    fn check_page(&self, request: &Parts) -> Result<(), ApiError> {
+        let Options { audience, allowed_origins, .. } = &self.options;
+        origin::check(&request.method, &request.headers, allowed_origins, |_| false)
+            .and_then(|()| origin::check_host(request, *audience, allowed_origins, |_| false))
+            .map_err(|page| ApiError::foreign_page(page.with_remedy("the proxy")))
     }
 
     async fn shard_of(&self, request: &Parts) -> Result<ShardId, ApiError> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::from_fn;
 use axum::response::Response;
 use axum::routing::get;
 use prometheus_client::metrics::counter::Counter;
@@ -12,7 +13,7 @@ use prometheus_client::metrics::family::Family;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::metrics::{self, Scrape};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_server::http::ApiError;
+use ruvector_cluster_server::http::{ApiError, refuse_foreign_host};
 use tokio_util::sync::CancellationToken;
 
 use super::forward::Proxy;
@@ -60,6 +61,7 @@ pub(super) fn routes(proxy: Arc<Proxy>, shutdown: CancellationToken) -> Router {
         .fallback(async || {
             ApiError::not_found("such path: this address has only /livez, /readyz and /metrics")
         })
+        .layer(from_fn(refuse_foreign_host))
 }
 
 fn scrape(proxy: &Proxy, headers: &HeaderMap) -> Response {

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use ruvector_cluster_process::data_node::serve;
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_protocol::router::Router;
+use ruvector_cluster_security::Audience;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -72,6 +74,18 @@ fn closed_port() -> (TcpSocket, String) {
     (socket, addr)
 }
 
+fn options(selector: Selector, timeout: Duration) -> Options {
+    let allowed_origins = AllowedOrigins::parse("https://app.example").unwrap();
+    Options {
+        selector,
+        zone: None,
+        timeout,
+        max_body_bytes: 10,
+        audience: Audience::Loopback,
+        allowed_origins,
+    }
+}
+
 struct Bench {
     proxy: Arc<Proxy>,
     addr: SocketAddr,
@@ -81,7 +95,7 @@ struct Bench {
 impl Bench {
     /// No control node responds, so the proxy also shows that it works from its cache.
     async fn start(selector: Selector, timeout: Duration) -> Self {
-        Self::with(Options { selector, zone: Some("z1".to_owned()), timeout, max_body_bytes: 10 }).await
+        Self::with(Options { zone: Some("z1".to_owned()), ..options(selector, timeout) }).await
     }
 
     async fn with(options: Options) -> Self {
@@ -142,6 +156,29 @@ impl Bench {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
+}
+
+#[tokio::test]
+async fn foreign_page_reaches_no_server() {
+    let server = Server::start(&[OK]).await;
+    let bench = Bench::of_path(LONG, &[&server.addr]).await;
+    for (request, headers) in [
+        ("POST /7", "Origin: https://page.example\r\n"),
+        ("DELETE /7", "Sec-Fetch-Site: cross-site\r\n"),
+        // The host `front` is a foreign name.
+        ("GET /7", "User-Agent: Mozilla/5.0\r\n"),
+    ] {
+        let response = bench.send(request, headers, "").await;
+        assert!(response.starts_with("HTTP/1.1 403") && response.contains("--allow-origin"), "{response}");
+    }
+    assert_eq!(server.count(), 0);
+    let mut stream = TcpStream::connect(bench.addr).await.unwrap();
+    let allowed =
+        "POST /7 HTTP/1.1\r\nHost: localhost\r\nOrigin: https://app.example\r\nConnection: close\r\n\r\n";
+    stream.write_all(allowed.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[tokio::test]
@@ -329,7 +366,7 @@ async fn response_gains_no_length_and_loses_no_encoding() {
 async fn large_request_gets_an_early_response_and_counts_while_it_is_sent() {
     const BYTES: usize = 16 << 20;
     let selector = Selector::Shard(Source::parse("path:1").unwrap());
-    let bench = Bench::with(Options { selector, zone: None, timeout: LONG, max_body_bytes: BYTES }).await;
+    let bench = Bench::with(Options { max_body_bytes: BYTES, ..options(selector, LONG) }).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     bench.set_map(&[&listener.local_addr().unwrap().to_string()], None);
     let (length, body) = (format!("Content-Length: {BYTES}\r\n"), "0".repeat(BYTES));

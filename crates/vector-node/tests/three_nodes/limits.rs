@@ -370,14 +370,15 @@ async fn long_foreign_or_misdirected_request_gets_a_readable_rejection() {
     let node = Limited::start("-S -n 256", &coordinator, dir.path());
     coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;
     for (header, status, code) in [
-        ("origin: http://evil.example.com", 403, "foreign_page"),
-        ("x-node-id: d2", 421, "misdirected"),
-        ("x-cluster-id: another", 421, "misdirected"),
+        ("host: localhost\r\norigin: http://evil.example.com", 403, "foreign_page"),
+        ("host: evil.example.com\r\nuser-agent: Mozilla/5.0", 403, "foreign_page"),
+        ("host: d1\r\nx-node-id: d2", 421, "misdirected"),
+        ("host: d1\r\nx-cluster-id: another", 421, "misdirected"),
         // A same-origin request gets as far as the body, which is not JSON.
-        (&format!("origin: http://{}", node.addr), 400, "malformed"),
+        (&format!("host: {0}\r\norigin: http://{0}", node.addr), 400, "malformed"),
     ] {
         let (mut stream, body) = (TcpStream::connect(&node.addr).unwrap(), "x".repeat(16 * MIB));
-        let head = format!("POST /v1/vectors HTTP/1.1\r\nhost: d1\r\nconnection: close\r\n{header}");
+        let head = format!("POST /v1/vectors HTTP/1.1\r\nconnection: close\r\n{header}");
         write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
         let response = std::io::read_to_string(stream).unwrap();
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(code), "{response}");

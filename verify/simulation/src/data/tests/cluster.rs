@@ -12,6 +12,7 @@ use ruvector_cluster::server::{self, Parts};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Role, WithoutQuorum};
 use ruvector_cluster_raft::{Compaction, Timing};
+use ruvector_cluster_security::{Audience, Gate};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
 
 use crate::data::client::{ClientParts, DataClient, Mix, read_all};
@@ -60,6 +61,7 @@ impl Control {
             data_dir: PathBuf::from("n1"),
             listen: addr,
             peer_listen: SocketAddr::new(addr.ip(), 8_000),
+            audience: Audience::Anyone,
             advertise: None,
             peer_advertise: None,
             seeds: Vec::new(),
@@ -82,6 +84,7 @@ impl Control {
             disk: Arc::new(self.disk.clone()),
             rows: Arc::new(self.rows.clone()),
             transport: net.transport(&self.host),
+            gate: Gate::new(Audience::Anyone),
             clock: self.clock.clone(),
             gossip: None,
             open,
