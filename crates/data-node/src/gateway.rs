@@ -372,7 +372,8 @@ impl<S: ShardStore> Gateway<S> {
     /// Backs off before the next attempt. Returns early if a newer map arrives.
     async fn wait_for_map(&self, attempts: &mut Attempts) {
         if let Some(wait_ms) = attempts.back_off_ms() {
-            self.router.refresh(attempts.seen, wait_ms.min(attempts.left_ms())).await;
+            // A wait of 0 would spin through the deadline's last millisecond.
+            self.router.refresh(attempts.seen, wait_ms.min(attempts.left_ms().max(1))).await;
         }
     }
 

@@ -1,6 +1,8 @@
 //! A copy saves the rows that a restarted primary lacks, and no others.
 
+use super::power::{Machine, losses};
 use super::*;
+use crate::disk::sim::Image;
 use crate::replica::tail::TailEntry;
 use crate::replica::wire::Request;
 use crate::storage::journaled::displaced::Reader;
@@ -114,4 +116,32 @@ fn copy_stays_as_it_is_while_its_rows_cannot_be_saved() {
     std::fs::remove_dir_all(dir.path().join("7.damaged")).unwrap();
     assert_eq!(replica.carry_out_all(&[StoreAction::BeginFill { base }]), [StoreResult::Done]);
     assert_eq!(replica.repairs.shared.displaced.list()[0].1.rows, 2);
+}
+
+#[test]
+pub(super) fn displaced_rows_are_durable_before_the_copy_changes() {
+    let name = "7.damaged/displaced-1-2.jsonl";
+    let survivors = |image: Image| {
+        let machine = Machine::boot(image);
+        let saved = Reader::open(&machine.disk.path(name)).and_then(|mut reader| reader.next_rows());
+        (machine.lower.last().unwrap(), saved.ok())
+    };
+    let machine = Machine::with_rows(&["a", "b"]);
+    let base = at(2, 9);
+    machine.lower.observe_primary(&Request::Open { epoch: Epoch(2), base }, vec![FORK]);
+    machine.disk.record();
+    machine.lower.begin_fill(base).unwrap();
+    for image in machine.disk.take_history() {
+        for loss in losses() {
+            let (last, saved) = survivors(image.after_power_failure(loss));
+            assert!(
+                last == at(1, 2) || saved == Some(vec![write(1, 2, "b", Some(1))]),
+                "{loss:?}: {saved:?}"
+            );
+        }
+    }
+    machine.lower.repairs.shared.displaced.remove(&machine.disk.path(name)).unwrap();
+    for loss in losses() {
+        assert_eq!(survivors(machine.disk.image().after_power_failure(loss)), (base, None), "{loss:?}");
+    }
 }

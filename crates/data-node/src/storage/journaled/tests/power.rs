@@ -277,6 +277,7 @@ fn each_sync_is_needed() {
             split,
             repair,
             manifest_in_a_file,
+            super::forks::displaced_rows_are_durable_before_the_copy_changes,
         ],
     );
 }
