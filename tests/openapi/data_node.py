@@ -222,7 +222,7 @@ def check_errors(node: Node) -> None:
     node.call("POST", "/v1/count", {}, query="?consistency=fresh", status=400)
     node.call("POST", "/v1/count", {}, headers={"X-Node-Id": "another"}, status=421)
     assert node.call("POST", "/v1/vectors", {"points": [POINT]}, headers={"X-Shard-Epoch": "0"}, status=409)["not_done"] == ["a"]
-    assert node.call("POST", "/v1/search", {**SEARCH, "fliter": {}}, status=200)["ignored"] == ["fliter"]
+    node.call("POST", "/v1/search", {**SEARCH, "fliter": {}}, status=422)
     node.call("POST", "/v1/count", {"fliter": {}}, status=422)
 
 

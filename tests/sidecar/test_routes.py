@@ -184,6 +184,9 @@ class Routes(SidecarTest):
         for path, body, status in requests:
             with self.subTest(path=path, body=str(body)[:80]):
                 self.assert_problem(self.api.send("POST", path, body), status, {400: "malformed", 413: "too_large", 422: "invalid"}[status])
+        misspelled = {"rows": [{"key": "a", "value": 1, "vaule": 2}]}
+        self.assert_problem(self.api.send("POST", "rows", misspelled), 422, "invalid", "`rows[0].vaule` (did you mean `value`?)")
+        self.assert_problem(self.api.send("GET", "rows/a", {"partition": "a"}), 422, "invalid", "no body")
         self.assert_problem(self.api.send("PUT", "rows/a", 1), 405, "method_not_allowed")
         self.assert_problem(self.api.send("POST", "vectors", {}), 404, "not_found")
         self.assertEqual(self.api.rows(), {})

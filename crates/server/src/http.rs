@@ -14,13 +14,14 @@ mod request;
 mod response;
 mod round;
 mod scroll;
+mod unknown;
 
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -33,7 +34,7 @@ use serde_json::json;
 
 pub use crate::fields::{MAX_ROWS, partition_field};
 pub use batch::{Batch, KeyName, MAX_KEY_BYTES, delete_keys};
-pub use body::{Checks, Operation, check_content_type, name_of, off_runtime, parse_with, reject_unknown};
+pub use body::{Operation, check_content_type, off_runtime, parse_with};
 pub use collections::{for_caller, named_collection, operation_of};
 pub use cursor::cursor_of;
 pub use list::List;
@@ -43,6 +44,8 @@ pub use request::{SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_o
 pub use response::{Reservation, ResponseBudget};
 pub use round::{Page, Round, Share, Values};
 pub use scroll::{Scroll, Window, count_shards};
+use unknown::reject_parameters;
+pub use unknown::{Vocabulary, fields_of, known_parameters, reject_body};
 
 /// Completes "there is no".
 const UNKNOWN_PATH: &str = "such path on a data node: /openapi.json lists its routes; its probes are /livez and /readyz; \
@@ -104,17 +107,23 @@ pub async fn refuse_foreign_host(request: Request, next: Next) -> Result<Respons
 }
 
 /// Lets a client that was given this node's address find the control nodes.
-async fn coordinators<S: ShardStore>(State(node): State<DataNode<S>>) -> Response {
-    Json(json!({"coordinators": node.coordinators()})).into_response()
+async fn coordinators<S: ShardStore>(
+    State(node): State<DataNode<S>>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    reject_parameters(&uri)?;
+    Ok(Json(json!({"coordinators": node.coordinators()})).into_response())
 }
 
-async fn debug<S: ShardStore>(State(node): State<DataNode<S>>) -> Response {
-    Json(node.debug_report(last_lines())).into_response()
+async fn debug<S: ShardStore>(State(node): State<DataNode<S>>, uri: Uri) -> Result<Response, ApiError> {
+    reject_parameters(&uri)?;
+    Ok(Json(node.debug_report(last_lines())).into_response())
 }
 
-async fn stats<S: ShardStore>(State(node): State<DataNode<S>>) -> Response {
+async fn stats<S: ShardStore>(State(node): State<DataNode<S>>, uri: Uri) -> Result<Response, ApiError> {
+    reject_parameters(&uri)?;
     let entry = |HeldCopy { shard, status, size }| json!({"id": shard, "role": status.role, "epoch": status.epoch, "vectors": size.vectors, "size_bytes": size.bytes});
-    Json(json!({"shards": node.held().into_iter().map(entry).collect::<Vec<_>>()})).into_response()
+    Ok(Json(json!({"shards": node.held().into_iter().map(entry).collect::<Vec<_>>()})).into_response())
 }
 
 async fn answer_peer<S: ShardStore>(State(node): State<DataNode<S>>, head: Parts, body: Bytes) -> Response {

@@ -1,7 +1,4 @@
 //! The sidecar's HTTP API (docs/reference/sidecar.md). `openapi.json` describes it.
-//!
-//! Unknown fields and query parameters are refused. The sidecar can't know what one such as `dry_run` or `filter` was meant to
-//! prevent.
 
 mod delete;
 mod query;
@@ -9,7 +6,7 @@ mod raw;
 mod rows;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{FromRequestParts, Query, State};
+use axum::extract::{FromRequestParts, State};
 use axum::http::HeaderMap;
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
@@ -18,7 +15,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_data_node::node::{DataNode, MAX_VALUE_BYTES};
 use ruvector_cluster_data_node::unstable::add_memory_shares;
-use ruvector_cluster_server::http::{self, ApiError, KeyName, Operation, ResponseBudget};
+use ruvector_cluster_server::http::{self, ApiError, KeyName, Operation, ResponseBudget, Vocabulary};
 use ruvector_cluster_server::json;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -68,14 +65,7 @@ impl FromRequestParts<Self> for Service {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Parts, default: &Self) -> Result<Self, ApiError> {
-        let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(&head.uri)
-            .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
-        if let Some((name, _)) = parameters.iter().find(|(name, _)| name != "consistency") {
-            return Err(ApiError::malformed(format!(
-                "unknown query parameter `{name:.64}`: only `consistency` is supported"
-            ))
-            .nothing_was("done"));
-        }
+        http::known_parameters::<Names>(&head.uri, &["consistency"])?;
         if let Some(name) = [IF_MATCH, IF_NONE_MATCH]
             .iter()
             .find(|name| !head.method.is_safe() && head.headers.contains_key(*name))
@@ -89,22 +79,23 @@ impl FromRequestParts<Self> for Service {
     }
 }
 
-/// Parses a body that may have only the `known` fields, and passes it to `take`.
+/// The vocabulary of the sidecar.
+struct Names;
+
+impl Vocabulary for Names {
+    fn fields_within(field: &str) -> &'static [&'static str] {
+        if field == "rows" { http::fields_of::<rows::RowJson>() } else { &[] }
+    }
+}
+
+/// Parses a JSON body, and passes it to `take`.
 async fn parse<T: DeserializeOwned, U: Send + 'static>(
     headers: &HeaderMap,
     body: Bytes,
-    known: &str,
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
 ) -> Result<U, ApiError> {
     http::check_content_type(headers)?;
-    // Serde would read an array as the fields in order.
-    if body.trim_ascii_start().starts_with(b"[") {
-        return Err(
-            ApiError::malformed(format!("the body must be an object with {known}")).nothing_was("done")
-        );
-    }
-    let (taken, unknown) = http::parse_with((), body, take).await?;
-    http::reject_unknown(&unknown, known).map(|()| taken)
+    http::parse_with::<Names, T, U>(body, take).await
 }
 
 /// Returns the text of a value or a query for the program. It shares its size limit with `key`.

@@ -6,7 +6,7 @@ mod batch;
 mod body;
 mod compat;
 mod delete;
-mod narrowing;
+mod effect;
 mod points;
 mod raw;
 mod scopes;
@@ -17,6 +17,7 @@ mod shards;
 mod update;
 mod vector;
 mod vectors;
+mod vocabulary;
 
 use std::collections::BTreeMap;
 

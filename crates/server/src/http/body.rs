@@ -13,18 +13,14 @@ use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::Need;
 use serde::de::DeserializeOwned;
-use serde_ignored::Path;
 use serde_path_to_error::{Path as ErrorPath, Segment, Track};
 
+use super::unknown::{Vocabulary, fields_of, listed, refusal_of_skipped};
 use super::{ApiError, collections, metering, parsing, partition};
 use crate::raw::{READ, STATES, WRITE_MISSING};
 
 /// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
-/// Maximum number of unknown fields listed in a response.
-const MAX_NAMED: usize = 16;
-/// Maximum length of a listed field name.
-const MAX_NAME_BYTES: usize = 128;
 
 /// What a client's route does. That decides its role, its limits and its metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,27 +34,6 @@ pub enum Operation {
     /// Anything else. Its method decides whether it reads or writes.
     Other,
 }
-
-/// A program's own checks of a body.
-pub trait Checks: Send + Sized + 'static {
-    /// Called for each unknown field.
-    fn on_unknown(&mut self, _field: &Path<'_>) {}
-
-    /// Called once the body is parsed.
-    ///
-    /// # Errors
-    /// If the request is refused.
-    fn finish(self, _body: &[u8]) -> Result<(), ApiError> {
-        Ok(())
-    }
-
-    /// Identifies the row at `index` of the list `field`, for the error of a body that failed to parse.
-    fn row_at(_body: &[u8], _field: &str, _index: usize) -> Option<String> {
-        None
-    }
-}
-
-impl Checks for () {}
 
 /// The state of [`receive`].
 pub(super) struct Receiver<S: ShardStore> {
@@ -150,20 +125,15 @@ pub fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Parses a body as JSON, whatever its content type, and passes it to `take`. Returns the result and the unknown fields.
+/// Parses a body as JSON, whatever its content type, and passes it to `take`.
 ///
 /// # Errors
-/// 400 naming the field that is wrong, and those of `checks` and `take`.
-pub async fn parse_with<T: DeserializeOwned, U: Send + 'static>(
-    checks: impl Checks,
+/// 400 naming the field that is wrong, 422 naming the first unknown field, and those of `take`.
+pub async fn parse_with<V: Vocabulary, T: DeserializeOwned, U: Send + 'static>(
     body: Bytes,
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
-) -> Result<(U, Vec<String>), ApiError> {
-    parse_off_runtime(body.len(), move || {
-        let (request, ignored) = parse(&body, checks)?;
-        Ok((take(request)?, ignored))
-    })
-    .await
+) -> Result<U, ApiError> {
+    parse_off_runtime(body.len(), move || take(parse::<T, V>(&body)?)).await
 }
 
 /// Like [`off_runtime`], within the limit on the bodies that are parsed at once.
@@ -178,16 +148,6 @@ pub(super) async fn parse_off_runtime<T: Send + 'static>(
         work()
     })
     .await
-}
-
-/// Rejects a request that has unknown fields. `known` lists the fields that it may have.
-///
-/// # Errors
-/// 422.
-pub fn reject_unknown(ignored: &[String], known: &str) -> Result<(), ApiError> {
-    let Some(name) = ignored.first() else { return Ok(()) };
-    Err(ApiError::invalid(format!("unknown field `{name}`: this request takes only {known}"))
-        .nothing_was("done"))
 }
 
 /// Runs `work`, on a blocking thread if it processes many bytes.
@@ -211,32 +171,35 @@ fn is_json(headers: &HeaderMap) -> bool {
     kind == "application/json" || (kind.starts_with("application/") && kind.ends_with("+json"))
 }
 
-fn parse<T: DeserializeOwned, C: Checks>(body: &[u8], mut checks: C) -> Result<(T, Vec<String>), ApiError> {
-    let mut ignored = Vec::new();
-    let name = |path: Path<'_>| {
-        checks.on_unknown(&path);
-        if ignored.len() < MAX_NAMED {
-            ignored.push(name_of(&path));
-        }
-    };
+fn parse<T: DeserializeOwned, V: Vocabulary>(body: &[u8]) -> Result<T, ApiError> {
+    // Serde would read an array as the fields in order.
+    if body.trim_ascii_start().starts_with(b"[") {
+        let why = format!("the body must be an object, whose fields are {}", listed(fields_of::<T>()));
+        return Err(ApiError::malformed(why).nothing_was("done"));
+    }
+    let mut unknown = None;
     let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
     let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
-    let parsed = serde_ignored::deserialize(tracked, name);
+    let parsed = serde_ignored::deserialize(tracked, |skipped| {
+        if unknown.is_none() {
+            unknown = refusal_of_skipped::<T, V>(&skipped);
+        }
+    });
     let request = parsed
         .and_then(|request| json.end().map(|()| request))
-        .map_err(|error| refusal_of::<C>(body, &error, &track.path()))?;
-    checks.finish(body).map(|()| (request, ignored))
+        .map_err(|error| refusal_of::<V>(body, &error, &track.path()))?;
+    unknown.map_or(Ok(request), Err)
 }
 
 /// Describes the `error` at `path` of a body that failed to parse.
-fn refusal_of<C: Checks>(body: &[u8], error: &serde_json::Error, path: &ErrorPath) -> ApiError {
+fn refusal_of<V: Vocabulary>(body: &[u8], error: &serde_json::Error, path: &ErrorPath) -> ApiError {
     let hint = if is_at_non_finite(body, error) { " (JSON has no NaN or Infinity)" } else { "" };
     let why = format!("{}{hint}", in_json_terms(error));
     let segments: Vec<&Segment> = path.iter().collect();
     let mut row = None;
     let mut refusal = ApiError::malformed(why.clone());
     if let [Segment::Map { key: field }, Segment::Seq { index }, within @ ..] = &segments[..] {
-        row = C::row_at(body, field, *index);
+        row = V::row_at(body, field, *index);
         if !within.is_empty() {
             refusal = refusal.reworded(|why| format!("field `{}`: {why}", path_of(within)));
         }
@@ -269,21 +232,4 @@ fn is_at_non_finite(body: &[u8], error: &serde_json::Error) -> bool {
     let line = body.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
     let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..)).unwrap_or_default();
     error.is_syntax() && (rest.starts_with(b"NaN") || rest.starts_with(b"Infinity"))
-}
-
-/// Formats a path as `points[0].metdata`.
-pub fn name_of(path: &Path<'_>) -> String {
-    let mut name = match path {
-        Path::Root => String::new(),
-        Path::Seq { parent, index } => format!("{}[{index}]", name_of(parent)),
-        Path::Map { parent, key } => match name_of(parent) {
-            parent if parent.is_empty() => key.clone(),
-            parent => format!("{parent}.{key}"),
-        },
-        Path::Some { parent } | Path::NewtypeStruct { parent } | Path::NewtypeVariant { parent } => {
-            name_of(parent)
-        }
-    };
-    name.truncate(name.floor_char_boundary(MAX_NAME_BYTES));
-    name
 }

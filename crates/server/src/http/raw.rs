@@ -8,14 +8,13 @@ mod states;
 mod write;
 
 use axum::body::Bytes;
-use axum::http::{HeaderMap, Uri};
+use axum::http::HeaderMap;
 use ruvector_cluster_data_node::node::{DataNode, SearchOptions, ShardStore};
 use ruvector_cluster_protocol::ids::CollectionId;
 use serde::de::DeserializeOwned;
 
-use super::{
-    ApiError, Batch, KeyName, Page, ResponseBudget, Window, check_content_type, parse_with, reject_unknown,
-};
+use super::unknown::{Shared, reject_parameters};
+use super::{ApiError, Batch, KeyName, Page, ResponseBudget, Window, check_content_type, parse_with};
 use crate::raw::{Key, Value};
 pub use pieces::{list_pieces, read_piece};
 pub use states::{KeyStates, read_states, states_in};
@@ -81,27 +80,14 @@ fn mismatch() -> ApiError {
     ApiError::damaged("a shard replied to a different kind of query".to_owned())
 }
 
-/// Parses a JSON body that may have only the `known` fields, and passes it to `take`. The errors of `take` come first, since the
-/// surplus elements of a list also count as unknown.
+/// Parses a JSON body, and passes it to `take`.
 async fn parse<T: DeserializeOwned, U: Send + 'static>(
     headers: &HeaderMap,
     body: Bytes,
-    known: &str,
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
 ) -> Result<U, ApiError> {
     check_content_type(headers)?;
-    let (request, unknown) = parse_with((), body, take).await?;
-    reject_unknown(&unknown, known).map(|()| request)
-}
-
-/// A client may expect an effect from a parameter of other routes, such as `dry_run`.
-fn reject_parameters(uri: &Uri) -> Result<(), ApiError> {
-    match uri.query() {
-        None | Some("") => Ok(()),
-        Some(_) => {
-            Err(ApiError::malformed("this request takes no query parameters".to_owned()).nothing_was("done"))
-        }
-    }
+    parse_with::<Shared, T, U>(body, take).await
 }
 
 /// Fails unless the path refers to `expected`. That also ends a request which is repeated because its name has moved.

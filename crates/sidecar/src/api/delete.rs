@@ -38,7 +38,7 @@ pub(super) async fn delete(service: Service, headers: HeaderMap, body: Bytes) ->
         }
         Ok((keys.map(|keys| Batch::of_keys("keys", KEY, "deleted", keys)).transpose()?, partition))
     };
-    let (batch, partition) = parse(&headers, body, "`keys` and `partition`", take).await?;
+    let (batch, partition) = parse(&headers, body, take).await?;
     let node = in_partition(&service.node, partition.as_deref())?;
     let (deleted, epoch) = match batch {
         Some(batch) => batch.write(&node, requested_epoch(&headers)?).await?,

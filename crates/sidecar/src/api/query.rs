@@ -78,8 +78,7 @@ pub(super) async fn query(
             .map(|batch| batch.keys().to_vec());
         Ok((Query::Program(compact(&query, "query", "")?), partition, options, top))
     };
-    let (query, partition, options, top) =
-        parse(&headers, body, "`query`, `partition`, `keys`, `partial` and `top`", take).await?;
+    let (query, partition, options, top) = parse(&headers, body, take).await?;
     let node = in_partition(&service.node, partition.as_deref())?;
     let Searched { found, sources, mut missing, .. } = node.try_search_with(query, &options).await?;
     if found.is_empty() && !missing.is_empty() {

@@ -10,7 +10,7 @@ use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_server::http::{
     ApiError, Batch, List, Round, Scroll, count_shards, cursor_of, delete_keys, in_partition,
-    partition_field, read_row, requested_epoch, requested_options, with_epoch,
+    partition_field, read_row, reject_body, requested_epoch, requested_options, with_epoch,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -32,7 +32,7 @@ struct WriteBody {
 
 #[derive(Serialize, Deserialize)]
 #[serde(expecting = "an object with `key` and `value`")]
-struct RowJson {
+pub(super) struct RowJson {
     key: String,
     value: Box<RawValue>,
 }
@@ -83,8 +83,7 @@ pub(super) async fn write(
         }
         Ok((batch, partition))
     };
-    let (batch, partition) =
-        parse(&headers, body, "`partition` and `rows`, each with `key` and `value`", take).await?;
+    let (batch, partition) = parse(&headers, body, take).await?;
     service.node = in_partition(&service.node, partition.as_deref())?;
     let epoch = requested_epoch(&headers)?;
     let (written, epoch) = validated(&service, batch).await?.write(&service.node, epoch).await?;
@@ -162,10 +161,7 @@ pub(super) async fn read(
 ) -> Result<Response, ApiError> {
     let Path(RowPath { key }) = path?;
     KEY.check(&key)?;
-    // It might have a `partition`. Released clients of other collections may send any body.
-    if service.node.partition_separator().is_some() {
-        reject_body(&body)?;
-    }
+    reject_body(&body)?;
     let body_of = |value: Option<Value>| {
         RowJson::of(&key, &value.ok_or_else(|| ApiError::not_found(&format!("row {key:?}")))?)
     };
@@ -185,13 +181,6 @@ pub(super) async fn delete_one(
     Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
 }
 
-fn reject_body(body: &[u8]) -> Result<(), ApiError> {
-    match body.trim_ascii() {
-        b"" | b"{}" => Ok(()),
-        _ => Err(ApiError::invalid("this request takes no body".to_owned()).nothing_was("done")),
-    }
-}
-
 pub(super) async fn scroll(
     Service { node, responses }: Service,
     uri: Uri,
@@ -202,7 +191,7 @@ pub(super) async fn scroll(
     let take = move |ScrollBody { cursor, limit, partition }| {
         Scroll::requested(cursor.as_deref(), limit, collection).map(|scroll| (scroll, partition))
     };
-    let (scroll, partition) = parse(&headers, body, "`partition`, `cursor` and `limit`", take).await?;
+    let (scroll, partition) = parse(&headers, body, take).await?;
     let node = in_partition(&node, partition.as_deref())?;
     let mut scroll = scroll.within(&node)?;
     let mut reservation = responses.reservation(collection, node.partition());

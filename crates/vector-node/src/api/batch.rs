@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::Store;
-use super::narrowing::Effect;
+use super::effect::Effect;
 use super::vector::Components;
 use crate::store::StoreOptions;
 use crate::value;
@@ -31,7 +31,7 @@ pub(super) struct RawWriteRequest {
 /// A point with its metadata as text.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `id` and `vector`")]
-struct RawPoint {
+pub(super) struct RawPoint {
     id: String,
     vector: Components,
     #[serde(default)]

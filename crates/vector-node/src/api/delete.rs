@@ -15,17 +15,18 @@ use ruvector_cluster_data_node::node::{GatewayError, RequestError};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_server::http::{
-    ApiError, List, delete_keys, parse_with, partition_field, reject_unknown, requested_epoch, with_epoch,
+    ApiError, List, delete_keys, parse_with, partition_field, requested_epoch, with_epoch,
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::batch::{self, ID};
-use super::body::{Changed, parse_change};
-use super::narrowing::{self, Effect, Narrowing};
+use super::body::{Changed, parse_request};
+use super::effect::Effect;
 use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::{Shards, Store};
 use super::vectors::PointPath;
+use super::vocabulary::Names;
 use super::{DeleteResponse, Service};
 use crate::filter::Filter;
 use crate::query::With;
@@ -55,7 +56,6 @@ struct DeleteBody {
     all: Nullable<bool>,
     #[serde(default)]
     dry_run: Option<bool>,
-    /// Last, because serde reads an array as the fields in order, and `["a"]` must not delete a partition.
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,
 }
@@ -73,7 +73,7 @@ pub(super) async fn one<S: Store>(
     // The route needs no body, but a client may put its options there.
     if body.trim_ascii_start().starts_with(b"{") {
         let take = move |DeleteOptions { dry_run }| Ok(effect.and(dry_run));
-        (effect, _) = parse_with(Narrowing::by(narrowing::of_change), body, take).await?;
+        effect = parse_with::<Names, _, _>(body, take).await?;
     } else {
         effect = effect.and_form(&body)?;
     }
@@ -95,19 +95,18 @@ pub(super) async fn many<S: Store>(
         let selection = Selection::parse(partition.as_deref(), ids, filter, all, "deleted")?;
         Ok((effect.and(dry_run), partition, selection))
     };
-    let ((effect, partition, selection), ignored) = parse_change(&headers, body, take).await?;
+    let (effect, partition, selection) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     let (deleted, epoch) = match selection {
         Selection::Ids(ids) => batch::write(ids, &service.node, requested_epoch(&headers)?, effect).await?,
         Selection::Matching(filter) => {
-            reject_unknown(&ignored, "`filter` or `all`, `partition`, and `dry_run`")?;
             let mut deleted = 0;
             let done = by_filter(service.primaries(), filter.as_ref(), effect, &mut deleted).await;
             done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;
             (deleted, None)
         }
     };
-    Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted }, ignored, effect))))
+    Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted }, effect))))
 }
 
 /// Deletes the matching points, and counts them in `deleted`. A dry run only counts them.

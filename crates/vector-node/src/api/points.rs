@@ -9,15 +9,13 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_server::http::{
-    ApiError, Batch, List, Scroll, cursor_of, partition_field, reject_unknown,
-};
+use ruvector_cluster_server::http::{ApiError, Batch, List, Scroll, cursor_of, partition_field};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Service;
 use super::batch::{ID, checked_ids};
-use super::body::{Answer, parse_request};
+use super::body::parse_request;
 use super::shards::Store;
 use crate::filter::{Condition, Filter};
 use crate::query::With;
@@ -139,9 +137,8 @@ pub(super) async fn get<S: Store>(
     let take = |GetBody { partition, ids, with }| {
         Ok((partition, Batch::of_keys("ids", ID, "read", ids)?, with.as_deref().map_or(WHOLE, with_of)))
     };
-    let ((partition, ids, with), ignored) = parse_request(&headers, body, take).await?;
+    let (partition, ids, with) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
-    service.reject_unknown_across_partitions(&ignored)?;
     let mut ids = checked_ids(&ids, &service.node)?;
     let mut distinct = BTreeSet::new();
     ids.retain(|id| distinct.insert(id.clone()));
@@ -153,7 +150,7 @@ pub(super) async fn get<S: Store>(
             let (found, missing): (Vec<Key>, _) = ids.into_iter().partition(|id| values.contains_key(id));
             let points =
                 found.iter().map(|id| PointJson::new(id.to_string(), values[id].value.as_ref(), with));
-            Ok(Answer { answer: GetResponse { points: points.collect::<Result<_, _>>()?, missing }, ignored })
+            Ok(GetResponse { points: points.collect::<Result<_, _>>()?, missing })
         })
         .await
 }
@@ -178,8 +175,7 @@ pub(super) async fn count<S: Store>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let take = |CountBody { partition, filter }| Ok((partition, parse_filter(filter)?));
-    let ((partition, filter), ignored) = parse_request(&headers, body, take).await?;
-    reject_unknown(&ignored, "`filter` and `partition`")?;
+    let (partition, filter) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     let count = service.shards(&uri)?.count(filter).await?;
     Ok(Json(CountResponse { count }).into_response())
@@ -222,8 +218,7 @@ pub(super) async fn scroll<S: Store>(
             encoding.unwrap_or_default(),
         ))
     };
-    let ((partition, scroll, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
-    reject_unknown(&ignored, "`cursor`, `limit`, `filter`, `with`, `encoding` and `partition`")?;
+    let (partition, scroll, filter, with, encoding) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     let dimensions = if with.vector { S::options(service.node.store_options()).dimensions } else { 0 };
     let scroll = scroll.within(&service.node)?.of_rows_with(encoding.bytes(dimensions));

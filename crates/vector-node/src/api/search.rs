@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Service;
-use super::body::{Answer, parse_request};
+use super::body::parse_request;
 use super::points::{Part, PointJson, parse_filter, with_of};
 use super::scopes::Scopes;
 use super::shards::{Hits, Shards, Store};
@@ -35,7 +35,7 @@ const ATTEMPTS: usize = 3;
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `vector` and `k`")]
-struct SearchBody {
+pub(super) struct SearchBody {
     vector: Components,
     k: usize,
     filter: Option<Box<RawValue>>,
@@ -88,13 +88,9 @@ pub(super) async fn search<S: Store>(
 ) -> Result<Response, ApiError> {
     let (shards, options) = (service.shards(&uri)?, service.options.clone());
     let take = move |body| Searches::default().and(body, &options);
-    let (searches, ignored) = parse_request(&headers, body, take).await?;
-    let scopes = searches.scopes(&service, &ignored)?;
-    run(shards, &scopes, searches, service.options.metric, |mut results| Answer {
-        answer: results.pop(),
-        ignored,
-    })
-    .await
+    let searches = parse_request(&headers, body, take).await?;
+    let scopes = Scopes::new(&service, &searches.partitions)?;
+    run(shards, &scopes, searches, service.options.metric, |mut results| results.pop()).await
 }
 
 pub(super) async fn search_batch<S: Store>(
@@ -105,13 +101,9 @@ pub(super) async fn search_batch<S: Store>(
 ) -> Result<Response, ApiError> {
     let (shards, options) = (service.shards(&uri)?, service.options.clone());
     let take = move |body: BatchBody| Ok((body.partition.clone(), Searches::of_batch(body, &options)?));
-    let ((partition, searches), ignored) = parse_request(&headers, body, take).await?;
-    let scopes = searches.scopes(&service.in_partition(partition.as_deref())?, &ignored)?;
-    run(shards, &scopes, searches, service.options.metric, |searches| Answer {
-        answer: BatchResults { searches },
-        ignored,
-    })
-    .await
+    let (partition, searches) = parse_request(&headers, body, take).await?;
+    let scopes = Scopes::new(&service.in_partition(partition.as_deref())?, &searches.partitions)?;
+    run(shards, &scopes, searches, service.options.metric, |searches| BatchResults { searches }).await
 }
 
 impl Searches {
@@ -165,13 +157,6 @@ impl Searches {
                 "the sum of `k` in a batch must be at most {MAX_RESULTS}, but is {all}"
             ))),
         }
-    }
-
-    fn scopes<S: Store>(&self, service: &Service<S>, ignored: &[String]) -> Result<Scopes<S>, ApiError> {
-        if self.partitions.contains(&None) {
-            service.reject_unknown_across_partitions(ignored)?;
-        }
-        Scopes::new(service, &self.partitions)
     }
 
     /// Removes the hits that are farther away than their search allows.

@@ -5,11 +5,13 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use ruvector_cluster_data_node::node::{DataNode, RequestError, SearchOptions};
 use ruvector_cluster_server::http::{
-    ApiError, ResponseBudget, for_caller, in_partition, named_collection, operation_of, requested_options,
+    ApiError, Operation, ResponseBudget, for_caller, in_partition, known_parameters, named_collection,
+    operation_of, requested_options,
 };
 
-use super::narrowing;
+use super::classify;
 use super::shards::{Shards, Store};
+use super::vocabulary::{CHANGE_PARAMETERS, Names, READ_PARAMETERS};
 use crate::store::StoreOptions;
 
 /// As an extractor, its `node` and `options` are those of the request's collection.
@@ -32,15 +34,6 @@ impl<S: Store> Service<S> {
         Ok(Self { node, options: self.options.clone(), responses: self.responses.clone() })
     }
 
-    /// Rejects the unknown fields of a read that covers all partitions, since one may be a misspelled `partition`.
-    pub(super) fn reject_unknown_across_partitions(&self, ignored: &[String]) -> Result<(), ApiError> {
-        let covers_all = self.node.partition_separator().is_some() && self.node.partition().is_none();
-        let Some(name) = ignored.first().filter(|_| covers_all) else { return Ok(()) };
-        Err(ApiError::invalid(format!(
-            "unknown field `{name}`: send `partition` to read one partition, or remove the field to read all"
-        )))
-    }
-
     /// Returns the shards, to be queried with the consistency that the request asks for.
     pub(super) fn shards(&self, uri: &Uri) -> Result<Shards<'_, S>, ApiError> {
         Ok(Shards { options: requested_options(uri)?, ..self.primaries() })
@@ -60,7 +53,7 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Parts, default: &Self) -> Result<Self, ApiError> {
-        narrowing::reject_collection_parameter(&head.uri)?;
+        check_parameters(head)?;
         let service = match named_collection::<S>(head) {
             Some(node) => {
                 Self { options: S::options(node.store_options()), node, responses: default.responses.clone() }
@@ -71,9 +64,6 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
                 responses: default.responses.clone(),
             },
         };
-        if service.node.partition_separator().is_some() {
-            narrowing::reject_scope_parameter(&head.uri)?;
-        }
         if service.options.is_named_only() {
             let operation = operation_of(head.uri.path()).unwrap_or_default();
             return Err(RequestError::NoCollection(format!(
@@ -84,4 +74,18 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
         }
         Ok(service)
     }
+}
+
+/// Refuses the query parameters that the request's route doesn't take, and an invalid `consistency`.
+fn check_parameters(head: &Parts) -> Result<(), ApiError> {
+    if head.uri.query().is_none() {
+        return Ok(());
+    }
+    let known = match operation_of(head.uri.path()).map_or(Operation::Other, classify) {
+        Operation::Read | Operation::Search => READ_PARAMETERS,
+        Operation::Other if head.method.is_safe() => READ_PARAMETERS,
+        Operation::Selection | Operation::Other => CHANGE_PARAMETERS,
+    };
+    known_parameters::<Names>(&head.uri, known)?;
+    requested_options(&head.uri).map(drop)
 }

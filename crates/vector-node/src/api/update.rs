@@ -15,9 +15,7 @@ use axum::http::HeaderMap;
 use ruvector_cluster_data_node::node::{GatewayError, MAX_VALUE_BYTES, RequestError};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_server::http::{
-    ApiError, List, Scroll, Values, off_runtime, partition_field, reject_unknown,
-};
+use ruvector_cluster_server::http::{ApiError, List, Scroll, Values, off_runtime, partition_field};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
@@ -25,8 +23,8 @@ use tokio::time::Instant;
 
 use super::Service;
 use super::batch::{ID, checked_ids};
-use super::body::{Changed, parse_change};
-use super::narrowing::Effect;
+use super::body::{Changed, parse_request};
+use super::effect::Effect;
 use super::points::{WHOLE, parse_filter};
 use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::Store;
@@ -76,28 +74,13 @@ pub(super) async fn update<S: Store>(
 ) -> Result<Json<Changed<UpdateResponse>>, ApiError> {
     let take = move |UpdateBody { partition, ids, filter, all, set, unset, replace, dry_run }| {
         let selection = Selection::parse(partition.as_deref(), ids, filter, all, "updated")?;
-        // An unknown field such as `metadata` explains a missing change better, so it is reported first.
-        Ok((
-            effect.and(dry_run),
-            partition,
-            selection,
-            Change::parse(set.as_deref(), unset, replace.as_deref()),
-        ))
+        let change = Change::parse(set.as_deref(), unset, replace.as_deref())?;
+        Ok((effect.and(dry_run), partition, selection, change))
     };
-    let ((effect, partition, selection, change), ignored) = parse_change(&headers, body, take).await?;
-    reject_unknown(
-        &ignored,
-        "`ids`, `filter` or `all`, `set` and `unset` or `replace`, `partition`, and `dry_run`",
-    )?;
+    let (effect, partition, selection, change) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
-    let mut update = Update {
-        service: &service,
-        change: change?,
-        filter: None,
-        effect,
-        updated: 0,
-        lost: BTreeSet::new(),
-    };
+    let mut update =
+        Update { service: &service, change, filter: None, effect, updated: 0, lost: BTreeSet::new() };
     let missing = match selection {
         Selection::Ids(ids) => update.by_ids(checked_ids(&ids, &service.node)?).await.map(Some),
         Selection::Matching(filter) => {
@@ -108,7 +91,7 @@ pub(super) async fn update<S: Store>(
     let changed = if effect == Effect::Real { updated } else { 0 };
     let missing = missing.map_err(|error| error.after_changing(changed, "updated"))?;
     let lost = missing.iter().flatten().filter(|id| lost.contains(*id)).cloned().collect();
-    Ok(Json(Changed::new(UpdateResponse { updated, missing, lost }, ignored, effect)))
+    Ok(Json(Changed::new(UpdateResponse { updated, missing, lost }, effect)))
 }
 
 /// An update in progress.

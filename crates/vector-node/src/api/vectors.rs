@@ -8,12 +8,12 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_data_node::unstable::Tenant;
-use ruvector_cluster_server::http::{ApiError, Batch, parse_with, read_row, requested_epoch, with_epoch};
+use ruvector_cluster_server::http::{ApiError, Batch, read_row, reject_body, requested_epoch, with_epoch};
 use serde::Deserialize;
 
 use super::batch::{self, ID, RawWriteRequest};
-use super::body::{Changed, parse_change};
-use super::narrowing::{self, Effect, Narrowing, NoFields};
+use super::body::{Changed, parse_request};
+use super::effect::Effect;
 use super::points::{PointJson, WHOLE};
 use super::{Service, Store, WriteResponse};
 
@@ -33,7 +33,7 @@ pub(super) async fn write_points<S: Store>(
     let take = move |body: RawWriteRequest| {
         Ok((effect.and(body.dry_run), body.partition.clone(), batch::of_points(body, &options)?))
     };
-    let ((effect, partition, batch), ignored) = parse_change(&headers, body, take).await?;
+    let (effect, partition, batch) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     if effect == Effect::Real {
         // An invalid request must not wait, or be told to retry.
@@ -41,7 +41,7 @@ pub(super) async fn write_points<S: Store>(
         wait_for_indexer(&service, &batch).await?;
     }
     let (written, epoch) = batch::write(batch, &service.node, requested_epoch(&headers)?, effect).await?;
-    Ok(with_epoch(epoch, Json(Changed::new(WriteResponse { written }, ignored, effect))))
+    Ok(with_epoch(epoch, Json(Changed::new(WriteResponse { written }, effect))))
 }
 
 /// Delays a write while this node's indexer is behind, and refuses it if that lasts.
@@ -70,10 +70,7 @@ pub(super) async fn read_point<S: Store>(
 ) -> Result<Response, ApiError> {
     let Path(PointPath { id }) = path?;
     ID.check(&id)?;
-    // The route takes no body, but must not ignore a `partition` in one.
-    if service.node.partition_separator().is_some() && !body.is_empty() {
-        parse_with(Narrowing::by(narrowing::of_read), body, |NoFields {}| Ok(())).await?;
-    }
+    reject_body(&body)?;
     read_row(&service.node, &id.as_str().into(), &uri, &headers, |value| {
         let value = value.ok_or_else(|| ApiError::not_found(&format!("vector {id}")))?;
         PointJson::new(id, Some(&value), WHOLE)

@@ -20,11 +20,6 @@ async fn a_batch_of_ids_is_deleted_through_any_node_with_one_request() {
     let response = cluster.post("d3", "/v1/delete", &json!({"ids": ["none", point(990).id, "none"]})).await;
     assert_eq!(response, (200, json!({"deleted": 3})));
     assert_eq!(cluster.read("d1", &path_of(990)).await, None);
-    let named = json!({"ids": [point(991).id], "shard": 1});
-    assert_eq!(
-        cluster.post("d1", "/v1/delete", &named).await,
-        (200, json!({"deleted": 1, "ignored": ["shard"]}))
-    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,10 +97,10 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
         for name in ["dryRun", "namespace", "partitionName", "shard_key", "where_document", "limit"] {
             cluster.assert_rejected(&format!("{path}?{name}=1"), &body, 422, name).await;
             cluster.assert_rejected(path, &with(name, true), 422, name).await;
-            let mut wrapped = body.clone();
-            wrapped["options"] = json!({"wait": true, name: true});
-            cluster.assert_rejected(path, &wrapped, 422, name).await;
         }
+        let mut wrapped = body.clone();
+        wrapped["options"] = json!({"dry_run": true});
+        cluster.assert_rejected(path, &wrapped, 422, "unknown field `options`").await;
     }
     let scoped = json!({"points": [{"id": "a", "vector": point(0).vector, "tenant": "b"}]});
     cluster.assert_rejected("/v1/vectors", &scoped, 422, "points[0].tenant").await;
@@ -115,7 +110,10 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
         (delete("?dry_run=true"), 204),
         (delete("").json(&json!({"dry_run": true})), 204),
         (delete("").body("\u{feff}{\"dry_run\": true}"), 204),
-        (delete("").body("wait=1&dry_run=true"), 204),
+        (delete("").body("dry_run=true"), 204),
+        (delete("").body("dry_rnu=true"), 422),
+        (delete("").json(&json!({"dry_rnu": true})), 422),
+        (delete("?dry_rnu=true"), 422),
         (delete("").body("namespace=a"), 422),
         (delete("?filter[n]=1"), 422),
         (delete("").json(&json!({"namespace": "a"})), 422),
@@ -124,10 +122,8 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
         assert_eq!(request.send().await.unwrap().status(), status);
     }
     assert_eq!(cluster.query("d1", "/v1/scroll", &json!({})).await, before);
-    let harmless = "/v1/delete?wait=true&trace_id=7&dry_run=false";
-    assert_eq!(cluster.query("d1", harmless, &json!({"all": true})).await, json!({"deleted": 5}));
-    let wrapped = json!({"ids": ["a"], "options": {"wait": true}});
-    assert_eq!(cluster.query("d1", harmless, &wrapped).await, json!({"deleted": 1, "ignored": ["options"]}));
+    let real = "/v1/delete?consistency=linearizable&dry_run=false";
+    assert_eq!(cluster.query("d1", real, &json!({"all": true})).await, json!({"deleted": 5}));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

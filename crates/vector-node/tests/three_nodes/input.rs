@@ -273,3 +273,60 @@ async fn nan_and_infinity_literals_are_named() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_field_or_parameter_is_refused_on_every_route() {
+    let cluster = Cluster::start().await;
+    cluster.write("d1", vec![point(0)]).await;
+    let (id, vector) = (point(0).id, point(1).vector);
+    let search = search_with("k", json!(1));
+    for (route, body) in [
+        ("vectors", json!({"points": [{"id": id, "vector": vector}]})),
+        ("delete", json!({"ids": [id]})),
+        ("delete", json!({"all": true})),
+        ("update", json!({"ids": [id], "replace": null})),
+        ("get", json!({"ids": [id]})),
+        ("count", json!({})),
+        ("scroll", json!({})),
+        ("search", search.clone()),
+        ("search/batch", json!({"searches": [search]})),
+    ] {
+        let with_parameter = format!("/v1/{route}?consistenyc=stale");
+        cluster.assert_rejected(&with_parameter, &body, 422, "(did you mean `consistency`?)").await;
+        cluster.assert_rejected(&format!("/v1/{route}?filter=a"), &body, 422, "belongs in the body").await;
+        let mut misspelled = body;
+        misspelled["partiton"] = json!("a");
+        cluster
+            .assert_rejected(&format!("/v1/{route}"), &misspelled, 422, "(did you mean `partition`?)")
+            .await;
+    }
+    let write = |name: &str| json!({"points": [{"id": id, "vector": vector, name: {"n": 1}}]});
+    let batch = json!({"searches": [search_with("fliter", json!({"n": 1}))]});
+    let long = "x".repeat(1_000);
+    for (path, body, named) in [
+        ("/v1/delete?dry_rnu=true", json!({"all": true}), "`dry_rnu` (did you mean `dry_run`?)"),
+        ("/v1/vectors", write("metdata"), "`points[0].metdata` (did you mean `metadata`?)"),
+        ("/v1/vectors", write("payload"), "belong in `metadata`"),
+        (
+            "/v1/vectors",
+            write(&long),
+            &format!("{long:.64}`: the fields here are `id`, `vector`, `metadata`"),
+        ),
+        ("/v1/search", search_with("offset", json!(1)), "a higher `k`"),
+        ("/v1/search/batch", batch, "`searches[0].fliter` (did you mean `filter`?)"),
+    ] {
+        cluster.assert_rejected(path, &body, 422, named).await;
+    }
+    let get = |path: &str| cluster.http.get(cluster.url("d1", path));
+    let one = format!("/v1/vectors/{}", path_of(0));
+    for (request, status) in [
+        (get(&format!("{one}?tenant=a")), 422),
+        (get(&one).json(&json!({"filter": {"n": 1}})), 422),
+        (get("/v1/info?collection=a"), 422),
+        (get("/v1/stats?shard=0"), 400),
+        (get("/livez?probe=1"), 200),
+    ] {
+        assert_eq!(request.send().await.unwrap().status(), status);
+    }
+    assert_eq!(cluster.read("d2", &path_of(0)).await, Some(point(0)));
+}

@@ -172,30 +172,6 @@ async fn large_points_are_read_in_rounds_and_shorten_a_page() {
     assert_eq!((status, &problem["code"]), (413, &json!("too_large")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unknown_fields_are_accepted_and_listed() {
-    let cluster = Cluster::start().await;
-    let vector = point(0).vector;
-    let misspelt = json!({"points": [{"id": "a", "vector": vector, "metdata": {"price": 5}}, {"id": "b", "vector": vector}],
-        "batch": 1});
-    let (status, response) = cluster.post("d1", "/v1/vectors", &misspelt).await;
-    assert_eq!((status, &response["written"]), (200, &json!(2)));
-    assert_eq!(response["ignored"], json!(["batch", "points[0].metdata"]));
-    assert!(cluster.read("d2", "a").await.is_some());
-    let (status, response) =
-        cluster.post("d1", "/v1/search", &json!({"vector": vector, "k": 2, "filtr": {}})).await;
-    assert_eq!((status, response["results"].as_array().unwrap().len()), (200, 2));
-    assert_eq!(response["ignored"], json!(["filtr"]));
-    let points: Vec<Value> =
-        (0..1_000).map(|n| json!({"id": format!("c{n}"), "vector": vector, "x".repeat(1_000): n})).collect();
-    let (_, response) = cluster.post("d1", "/v1/vectors", &json!({ "points": points })).await;
-    assert_eq!(response["written"], 1_000);
-    let ignored = response["ignored"].as_array().unwrap();
-    assert!((1..=16).contains(&ignored.len()) && response.to_string().len() < 4_096, "{response}");
-    let known = json!({"points": [{"id": "a", "vector": vector, "metadata": {"metdata": 1}}]});
-    assert_eq!(cluster.post("d1", "/v1/vectors", &known).await, (200, json!({"written": 1})));
-}
-
 /// Covers searches that meet an extreme vector on another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extreme_vectors_do_not_break_search_on_any_node() {

@@ -69,13 +69,8 @@ pub async fn read_piece<P: RawService>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     reject_parameters(&uri)?;
-    let ReadPiece { collection_id, piece, partition, after, limit, max_bytes } = parse(
-        &headers,
-        body,
-        "`collection_id`, `piece`, `partition`, `after`, `limit` and `max_bytes`",
-        Ok::<ReadPiece, ApiError>,
-    )
-    .await?;
+    let ReadPiece { collection_id, piece, partition, after, limit, max_bytes } =
+        parse(&headers, body, Ok::<ReadPiece, ApiError>).await?;
     check_collection(&service, collection_id)?;
     let node = in_partition(service.node(), partition.as_deref())?;
     after.as_deref().map_or(Ok(()), |key| P::KEY.check(key))?;

@@ -57,7 +57,7 @@ pub async fn read_states<P: RawService>(
     let take = |StatesBody { collection_id, keys }| {
         Batch::of_keys("keys", P::KEY, "read", keys).map(|batch| (collection_id, batch))
     };
-    let (collection_id, batch) = parse(&headers, body, "`collection_id` and `keys`", take).await?;
+    let (collection_id, batch) = parse(&headers, body, take).await?;
     check_collection(&service, collection_id)?;
     let mut found: BTreeMap<Key, RowState> = BTreeMap::new();
     for keys in groups_of(service.node(), batch.keys()) {
