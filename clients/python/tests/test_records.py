@@ -106,7 +106,7 @@ class Encoding(OneNode):
             (np.array(["2024-03", "NaT"], dtype="datetime64[M]"), ["2024-03-01", None]),
             (pd.Series([pd.Timestamp(0, tz=TOKYO), pd.NaT]), ["1970-01-01T00:00:00.000000Z", None]),
             ([date(5, 1, 2), time(9, 30), KEY], ["0005-01-02", "09:30:00.000000", str(KEY)]),
-            ([Decimal("19.99"), Decimal(2**63 + 1), Decimal("1e30")], [19.99, 2**63 + 1, 1e30]),
+            ([Decimal("19.99"), Decimal(2**63 + 1), Decimal(10**30 + 1)], [19.99, 2**63 + 1, 10**30 + 1]),
             ([np.float32("nan"), Decimal("NaN"), pd.NaT, np.datetime64("NaT", "ns")], [None] * 4),
         ]
         self.call("put_many", [Point("a", [1], {"x": given}) for given, _ in cases])

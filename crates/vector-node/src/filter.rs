@@ -6,7 +6,10 @@
 //!
 //! Nodes up to 0.1.10 have another rule for null on a dotted path ([`NullRule`]). A filter that depends on it
 //! travels between nodes inside an array, which those nodes reject. They also reject `$id`.
+//!
+//! Nodes of 0.1.17 round integers of more than 64 bits. A filter with such an integer travels inside two arrays, which they reject.
 
+mod number;
 mod parse;
 mod short_ids;
 pub(crate) mod terms;
@@ -39,6 +42,8 @@ struct Parsed {
     doubtful_paths: BTreeMap<String, &'static str>,
     /// Whether it has a [`Condition::Lacks`].
     has_lacks: bool,
+    /// Whether an operand is an integer of more than 64 bits.
+    has_long_integer: bool,
 }
 
 /// When a path through an array counts as missing, and so equals null.
@@ -152,16 +157,26 @@ impl Condition {
 impl Serialize for Filter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let json = &self.0.json;
-        if self.0.has_lacks { [json].serialize(serializer) } else { json.serialize(serializer) }
+        if self.0.has_long_integer {
+            [[json]].serialize(serializer)
+        } else if self.0.has_lacks {
+            [json].serialize(serializer)
+        } else {
+            json.serialize(serializer)
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for Filter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = Box::<RawValue>::deserialize(deserializer)?;
-        let parsed = match serde_json::from_str::<[Box<RawValue>; 1]>(json.get()) {
-            Ok([inner]) => parse::parse(inner, NullRule::AnyObjectLacks),
-            Err(_) => parse::parse(json, NullRule::NoElementHas),
+        let unwrap = |json: &RawValue| {
+            let [inner] = serde_json::from_str::<[Box<RawValue>; 1]>(json.get()).ok()?;
+            Some(inner)
+        };
+        let parsed = match unwrap(&json) {
+            Some(inner) => parse::parse(unwrap(&inner).unwrap_or(inner), NullRule::AnyObjectLacks),
+            None => parse::parse(json, NullRule::NoElementHas),
         };
         parsed.map(Arc::new).map(Self).map_err(serde::de::Error::custom)
     }

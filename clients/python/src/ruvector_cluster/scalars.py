@@ -52,8 +52,8 @@ def plain_value(given: Any) -> Any:
     if isinstance(value, (date, time)):
         return iso_text(value)
     if isinstance(value, Decimal):
-        # Data nodes compare integers of up to 64 bits exactly.
-        is_exact = value.is_finite() and value == value.to_integral_value() and -(2**63) <= value < 2**64
+        # Data nodes compare integers exactly, and refuse those beyond the range of a float.
+        is_exact = value.is_finite() and value == value.to_integral_value() and math.isfinite(value)
         return int(value) if is_exact else float(value)
     return str(value) if isinstance(value, UUID) else value
 

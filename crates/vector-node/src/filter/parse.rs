@@ -5,6 +5,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use serde_json::value::RawValue;
 
+use super::number::is_long_integer;
 use super::terms::{MAX_PATH_BYTES, MAX_PATH_KEYS, Term};
 use super::{Candidate, Condition, NullRule, Parsed};
 use crate::json::entries;
@@ -43,8 +44,8 @@ pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, 
     }
     let mut parser = Parser { null_rule, ..Parser::default() };
     let root = parser.filter(&json, "filter", 0)?;
-    let Parser { paths, doubtful_paths, has_lacks, .. } = parser;
-    Ok(Parsed { json, root, paths, doubtful_paths, has_lacks })
+    let Parser { paths, doubtful_paths, has_lacks, has_long_integer, .. } = parser;
+    Ok(Parsed { json, root, paths, doubtful_paths, has_lacks, has_long_integer })
 }
 
 #[derive(Default)]
@@ -53,6 +54,7 @@ struct Parser {
     paths: BTreeSet<String>,
     doubtful_paths: BTreeMap<String, &'static str>,
     has_lacks: bool,
+    has_long_integer: bool,
     /// The current place is inside an odd number of `$not`.
     is_negated: bool,
     conditions: usize,
@@ -176,6 +178,7 @@ impl Parser {
         json: &RawValue,
         place: &str,
     ) -> Result<Condition, String> {
+        self.has_long_integer |= is_long_integer(json.get());
         let within = |range| Condition::Within(path.to_owned(), range);
         match name {
             "$eq" => Ok(self.one_of(path, [scalar(json, place)?].into())),
@@ -219,6 +222,7 @@ impl Parser {
         if self.values > MAX_VALUES {
             return Err(format!("`filter` has more than {MAX_VALUES} values in `$in`, `$nin` and `$all`"));
         }
+        self.has_long_integer |= values.iter().any(|value| is_long_integer(value.get()));
         values.into_iter().map(|value| element(value, place)).collect()
     }
 

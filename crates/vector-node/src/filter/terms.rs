@@ -9,6 +9,8 @@ use std::ops::ControlFlow;
 
 use serde_json::value::RawValue;
 
+use super::number::Number;
+
 /// The maximum length of a filter's path. Longer paths in metadata have no terms.
 pub(crate) const MAX_PATH_BYTES: usize = 256;
 /// The maximum number of keys in a filter's path. Each level parses its text again, so this bounds the cost of a walk.
@@ -24,27 +26,6 @@ pub(crate) enum Term {
     Bool(bool),
     Number(Number),
     Text(Box<str>),
-}
-
-/// A number, ordered by its value. Integers of up to 64 bits are exact, and all other numbers are rounded to an `f64`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Number {
-    /// The nearest `f64`, as an integer with the same order.
-    rounded: i64,
-    /// The difference between an integer and the nearest `f64`.
-    rest: i16,
-}
-
-impl Number {
-    fn parse(text: &str) -> Option<Self> {
-        // Adding zero turns -0 into 0.
-        let float = text.parse::<f64>().ok()? + 0.0;
-        let integer =
-            text.parse::<i128>().ok().filter(|integer| u64::try_from(integer.unsigned_abs()).is_ok());
-        let rest = integer.and_then(|integer| i16::try_from(integer - float as i128).ok()).unwrap_or(0);
-        let bits = float.to_bits().cast_signed();
-        Some(Self { rounded: if bits < 0 { bits ^ i64::MAX } else { bits }, rest })
-    }
 }
 
 impl Term {

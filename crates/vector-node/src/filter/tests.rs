@@ -127,3 +127,16 @@ fn null_rule_of_the_sending_node_applies() {
     assert!(parse(&sent(changed)).is_err(), "an older node takes only an object");
     assert_eq!((matches(&sent(changed)), matches(changed)), (false, true));
 }
+
+#[test]
+fn filter_with_a_long_integer_is_exact_or_rejected_by_the_shard() {
+    for json in [r#"{"a":89012601234567890121}"#, r#"{"a":{"$in":[1,89012601234567890121]}}"#] {
+        let sent = serde_json::to_string(&parse(json).unwrap()).unwrap();
+        assert_eq!(sent, format!("[[{json}]]"), "an older node unwraps only one array");
+        let received: Filter = serde_json::from_str(&sent).unwrap();
+        assert!(received.matches("p1", br#"{"a":89012601234567890121}"#));
+        assert!(!received.matches("p1", br#"{"a":89012601234567890122}"#));
+    }
+    let short = r#"{"a":{"$gt":18446744073709551615,"$lt":1e300}}"#;
+    assert_eq!(serde_json::to_string(&parse(short).unwrap()).unwrap(), short);
+}

@@ -349,7 +349,12 @@ impl Slots {
 }
 
 fn term_bytes(term: &Term) -> u64 {
-    TERM_BYTES + if let Term::Text(text) = term { text.len() as u64 } else { 0 }
+    let heap_bytes = match term {
+        Term::Text(text) => text.len(),
+        Term::Number(number) => number.heap_bytes(),
+        Term::Nested | Term::Array | Term::Null | Term::Bool(_) => 0,
+    };
+    TERM_BYTES + heap_bytes as u64
 }
 
 fn union<'a>(lists: impl Iterator<Item = &'a Slots>) -> RoaringBitmap {

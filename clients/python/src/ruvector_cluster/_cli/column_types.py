@@ -73,6 +73,10 @@ def _number(value: Any) -> float:
         return int(text)
     if not _NUMBER.fullmatch(text) or not math.isfinite(float(text)):
         raise ValueError(f"{value!r:.60} is not a number")
+    integer, _, fraction = text.partition(".")
+    # A float would round a long integer with a fraction such as `.00`.
+    if _INTEGER.fullmatch(integer) and not fraction.strip("0") and int(integer) != float(text):
+        return int(integer)
     return float(text)
 
 
