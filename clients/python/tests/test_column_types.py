@@ -12,6 +12,9 @@ CASES = Path(__file__).resolve().parents[3] / "crates" / "vector-node" / "tests"
 
 
 class DeclaredTypes(unittest.TestCase):
+    def test_long_integer_keeps_its_digits(self) -> None:
+        self.assertEqual(convert("number", "89012601234567890121.00"), 89012601234567890121)
+
     def test_each_cell_gives_the_same_result_as_in_vector_node(self) -> None:
         for line in CASES.read_text().splitlines():
             case = json.loads(line)

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from ruvector_cluster import (
-    AsyncClient, ConfigError, DataOutcomeUnknown, DataUnavailable, Hit, Point, Search, Unsupported, UpdateResult,
+    AsyncClient, ConfigError, DataOutcomeUnknown, DataUnavailable, Hit, Invalid, Point, Search, Unsupported, UpdateResult,
 )
 from support.clock import VirtualClock
 from support.scripted import Asked, Reply, problem
@@ -60,6 +60,13 @@ class Real(SharedCluster):
         self.addCleanup(vectors.delete, "updated")
         self.assertEqual((vectors.update("updated", set={"a": 1}).updated, vectors.update_where({"a": 1}, set={"b": 2})), (1, 1))
         self.assertEqual(vectors.get("updated"), Point("updated", (1, 2, 3), {"a": 1, "b": 2}))
+
+    def test_negated_condition_on_an_absent_field_needs_its_option(self) -> None:
+        unpinned = {"pinned": {"$ne": True}}
+        self.assertRaisesRegex(Invalid, "allow_absent_fields", self.vectors.delete_where, unpinned)
+        self.assertRaisesRegex(Invalid, "allow_absent_fields", self.vectors.update_where, unpinned, replace=None)
+        self.assertEqual(self.vectors.update_where(unpinned, replace=None, allow_absent_fields=True), 4)
+        self.assertEqual(self.vectors.delete_where(unpinned, allow_absent_fields=True), 4)
 
     def test_not_and_all(self) -> None:
         self.assertEqual(self.ids({"tags": {"$all": ["y", "x"]}}), ["2", "3"])

@@ -39,7 +39,7 @@ struct Parsed {
     /// The paths of all conditions.
     paths: BTreeSet<String>,
     /// See [`Filter::doubtful_paths`].
-    doubtful_paths: BTreeMap<String, &'static str>,
+    doubtful_paths: BTreeMap<String, Option<&'static str>>,
     /// Whether it has a [`Condition::Lacks`].
     has_lacks: bool,
     /// Whether an operand is an integer of more than 64 bits.
@@ -91,9 +91,9 @@ impl Filter {
         parse::parse(json, NullRule::AnyObjectLacks).map(Arc::new).map(Self)
     }
 
-    /// Returns the paths, such as `id`, that mean something else in other databases, and whose conditions hold
-    /// for every point without that field. Each comes with a hint.
-    pub(crate) fn doubtful_paths(&self) -> &BTreeMap<String, &'static str> {
+    /// Returns the paths whose conditions select a point without that field, as a negation does. A misspelled one would select
+    /// every point. A path that means something else in other databases, such as `id`, comes with a hint.
+    pub(crate) fn doubtful_paths(&self) -> &BTreeMap<String, Option<&'static str>> {
         &self.0.doubtful_paths
     }
 

@@ -145,7 +145,7 @@ class Vectors(Handle, AdvisesCalls):
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
         return self._run_batch(DELETE, lambda: ids, is_repeatable=is_container(ids))
 
-    def delete_where(self, filter: Filter, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
+    def delete_where(self, filter: Filter, *, deadline: float = 3_600.0, dry_run: bool = False, allow_absent_fields: bool = False) -> int:
         """Deletes the points that match `filter`, and returns their number.
 
         The call may take minutes, so it has its own `deadline`, in seconds. It is not atomic: after any error some points may be
@@ -153,8 +153,12 @@ class Vectors(Handle, AdvisesCalls):
         If an alias is switched meanwhile, it raises CollectionChanged instead of continuing in the new collection.
 
         With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.10 then causes Invalid.
+
+        A negated condition on a field that no point has causes Invalid, since a misspelled name would select every point.
+        `allow_absent_fields` accepts it.
         """
-        return self._delete_matching(selector_members(filter, "delete_all"), deadline, dry_run=dry_run)
+        members = [*selector_members(filter, "delete_all"), *_absent_field_members(is_allowed=allow_absent_fields)]
+        return self._delete_matching(members, deadline, dry_run=dry_run)
 
     def delete_all(self, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
         """Deletes every point in the collection or partition, and returns their number. Runs and fails as `delete_where`."""
@@ -197,9 +201,11 @@ class Vectors(Handle, AdvisesCalls):
         replace: Replacement = Marker.OMITTED,
         deadline: float = 3_600.0,
         dry_run: bool = False,
+        allow_absent_fields: bool = False,
     ) -> int:
         """Like `update`, for the points that match `filter`. Returns their number. Runs and fails as `delete_where`."""
         members = [*selector_members(filter, "update_all"), *change_members(set, unset, replace, dry_run=dry_run)]
+        members += _absent_field_members(is_allowed=allow_absent_fields)
         return self._update_matching(members, deadline, dry_run=dry_run)
 
     def update_all(
@@ -324,6 +330,11 @@ class Vectors(Handle, AdvisesCalls):
 
     def _lookups(self, consistency: str) -> Lookups:
         return Lookups(self._binding(), consistency)
+
+
+def _absent_field_members(*, is_allowed: bool) -> list[bytes]:
+    # Data nodes of 0.1.17 refuse the field.
+    return members_of({"allow_absent_fields": True}) if is_allowed else []
 
 
 def _scroll_members(filter: Optional[Filter], fields: list[str], page_size: int) -> list[bytes]:

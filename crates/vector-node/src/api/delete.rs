@@ -5,6 +5,8 @@
 //!
 //! A delete by filter stays with the collection that it began in. If its name moves, it fails and leaves the new target alone.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
@@ -23,7 +25,7 @@ use serde_json::value::RawValue;
 use super::batch::{self, ID};
 use super::body::{Changed, parse_request};
 use super::effect::Effect;
-use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_filter};
+use super::selection::{AbsentFields, Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::{Shards, Store};
 use super::vectors::PointPath;
 use super::vocabulary::Names;
@@ -54,7 +56,7 @@ struct DeleteBody {
     filter: Nullable<Box<RawValue>>,
     #[serde(default, deserialize_with = "even_null")]
     all: Nullable<bool>,
-    #[serde(default)]
+    allow_absent_fields: Option<bool>,
     dry_run: Option<bool>,
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,
@@ -91,17 +93,19 @@ pub(super) async fn many<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let take = move |DeleteBody { partition, ids, filter, all, dry_run }| {
+    let take = move |DeleteBody { partition, ids, filter, all, allow_absent_fields, dry_run }| {
         let selection = Selection::parse(partition.as_deref(), ids, filter, all, "deleted")?;
-        Ok((effect.and(dry_run), partition, selection))
+        let absent_fields = AbsentFields::requested(allow_absent_fields, BTreeSet::new());
+        Ok((effect.and(dry_run), partition, selection, absent_fields))
     };
-    let (effect, partition, selection) = parse_request(&headers, body, take).await?;
+    let (effect, partition, selection, absent_fields) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     let (deleted, epoch) = match selection {
         Selection::Ids(ids) => batch::write(ids, &service.node, requested_epoch(&headers)?, effect).await?,
         Selection::Matching(filter) => {
             let mut deleted = 0;
-            let done = by_filter(service.primaries(), filter.as_ref(), effect, &mut deleted).await;
+            let done =
+                by_filter(service.primaries(), filter.as_ref(), &absent_fields, effect, &mut deleted).await;
             done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;
             (deleted, None)
         }
@@ -113,11 +117,12 @@ pub(super) async fn many<S: Store>(
 async fn by_filter<S: Store>(
     mut shards: Shards<'_, S>,
     filter: Option<&Filter>,
+    absent_fields: &AbsentFields,
     effect: Effect,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
     if let Some(filter) = filter {
-        reject_mistaken_filter(&mut shards, filter, "deleted").await?;
+        reject_mistaken_filter(&mut shards, filter, absent_fields, "deleted").await?;
     }
     if effect == Effect::DryRun {
         *deleted = count_matching(&mut shards, filter).await?;

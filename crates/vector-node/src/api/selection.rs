@@ -27,6 +27,20 @@ pub(super) enum Selection {
     Matching(Option<Filter>),
 }
 
+/// The paths on which a filter may have a negated condition, although no point has such a field.
+pub(super) enum AbsentFields {
+    /// The request has `allow_absent_fields`.
+    Any,
+    /// Those that an update sets or removes. They are absent before it first runs, or when it is repeated.
+    Only(BTreeSet<String>),
+}
+
+impl AbsentFields {
+    pub(super) fn requested(allow_absent_fields: Option<bool>, changed: BTreeSet<String>) -> Self {
+        if allow_absent_fields == Some(true) { Self::Any } else { Self::Only(changed) }
+    }
+}
+
 /// A field that may be absent, or null. It needs [`even_null`].
 pub(super) type Nullable<T> = Option<Option<T>>;
 
@@ -74,9 +88,12 @@ impl Selection {
 pub(super) async fn reject_mistaken_filter<S: Store>(
     shards: &mut Shards<'_, S>,
     filter: &Filter,
+    absent_fields: &AbsentFields,
     verb: &'static str,
 ) -> Result<(), ApiError> {
-    reject_mistaken_paths(shards, filter, verb).await?;
+    if let AbsentFields::Only(changed) = absent_fields {
+        reject_mistaken_paths(shards, filter, changed, verb).await?;
+    }
     let node = shards.node;
     let short_ids =
         node.partition_separator().and_then(|separator| ShortIds::of(filter, separator, node.partition()));
@@ -175,24 +192,46 @@ async fn find_whole<S: Store>(
     Ok(whole)
 }
 
-/// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client
-/// means something else, and the condition would hold for every point.
+/// Rejects a filter such as `{"tenat": {"$ne": "a"}}` if no point has that field. The client probably means another one, and
+/// the condition would spare no point. `changed` has the paths that may be absent.
 async fn reject_mistaken_paths<S: Store>(
-    shards: &Shards<'_, S>,
+    shards: &mut Shards<'_, S>,
     filter: &Filter,
+    changed: &BTreeSet<String>,
     verb: &'static str,
 ) -> Result<(), ApiError> {
     for (path, hint) in filter.doubtful_paths() {
+        if hint.is_none() && changed.contains(path) {
+            continue;
+        }
         let exists = serde_json::value::to_raw_value(&serde_json::json!({ path: { "$exists": true } }));
         let exists = parse_filter(Some(exists.expect("a JSON value can be serialized")))?;
-        if shards.count(exists).await? == 0 && shards.count(None).await? > 0 {
-            return Err(ApiError::invalid(format!(
-                "no point has a metadata field `{path}`, so the condition on it holds for every point: {hint}"
-            ))
-            .nothing_was(verb));
+        if shards.count(exists).await? > 0 {
+            continue;
         }
+        // A request that selects nothing is harmless. It may repeat one that has deleted the last points with the field.
+        if !selects_any(shards, filter).await? {
+            return Ok(());
+        }
+        let advice =
+            hint.unwrap_or(r#"correct its name, or send "allow_absent_fields": true if it is right"#);
+        let why = format!(
+            "no point has a metadata field `{path}`, so the condition on it spares no point: {advice}"
+        );
+        return Err(ApiError::invalid(why).nothing_was(verb));
     }
     Ok(())
+}
+
+async fn selects_any<S: Store>(shards: &mut Shards<'_, S>, filter: &Filter) -> Result<bool, ApiError> {
+    let mut after = None;
+    loop {
+        let (page, last) = next_page(shards, after, Some(filter)).await?;
+        if !page.is_empty() || last.is_none() {
+            return Ok(!page.is_empty());
+        }
+        after = last;
+    }
 }
 
 /// Returns the next selected points, and the id to continue after.

@@ -26,7 +26,7 @@ use super::batch::{ID, checked_ids};
 use super::body::{Changed, parse_request};
 use super::effect::Effect;
 use super::points::{WHOLE, parse_filter};
-use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_filter};
+use super::selection::{AbsentFields, Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::Store;
 use crate::filter::Filter;
 use crate::value;
@@ -50,6 +50,7 @@ struct UpdateBody {
     unset: Option<List<String>>,
     #[serde(default, deserialize_with = "even_null")]
     replace: Option<Box<RawValue>>,
+    allow_absent_fields: Option<bool>,
     dry_run: Option<bool>,
     #[serde(default, deserialize_with = "partition_field")]
     partition: Option<String>,
@@ -72,19 +73,30 @@ pub(super) async fn update<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Changed<UpdateResponse>>, ApiError> {
-    let take = move |UpdateBody { partition, ids, filter, all, set, unset, replace, dry_run }| {
+    let take = move |UpdateBody {
+                         partition,
+                         ids,
+                         filter,
+                         all,
+                         set,
+                         unset,
+                         replace,
+                         allow_absent_fields,
+                         dry_run,
+                     }| {
         let selection = Selection::parse(partition.as_deref(), ids, filter, all, "updated")?;
         let change = Change::parse(set.as_deref(), unset, replace.as_deref())?;
-        Ok((effect.and(dry_run), partition, selection, change))
+        let absent_fields = AbsentFields::requested(allow_absent_fields, change.paths());
+        Ok((effect.and(dry_run), partition, selection, absent_fields, change))
     };
-    let (effect, partition, selection, change) = parse_request(&headers, body, take).await?;
+    let (effect, partition, selection, absent_fields, change) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     let mut update =
         Update { service: &service, change, filter: None, effect, updated: 0, lost: BTreeSet::new() };
     let missing = match selection {
         Selection::Ids(ids) => update.by_ids(checked_ids(&ids, &service.node)?).await.map(Some),
         Selection::Matching(filter) => {
-            update.by_filter(filter).await.map(|()| None).map_err(ApiError::without_repeat)
+            update.by_filter(filter, &absent_fields).await.map(|()| None).map_err(ApiError::without_repeat)
         }
     };
     let Update { updated, lost, .. } = update;
@@ -117,10 +129,14 @@ impl<S: Store> Update<'_, S> {
         Ok(missing)
     }
 
-    async fn by_filter(&mut self, filter: Option<Filter>) -> Result<(), ApiError> {
+    async fn by_filter(
+        &mut self,
+        filter: Option<Filter>,
+        absent_fields: &AbsentFields,
+    ) -> Result<(), ApiError> {
         let (mut shards, mut after) = (self.service.primaries(), None);
         if let Some(filter) = &filter {
-            reject_mistaken_filter(&mut shards, filter, "updated").await?;
+            reject_mistaken_filter(&mut shards, filter, absent_fields, "updated").await?;
         }
         self.filter = filter;
         loop {

@@ -52,7 +52,7 @@ pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, 
 struct Parser {
     null_rule: NullRule,
     paths: BTreeSet<String>,
-    doubtful_paths: BTreeMap<String, &'static str>,
+    doubtful_paths: BTreeMap<String, Option<&'static str>>,
     has_lacks: bool,
     has_long_integer: bool,
     /// The current place is inside an odd number of `$not`.
@@ -121,8 +121,9 @@ impl Parser {
         let condition = self.operators(json, place, |parser, name, operand, place| {
             parser.operator(path, name, operand, place)
         })?;
-        let hint = hint_for(path).filter(|_| condition.holds(&Candidate::default()) != self.is_negated);
-        self.doubtful_paths.extend(hint.map(|hint| (path.to_owned(), hint)));
+        if condition.holds(&Candidate::default()) != self.is_negated {
+            self.doubtful_paths.insert(path.to_owned(), hint_for(path));
+        }
         Ok(condition)
     }
 

@@ -97,11 +97,23 @@ fn malformed_filter_is_refused_with_its_place() {
 }
 
 #[test]
-fn negated_condition_on_a_field_named_id_is_doubtful() {
+fn condition_that_selects_a_missing_field_is_doubtful() {
     let is_doubtful = |json| !parse(json).unwrap().doubtful_paths().is_empty();
-    let filters =
-        [r#"{"$not":{"id":"a"}}"#, r#"{"id":{"$not":{"$eq":"a"}}}"#, r#"{"$not":{"id":{"$ne":"a"}}}"#];
-    assert_eq!(filters.map(is_doubtful), [true, true, false]);
+    for json in [
+        r#"{"$not":{"a":1}}"#,
+        r#"{"a":{"$not":{"$eq":1}}}"#,
+        r#"{"a":{"$ne":1}}"#,
+        r#"{"$or":[{"b":1},{"a":{"$nin":[1]}}]}"#,
+        r#"{"a":{"$exists":false}}"#,
+        r#"{"a.b":null}"#,
+    ] {
+        assert!(is_doubtful(json), "{json}");
+    }
+    for json in
+        [r#"{"a":1}"#, r#"{"$not":{"a":{"$ne":1}}}"#, r#"{"a":{"$ne":null}}"#, r#"{"$id":{"$ne":"a"}}"#]
+    {
+        assert!(!is_doubtful(json), "{json}");
+    }
 }
 
 #[test]

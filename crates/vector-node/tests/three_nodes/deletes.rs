@@ -145,3 +145,53 @@ async fn filter_on_a_missing_id_field_does_not_delete_everything() {
     cluster.write("d1", vec![IdPoint { metadata, ..point(1) }]).await;
     assert_eq!(deleted(all_but_first("id")).await, 1, "the field is in use");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn negated_condition_on_a_misspelled_field_changes_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.write("d1", (0..5).map(point).collect()).await;
+    for filter in [
+        json!({"m": {"$ne": 0}}),
+        json!({"m": {"$nin": [0]}}),
+        json!({"$not": {"m": 0}}),
+        json!({"m": {"$exists": false}}),
+        json!({"n": {"$gte": 0}, "n.m": null}),
+    ] {
+        let named = "no point has a metadata field";
+        cluster.assert_rejected("/v1/delete", &json!({"filter": filter}), 422, named).await;
+        cluster.assert_rejected("/v1/update", &json!({"filter": filter, "replace": null}), 422, named).await;
+    }
+    assert_eq!(cluster.query("d1", "/v1/count", &json!({"filter": {"n": {"$gte": 0}}})).await["count"], 5);
+
+    let backfill = json!({"filter": {"seen.at": {"$exists": false}}, "set": {"seen": {"at": 1}}});
+    assert_eq!(cluster.query("d2", "/v1/update", &backfill).await, json!({"updated": 5}));
+    let mut unpinned = json!({"filter": {"n": 0, "pinned": {"$ne": true}}, "allow_absent_fields": true});
+    assert_eq!(cluster.query("d2", "/v1/delete", &unpinned).await, json!({"deleted": 1}));
+    unpinned["allow_absent_fields"] = json!(false);
+    assert_eq!(
+        cluster.query("d2", "/v1/delete", &unpinned).await,
+        json!({"deleted": 0}),
+        "it selects nothing"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_of_a_long_integer_spares_its_neighbours() {
+    let cluster = Cluster::start().await;
+    let account = |n: u128| 89_012_601_234_567_890_120 + n;
+    let post = async |path: &str, body: String| {
+        let response = cluster.http.post(cluster.url("d1", path)).body(body).send().await.unwrap();
+        response.text().await.unwrap()
+    };
+    let vector = json!(point(0).vector);
+    let points =
+        (0..20).map(|n| format!(r#"{{"id":"p{n}","vector":{vector},"metadata":{{"a":{}}}}}"#, account(n)));
+    let write = format!(r#"{{"points":[{}]}}"#, Vec::from_iter(points).join(","));
+    assert_eq!(post("/v1/vectors", write).await, r#"{"written":20}"#);
+    assert_eq!(
+        post("/v1/delete", format!(r#"{{"filter":{{"a":{}}}}}"#, account(3))).await,
+        r#"{"deleted":1}"#
+    );
+    let below = format!(r#"{{"filter":{{"a":{{"$lt":{}}}}}}}"#, account(10));
+    assert_eq!(post("/v1/count", below).await, r#"{"count":9}"#);
+}

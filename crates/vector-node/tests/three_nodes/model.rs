@@ -137,6 +137,7 @@ impl Model {
             let filter = Filter::narrow(&mut self.rng);
             ids = self.matching(&filter).map(|(id, _)| id.clone()).collect();
             body["filter"] = filter.json;
+            body["allow_absent_fields"] = json!(true);
             json!({"updated": ids.len()})
         };
         self.change(cluster, "/v1/update", body, expected).await;
@@ -152,7 +153,8 @@ impl Model {
                 1 => {
                     let filter = Filter::narrow(&mut self.rng);
                     let ids = self.matching(&filter).map(|(id, _)| id.clone()).collect();
-                    self.delete(cluster, json!({"filter": filter.json}), ids).await;
+                    self.delete(cluster, json!({"filter": filter.json, "allow_absent_fields": true}), ids)
+                        .await;
                 }
                 2 | 3 => self.update(cluster, ids).await,
                 _ => self.write(cluster, ids).await,

@@ -66,6 +66,22 @@ impl Change {
         }
     }
 
+    /// Returns the paths of the fields that it writes, and the names that it removes.
+    pub(super) fn paths(&self) -> BTreeSet<String> {
+        let (written, mut paths) = match self {
+            Self::Replace(text) => (text.to_string(), BTreeSet::new()),
+            Self::Edit(edit) => {
+                let set = edit.set.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+                (json::object(set), edit.unset.clone())
+            }
+        };
+        terms::walk(written.as_bytes(), |path, _| {
+            paths.insert(path.to_owned());
+            ControlFlow::Continue(())
+        });
+        paths
+    }
+
     /// Refuses a name with a dot that probably means a nested field of the metadata `old`.
     pub(super) fn check_dotted_names(&self, old: &[u8]) -> Result<(), ApiError> {
         let Self::Edit(edit) = self else { return Ok(()) };
