@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import Any
+from typing import Any, Callable
 from unittest import mock
 
 import numpy as np
 
 from ruvector_cluster import (
-    AsyncClient, BadAnswer, ConfigError, DataOutcomeUnknown, Hit, Invalid, NodeInfo, Page, Point, Search, SearchResult, Unsupported,
+    AsyncClient, BadAnswer, ConfigError, DataLost, DataOutcomeUnknown, Hit, Invalid, NodeInfo, Page, Point, Search, SearchResult,
+    Unsupported,
 )
 from support.clock import VirtualClock
 from support.scripted import HANG_UP, SILENCE, Asked, Reply, Script, problem
@@ -154,11 +155,27 @@ class Points(DataNodes):
         self.assertEqual(vectors.scroll_page(cursor="1"), Page((), "2"))
         self.assertEqual(asyncio.run(scrolled()), ["a", "b", "c"])
 
-    def test_scroll_warns_of_lost_points(self) -> None:
-        vectors = self.on(new_node(lambda _: Reply(200, {"points": [], "next_cursor": None, "lost": ["a"]})))
-        self.assertEqual(vectors.scroll_page().lost, ("a",))
-        with self.assertWarnsRegex(RuntimeWarning, r"\['a'\]"):
-            self.assertEqual(list(vectors.scroll()), [])
+    def test_call_that_skips_a_lost_point_raises_unless_it_is_partial(self) -> None:
+        found = {**FOUND, "lost": ["b"]}
+        body = {**found, "searches": [found], "count": 1, "points": [], "next_cursor": None, "deleted": 1, "updated": 1}
+        vectors = self.on(new_node(lambda _: Reply(200, body)))
+        calls: list[Callable[[], object]] = [
+            lambda: vectors.search([1], 1),
+            lambda: vectors.search([1], 1, filter={"n": 1}),
+            lambda: vectors.search_many([Search([1], 1)]),
+            vectors.count,
+            lambda: list(vectors.scroll()),
+            lambda: vectors.delete_where({"n": 1}),
+            lambda: vectors.update_where({"n": 1}, replace=None),
+        ]
+        for call in calls:
+            with self.assertRaises(DataLost) as raised:
+                call()
+            self.assertEqual(raised.exception.ids, ("b",))
+        self.assertEqual(vectors.search_partial([1], 1).lost, ("b",))
+        self.assertEqual(vectors.scroll_page().lost, ("b",))
+        self.assertEqual(vectors.count(partial=True), 1)
+        self.assertEqual(list(vectors.scroll(partial=True)), [])
 
     def test_delete_by_filter_outlasts_the_deadline_of_the_client(self) -> None:
         def slow(_: Asked) -> Reply:

@@ -372,9 +372,10 @@ impl<S: ShardStore> DataNode<S> {
     /// Searches all shards, and returns each shard's result. Never returns partial results.
     ///
     /// # Errors
-    /// [`RequestError`], with [`GatewayError::Unavailable`] if a shard could not be searched in time.
+    /// [`RequestError`], with [`GatewayError::Unavailable`] if a shard could not be searched in time, or has a lost row that
+    /// the search would skip.
     pub async fn try_search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
-        Ok(self.try_search_with(query, &SearchOptions::default()).await?.found)
+        Ok(self.try_search_with(query, &SearchOptions::default()).await?.into_complete()?)
     }
 
     /// Like [`DataNode::try_search`], but searches any in-sync copy of each shard, as [`DataNode::try_read_stale`] does.
@@ -383,13 +384,14 @@ impl<S: ShardStore> DataNode<S> {
     /// The same as for `try_search`.
     pub async fn try_search_stale(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
         let options = SearchOptions { stale: true, ..SearchOptions::default() };
-        Ok(self.try_search_with(query, &options).await?.found)
+        Ok(self.try_search_with(query, &options).await?.into_complete()?)
     }
 
     /// Like [`DataNode::try_search`], but `options` can select the shards, and allow stale or partial results.
     ///
     /// # Errors
-    /// The same as for `try_search`. A partial search lists the unavailable shards instead of failing.
+    /// The same as for `try_search`, but lost rows are listed in [`Searched::lost`] instead. A partial search also lists the
+    /// unavailable shards instead of failing.
     pub async fn try_search_with(
         &self,
         query: S::Query,

@@ -31,6 +31,9 @@ use index::{NO_IMPORT, ShardIndex};
 use row::{Row, Space, Stamp, StoreFault};
 use search_fault::SearchFault;
 
+/// The maximum number of lost keys that a search lists.
+pub const MAX_LOST_KEYS: usize = 100;
+
 /// The [layout](ShardStore::layout) of a node that holds no copies of the collection `default`. Such a node needs
 /// [`ShardStore::COLLECTIONS`]. It works with nodes of any layout, and its directory can get another layout later.
 pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
@@ -423,6 +426,12 @@ impl<'a, S: ShardStore> View<'a, S> {
     pub fn lost_keys(&self) -> &[Key] {
         // A search that could need any other damaged row doesn't start.
         &self.damaged
+    }
+
+    /// Returns the first [`MAX_LOST_KEYS`] lost keys within the search's partition.
+    pub(crate) fn first_lost_keys(&self) -> Vec<Key> {
+        let is_covered = |key: &&Key| self.partition.is_none_or(|partition| partition.contains(key));
+        self.damaged.iter().filter(is_covered).take(MAX_LOST_KEYS).cloned().collect()
     }
 
     /// Iterates over all current rows in key order, for databases without an index. Rows are read lazily. A search with a

@@ -28,6 +28,7 @@ pub use crate::replica::output::{Output, Reply};
 pub use crate::replica::partitioning::{CutRule, Partitioning};
 use crate::replica::wire::Request;
 pub use crate::storage::journaled::kept_rows::READ_ERRORS_PASS_MS;
+pub use crate::store::MAX_LOST_KEYS;
 pub use crate::store::damage::IoFault;
 pub use crate::store::row_state::{RowState, digest_of, row_state};
 

@@ -82,10 +82,13 @@ pub struct DeleteRequest {
 }
 
 /// The response to `POST /v1/delete`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteResponse {
     /// The number of ids in the request. None of them exists any more.
     pub deleted: usize,
+    /// For a delete by filter: the first 100 points that it has kept, because no copy has their metadata intact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
 }
 
 /// `POST /v1/search`, without its optional fields.
@@ -104,6 +107,9 @@ pub struct SearchResponse {
     pub results: Vec<Found>,
     /// The number of shards searched: all of them, unless the search is partial.
     pub shards_searched: u32,
+    /// The first 100 points that were skipped, because no copy has them intact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
 }
 
 /// One copy in `GET /v1/stats`.

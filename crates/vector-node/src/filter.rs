@@ -119,6 +119,11 @@ impl Filter {
     }
 }
 
+/// Whether a point with unknown metadata may match.
+pub(crate) fn may_match(filter: Option<&Filter>, id: &str) -> bool {
+    filter.is_none_or(|filter| filter.matches_id(id) != Some(false))
+}
+
 impl Condition {
     fn holds_for_id(&self, id: &str) -> Option<bool> {
         // One part with the `decisive` result decides, even if others are unknown.

@@ -275,6 +275,18 @@ class DataOutcomeUnknown(OutcomeUnknown):
         )
 
 
+class DataLost(ClusterError):
+    """The call has skipped points or rows that no copy has intact, so its result may be wrong. Write them again, or delete them.
+
+    A partial read returns its result instead. A delete or update by filter has changed all other points.
+    """
+
+    def __init__(self, ids: Iterable[str], outcome: str) -> None:
+        #: The first of their ids.
+        self.ids = tuple(ids)
+        super().__init__(f"no copy has {list(self.ids[:8])} intact: write them again, or delete them; {outcome}")
+
+
 class BadAnswer(ClusterError):
     """A response does not match the API: a field is missing or has the wrong type, or it came from another cluster."""
 

@@ -10,7 +10,8 @@ from .batch import Batch, Operation
 from .binding import Binding, in_one_collection
 from .caller import Caller, bound
 from .data_caller import DataCall, DataCaller
-from .errors import ConfigError
+from .errors import ConfigError, DataLost
+from .lookups import lost_in
 from .ids import PointId
 from .model.collections import DEFAULT_COLLECTION
 from .partitions import partition_name
@@ -45,7 +46,10 @@ class Handle:
     def _change_matching(self, call: DataCall, verb: str, deadline: float) -> int:
         is_named = self._collection != DEFAULT_COLLECTION
         call = replace(call, needs_search_api=True, is_slow=True, deadline_s=bound("deadline", deadline), is_bound=is_named)
-        changed: int = self._binding().call(call).read_part(verb, int)
+        response = self._binding().call(call)
+        changed: int = response.read_part(verb, int)
+        if lost := lost_in(response):
+            raise DataLost(lost, f"they may match; other points {verb if call.is_write else f'to be {verb}'}: {changed}")
         return changed
 
     def _run_batch(self, operation: Operation, items: Callable[[], Iterable[Any]], *, is_repeatable: bool) -> int:

@@ -341,7 +341,7 @@ class RuvectorStore(VectorStore):
     def _has_any_text(self) -> bool:
         # A stale read is available whenever the caller's own read was.
         has_text = {self._text_key: {"$exists": True}}
-        return any(self._vectors.scroll(has_text, with_metadata=False, with_vector=False, page_size=1, consistency="stale"))
+        return any(self._vectors.scroll(has_text, with_metadata=False, with_vector=False, page_size=1, partial=True, consistency="stale"))
 
     def _document(self, point: Union[Point, Hit]) -> Document:
         """Another program may have written the point, so its text may be missing or not a string."""

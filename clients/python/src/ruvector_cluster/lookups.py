@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Iterator, Mapping, Optional, Sequence
@@ -11,7 +10,7 @@ from .binding import Binding
 from .caller import Success
 from .data_caller import DataCall
 from .decode import Extra, extra_field
-from .errors import BadAnswer, Refused, TooLarge
+from .errors import BadAnswer, DataLost, Refused, TooLarge
 from .model import Hit, Page, Point, SearchResult
 from .paths import consistency_of
 from .queries import Query, members_of, object_json, requests_of
@@ -38,6 +37,7 @@ class _Searched:
     results: tuple[Hit, ...]
     shards_searched: int
     shards_missing: tuple[int, ...] = ()
+    lost: tuple[str, ...] = ()
     extra: Extra = extra_field()
 
 
@@ -45,6 +45,19 @@ def read_call(method: str, path: str, key: Optional[str], body: Optional[bytes],
     """Builds a read request. Raises ConfigError."""
     is_stale = consistency_of(consistency) == "stale"
     return DataCall(method, f"{path}?consistency=stale" if is_stale else path, key, body, is_stale=is_stale)
+
+
+def lost_in(response: Success) -> tuple[str, ...]:
+    """Returns the ids that a data node has skipped, because no copy has them intact."""
+    has_lost = isinstance(response.data, dict) and "lost" in response.data
+    lost: tuple[str, ...] = response.read_part("lost", tuple[str, ...]) if has_lost else ()
+    return lost
+
+
+def require_complete(lost: Sequence[str], *, is_partial: bool) -> None:
+    """Raises DataLost if a read has skipped ids, and its caller has not asked for a partial result."""
+    if lost and not is_partial:
+        raise DataLost(lost, "to read without them, pass partial=True, or call `search_partial`")
 
 
 class Lookups:
@@ -61,7 +74,9 @@ class Lookups:
         call = read_call("POST", "/v1/search", None, query.json, self._consistency)
         if query.is_packed:
             call = replace(call, fallback_body=partial(with_listed_vector, query.json))
-        hits: tuple[Hit, ...] = self._caller.call(call).read_part("results", tuple[Hit, ...])
+        response = self._caller.call(call)
+        require_complete(lost_in(response), is_partial=False)
+        hits: tuple[Hit, ...] = response.read_part("results", tuple[Hit, ...])
         return query.within_max_score(hits)
 
     def search_one(self, query: Query, *, is_partial: bool) -> SearchResult:
@@ -91,8 +106,10 @@ class Lookups:
         searched: tuple[_Searched, ...] = response.read_part("searches", tuple[_Searched, ...])
         if len(searched) != len(queries):
             raise BadAnswer(response.url, f"field `searches`: its length is {len(searched)}, not {len(queries)}")
+        for one in searched:
+            require_complete(one.lost, is_partial=is_partial)
         return [
-            SearchResult(query.within_max_score(one.results), one.shards_searched, one.shards_missing, one.extra)
+            SearchResult(query.within_max_score(one.results), one.shards_searched, one.shards_missing, one.extra, one.lost)
             for query, one in zip(queries, searched)
         ]
 
@@ -111,22 +128,21 @@ class Lookups:
             yield from _points(response)
             start += len(request)
 
-    def count(self, members: list[bytes]) -> int:
-        count: int = self._caller.call(self._call("/v1/count", members, is_slow=bool(members))).read_part("count", int)
+    def count(self, members: list[bytes], *, is_partial: bool) -> int:
+        response = self._caller.call(self._call("/v1/count", members, is_slow=bool(members)))
+        require_complete(lost_in(response), is_partial=is_partial)
+        count: int = response.read_part("count", int)
         return count
 
     def page(self, members: list[bytes], cursor: Optional[str]) -> Page:
         position = [] if cursor is None else members_of({"cursor": cursor})
         response = self._caller.call(self._call("/v1/scroll", [*members, *position], is_slow=True))
-        has_lost = isinstance(response.data, dict) and "lost" in response.data
-        lost = response.read_part("lost", tuple[str, ...]) if has_lost else ()
-        return Page(_points(response), response.read_part("next_cursor", Optional[str]), lost)
+        return Page(_points(response), response.read_part("next_cursor", Optional[str]), lost_in(response))
 
-    def scroll(self, members: list[bytes], cursor: Optional[str]) -> Iterator[Point]:
+    def scroll(self, members: list[bytes], cursor: Optional[str], *, is_partial: bool) -> Iterator[Point]:
         while True:
             page = self.page(members, cursor)
-            if page.lost:
-                warnings.warn(f"the scroll skips points that no copy has intact: {list(page.lost[:8])}", RuntimeWarning, stacklevel=2)
+            require_complete(page.lost, is_partial=is_partial)
             yield from page.points
             if page.next_cursor is None:
                 return

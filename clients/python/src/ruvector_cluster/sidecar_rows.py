@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from dataclasses import dataclass, replace
 from typing import Any, Iterable, Iterator, Mapping, Optional, Union
 
@@ -11,7 +10,7 @@ from .data_caller import DataCall
 from .errors import ConfigError
 from .handle import Handle
 from .ids import PointId, id_text, is_one_id
-from .lookups import read_call
+from .lookups import read_call, require_complete
 from .model import QueryResult
 from .paths import Consistency, encoded, number
 from .queries import members_of, object_json
@@ -68,20 +67,23 @@ class Rows(Handle):
         """Passes `query` to the program of each shard.
 
         `top` merges their lists of `{"key": ..., "score": ...}` into that many hits with the lowest scores. `partial` leaves out the
-        shards that can't answer.
+        shards that can't answer, and the rows that no copy has intact. Otherwise such rows cause DataLost.
         """
         fields = {"query": query, "partial": bool(partial)}
         if top is not None:
             fields["top"] = number("top", top)
-        return self._binding().call(_slow_read("/v1/query", fields, consistency)).read(QueryResult)
+        result = self._binding().call(_slow_read("/v1/query", fields, consistency)).read(QueryResult)
+        require_complete(result.lost, is_partial=bool(partial))
+        return result
 
-    def scroll(self, *, page_size: int = 1_000, consistency: Consistency = "linearizable") -> Iterator[tuple[str, Any]]:
+    def scroll(
+        self, *, page_size: int = 1_000, partial: bool = False, consistency: Consistency = "linearizable"
+    ) -> Iterator[tuple[str, Any]]:
         """Iterates over all (key, value) in ascending order of key, as `Vectors.scroll` does."""
         binding, fields = self._binding(), dict[str, Any](limit=number("page_size", page_size))
         while True:
             page = binding.call(_slow_read("/v1/scroll", fields, consistency)).read(_Page)
-            if page.lost:
-                warnings.warn(f"the scroll skips rows that no copy has intact: {list(page.lost[:8])}", RuntimeWarning, stacklevel=2)
+            require_complete(page.lost, is_partial=bool(partial))
             yield from ((row.key, row.value) for row in page.rows)
             if page.next_cursor is None:
                 return

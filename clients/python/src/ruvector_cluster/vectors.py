@@ -40,6 +40,8 @@ class Vectors(Handle, AdvisesCalls):
     ConfigError and ClientClosed. Writes may also raise DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all
     but plain searches and `put`, `put_many`, `put_array`, `get`, `delete` and `delete_many`.
 
+    Searches, counts, scrolls and changes by filter raise DataLost if they skip a point that no copy has intact, unless they are partial.
+
     An id may be a string, an integer or a UUID. It is stored and returned as a string.
 
     The data nodes resolve the name for each call, and cause NoCollection if there is no such name. If an alias is switched during a
@@ -258,7 +260,7 @@ class Vectors(Handle, AdvisesCalls):
         max_score: Optional[float] = None,
         consistency: Consistency = "linearizable",
     ) -> SearchResult:
-        """Like `search`, but does not wait for unavailable shards. The result lists them in `shards_missing`."""
+        """Like `search`, but does not wait for unavailable shards. The result lists them in `shards_missing`, and lost points in `lost`."""
         query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef, max_score))
         return self._lookups(consistency).search_one(query, is_partial=True)
 
@@ -272,9 +274,9 @@ class Vectors(Handle, AdvisesCalls):
         queries = queries_of(searches)
         return in_one_collection(self._control, lambda: self._lookups(consistency).search_many(queries, is_partial=bool(partial)))
 
-    def count(self, filter: Optional[Filter] = None, *, consistency: Consistency = "linearizable") -> int:
-        """Returns the number of points, or of those that match `filter`."""
-        return self._lookups(consistency).count(filter_members(filter))
+    def count(self, filter: Optional[Filter] = None, *, partial: bool = False, consistency: Consistency = "linearizable") -> int:
+        """Returns the number of points, or of those that match `filter`. `partial` leaves out lost points, but never a shard."""
+        return self._lookups(consistency).count(filter_members(filter), is_partial=bool(partial))
 
     def scroll(
         self,
@@ -284,15 +286,17 @@ class Vectors(Handle, AdvisesCalls):
         with_vector: bool = True,
         cursor: Optional[str] = None,
         page_size: int = 1_000,
+        partial: bool = False,
         consistency: Consistency = "linearizable",
     ) -> Iterator[Point]:
         """Iterates over all points, or those that match `filter`, in ascending order of id. Requests pages as they are consumed.
 
         A point that exists throughout appears exactly once, also across failovers, migrations and splits. `page_size` is 1 to 10,000.
         `cursor` is the `next_cursor` of a `scroll_page` to continue from. It raises CollectionChanged if an alias is switched meanwhile.
+        `partial` is as for `count`.
         """
         members = _scroll_members(filter, fields_of(with_metadata=with_metadata, with_vector=with_vector), page_size)
-        return self._lookups(consistency).scroll(members, cursor)
+        return self._lookups(consistency).scroll(members, cursor, is_partial=bool(partial))
 
     def scroll_page(
         self,

@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::ShardId;
 use tokio::time::Instant;
 
-use super::{Gateway, HOLD_MS};
+use super::{Gateway, HOLD_MS, Searched};
 use crate::gateway::request_error::GatewayError;
 use crate::peers::read_outcome::DamagedRows;
 use crate::replica::Key;
@@ -72,6 +72,16 @@ impl DamageReports {
         Some(GatewayError::Unavailable(format!(
             "{} damaged in shard {shard}, and the repair did not finish within {HOLD_MS} ms: see the cluster's health",
             subject(rows)
+        )))
+    }
+}
+
+impl<F> Searched<F> {
+    /// Returns each shard's result, unless the search has skipped a lost row.
+    pub(crate) fn into_complete(self) -> Result<Vec<F>, GatewayError> {
+        let Some(key) = self.lost.first() else { return Ok(self.found) };
+        Err(GatewayError::Unavailable(format!(
+            "the search would skip rows that are damaged in every copy, such as {key:?}: write them again, or delete them"
         )))
     }
 }

@@ -13,6 +13,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, Epoch, ShardId};
 use super::limits::SearchThreads;
 use crate::copies::{Blocking, Outcome};
 use crate::peers::{Consistency, ReadCall};
+use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 use crate::storage::journaled::Kept;
@@ -44,7 +45,8 @@ pub(super) async fn read<S: ShardStore>(
 }
 
 /// Searches `shard`, if this node's copy may serve the search. The search takes a thread only once the copy may serve, so a
-/// shard that has to wait delays no other. `max_wait` limits that wait, but not the search itself.
+/// shard that has to wait delays no other. `max_wait` limits that wait, but not the search itself. The result comes with the
+/// first lost keys that the search has skipped.
 pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
     threads: &SearchThreads<'_>,
@@ -52,7 +54,7 @@ pub(super) async fn search<S: ShardStore>(
     scoped: Arc<ScopedQuery<S::Query>>,
     consistency: Consistency,
     max_wait: Option<Duration>,
-) -> Outcome<S::Found> {
+) -> Outcome<(S::Found, Vec<Key>)> {
     let search = move |store: &Kept<S>| {
         let run = || store.search_part(cut_count, scoped.partition.as_ref(), &scoped.query);
         logged(shard, store, store.searches.measure::<S, _>(run))

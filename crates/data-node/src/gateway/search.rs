@@ -31,7 +31,7 @@ use crate::peers::peer_error::PeerError;
 use crate::peers::read_outcome::ReadOutcome;
 use crate::peers::{Consistency, SearchCall};
 use crate::replica::Key;
-use crate::store::ShardStore;
+use crate::store::{MAX_LOST_KEYS, ShardStore};
 
 /// How long a partial search waits for a shard whose node is up, but can't serve yet. That covers a handover.
 const PARTIAL_WAIT: Duration = Duration::from_millis(500);
@@ -92,6 +92,8 @@ pub struct Searched<F> {
     pub sources: Vec<(ShardId, NodeId)>,
     /// The shards that a partial search has skipped, in ascending order.
     pub missing: Vec<ShardId>,
+    /// The keys that the search has skipped because no copy has their rows intact: the first 100, in ascending order.
+    pub lost: Vec<Key>,
 }
 
 /// The shards that one node is asked to search.
@@ -127,6 +129,8 @@ struct Routes {
     /// The shards that were sent to a node that can't decode the query, and that node.
     unsupported: BTreeMap<ShardId, NodeId>,
     damage: DamageReports,
+    /// The lost keys of the shards that were searched.
+    lost: BTreeSet<Key>,
 }
 
 /// What a search does after a round of calls.
@@ -199,6 +203,9 @@ impl Routes {
                 for (&(shard, epoch), outcome) in asked.shards.iter().zip(outcomes) {
                     if matches!(outcome, ReadOutcome::Cold) {
                         self.try_last(shard, &asked.at);
+                    }
+                    if let ReadOutcome::Done { lost, .. } = &outcome {
+                        self.lost.extend(lost.iter().cloned());
                     }
                     let (outcome, damaged) = outcome.into_parts();
                     self.damage.add(shard, damaged);
@@ -327,6 +334,7 @@ impl<S: ShardStore> Gateway<S> {
                 }
             }
         }
+        let lost = routes.lost.into_iter().take(MAX_LOST_KEYS).collect();
         match pending.first() {
             Some(shard) if !may_skip() => {
                 scope.partition.iter().for_each(|own| routes.damage.conceal_others(own));
@@ -335,7 +343,7 @@ impl<S: ShardStore> Gateway<S> {
                     .unwrap_or_else(|| self.unavailable(scope, *shard, options.consistency()))
                     .into())
             }
-            Some(_) | None => Ok(Searched { found, sources, missing: pending.into_iter().collect() }),
+            Some(_) | None => Ok(Searched { found, sources, missing: pending.into_iter().collect(), lost }),
         }
     }
 
@@ -430,7 +438,7 @@ impl<S: ShardStore> Gateway<S> {
                     return ReadOutcome::Cold;
                 }
                 let Ok(outcome) = timeout_at(deadline, search).await else { return ReadOutcome::NO_RESPONSE };
-                ReadOutcome::new(outcome, || self.damaged_rows(shard, S::keys_of(query).as_deref()))
+                ReadOutcome::of_search(outcome, || self.damaged_rows(shard, S::keys_of(query).as_deref()))
             }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await

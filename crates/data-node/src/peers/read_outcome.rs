@@ -1,6 +1,6 @@
-//! Defines the outcome of a read or a search at one copy, including the damaged rows that made it fail.
+//! Defines the outcome of a read or a search at one copy, including the damaged rows that it has skipped, or that made it fail.
 //!
-//! On the wire this is an [`Outcome`] with one more optional field. Released builds ignore that field, and never send it.
+//! On the wire this is an [`Outcome`] with optional fields for those rows. A build that doesn't know such a field ignores it.
 
 use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_protocol::wire::NodeAddr;
@@ -27,6 +27,9 @@ pub(crate) enum ReadOutcome<T> {
     Done {
         epoch: Epoch,
         body: T,
+        /// The first lost keys that a search has skipped.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        lost: Vec<Key>,
     },
     StaleEpoch {
         epoch: Epoch,
@@ -50,8 +53,27 @@ impl<T> ReadOutcome<T> {
 
     /// Converts `outcome`. Calls `damaged` only if the copy was unavailable.
     pub(crate) fn new(outcome: Outcome<T>, damaged: impl FnOnce() -> Option<DamagedRows>) -> Self {
+        Self::with_lost(outcome, |body| (body, Vec::new()), damaged)
+    }
+
+    /// Like [`ReadOutcome::new`], for a search whose result comes with the lost keys that it has skipped.
+    pub(crate) fn of_search(
+        outcome: Outcome<(T, Vec<Key>)>,
+        damaged: impl FnOnce() -> Option<DamagedRows>,
+    ) -> Self {
+        Self::with_lost(outcome, |result| result, damaged)
+    }
+
+    fn with_lost<R>(
+        outcome: Outcome<R>,
+        split: impl FnOnce(R) -> (T, Vec<Key>),
+        damaged: impl FnOnce() -> Option<DamagedRows>,
+    ) -> Self {
         match outcome {
-            Outcome::Done { epoch, body } => Self::Done { epoch, body },
+            Outcome::Done { epoch, body } => {
+                let (body, lost) = split(body);
+                Self::Done { epoch, body, lost }
+            }
             Outcome::StaleEpoch { epoch } => Self::StaleEpoch { epoch },
             Outcome::NotPrimary { epoch, primary } => Self::NotPrimary { epoch, primary },
             Outcome::Unavailable => Self::Unavailable { damaged: damaged() },
@@ -61,7 +83,7 @@ impl<T> ReadOutcome<T> {
 
     pub(crate) fn into_parts(self) -> (Outcome<T>, Option<DamagedRows>) {
         match self {
-            Self::Done { epoch, body } => (Outcome::Done { epoch, body }, None),
+            Self::Done { epoch, body, .. } => (Outcome::Done { epoch, body }, None),
             Self::StaleEpoch { epoch } => (Outcome::StaleEpoch { epoch }, None),
             Self::NotPrimary { epoch, primary } => (Outcome::NotPrimary { epoch, primary }, None),
             Self::Unavailable { damaged } => (Outcome::Unavailable, damaged),
@@ -94,5 +116,7 @@ mod tests {
         let damaged = Some(DamagedRows { keys: vec!["k".into()], count: 1, are_lost: true });
         let current = to_string(&ReadOutcome::<u8>::Unavailable { damaged }).unwrap();
         assert_eq!(from_str::<Outcome<u8>>(&current).unwrap(), Outcome::Unavailable);
+        let incomplete = to_string(&ReadOutcome::Done { epoch, body: 7, lost: vec!["k".into()] }).unwrap();
+        assert_eq!(from_str::<Outcome<u8>>(&incomplete).unwrap(), Outcome::Done { epoch, body: 7 });
     }
 }

@@ -179,16 +179,17 @@ impl<S: ShardStore> Kept<S> {
     /// # Errors
     /// [`StoreError`] if there is no readable copy, or it can't be searched.
     pub fn try_search(&self, query: &S::Query) -> Result<S::Found, StoreError> {
-        self.search_in(&*self.copy()?, None, query)
+        self.search_in(&*self.copy()?, None, query).map(|(found, _)| found)
     }
 
     /// Like [`Kept::try_search`], if the copy has made `cut_count` cuts. Otherwise the search would miss keys, or find them twice.
+    /// Also returns the first lost keys that the search has skipped.
     pub(crate) fn search_part(
         &self,
         cut_count: usize,
         partition: Option<&Partition>,
         query: &S::Query,
-    ) -> Result<S::Found, StoreError> {
+    ) -> Result<(S::Found, Vec<Key>), StoreError> {
         let copy = self.copy()?;
         if copy.cuts().len() == cut_count {
             self.search_in(&copy, partition, query)

@@ -4,6 +4,7 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::Searched;
+use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_server::http::{
@@ -32,6 +33,9 @@ struct QueryResponse {
     results: Vec<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shards_missing: Option<Vec<ShardId>>,
+    /// The first keys that the indexes lack, because no copy has their rows intact.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Key>,
 }
 
 /// The fields by which `top` orders hits.
@@ -80,7 +84,7 @@ pub(super) async fn query(
     };
     let (query, partition, options, top) = parse(&headers, body, take).await?;
     let node = in_partition(&service.node, partition.as_deref())?;
-    let Searched { found, sources, mut missing, .. } = node.try_search_with(query, &options).await?;
+    let Searched { found, sources, mut missing, lost, .. } = node.try_search_with(query, &options).await?;
     if found.is_empty() && !missing.is_empty() {
         return Err(ApiError::unavailable("no shard can be queried".to_owned()));
     }
@@ -98,7 +102,7 @@ pub(super) async fn query(
         let results = results.into_iter().map(RawValue::from_string).collect::<Result<Vec<_>, _>>();
         let results = results.map_err(|error| ApiError::damaged(error.to_string()))?;
         let results = if let Some(count) = top { lowest(&results, count)? } else { results };
-        Ok(QueryResponse { results, shards_missing })
+        Ok(QueryResponse { results, shards_missing, lost })
     };
     reservation.respond(body).await
 }

@@ -100,35 +100,40 @@ pub(super) async fn many<S: Store>(
     };
     let (effect, partition, selection, absent_fields) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
+    let mut lost = Vec::new();
     let (deleted, epoch) = match selection {
         Selection::Ids(ids) => batch::write(ids, &service.node, requested_epoch(&headers)?, effect).await?,
         Selection::Matching(filter) => {
             let mut deleted = 0;
             let done =
                 by_filter(service.primaries(), filter.as_ref(), &absent_fields, effect, &mut deleted).await;
-            done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;
+            lost = done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;
             (deleted, None)
         }
     };
-    Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted }, effect))))
+    let lost = lost.iter().map(Key::to_string).collect();
+    Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted, lost }, effect))))
 }
 
-/// Deletes the matching points, and counts them in `deleted`. A dry run only counts them.
+/// Deletes the matching points, and counts them in `deleted`. A dry run only counts them. Returns the lost points that may
+/// match, and are kept.
 async fn by_filter<S: Store>(
     mut shards: Shards<'_, S>,
     filter: Option<&Filter>,
     absent_fields: &AbsentFields,
     effect: Effect,
     deleted: &mut usize,
-) -> Result<(), ApiError> {
+) -> Result<Vec<Key>, ApiError> {
+    let mut lost = Vec::new();
     if let Some(filter) = filter {
         reject_mistaken_filter(&mut shards, filter, absent_fields, "deleted").await?;
+        lost = shards.undecided_lost(filter).await?;
     }
-    if effect == Effect::DryRun {
-        *deleted = count_matching(&mut shards, filter).await?;
-        return Ok(());
+    match effect {
+        Effect::Real => delete_matching(&mut shards, filter, deleted).await?,
+        Effect::DryRun => *deleted = count_matching(&mut shards, filter).await?,
     }
-    delete_matching(&mut shards, filter, deleted).await
+    Ok(lost)
 }
 
 /// Counts what a delete would remove. Unlike a count, that includes lost points.

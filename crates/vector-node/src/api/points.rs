@@ -163,11 +163,6 @@ struct CountBody {
     partition: Option<String>,
 }
 
-#[derive(Serialize)]
-struct CountResponse {
-    count: u64,
-}
-
 pub(super) async fn count<S: Store>(
     service: Service<S>,
     uri: Uri,
@@ -178,7 +173,7 @@ pub(super) async fn count<S: Store>(
     let (partition, filter) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
     let count = service.shards(&uri)?.count(filter).await?;
-    Ok(Json(CountResponse { count }).into_response())
+    Ok(Json(count).into_response())
 }
 
 #[derive(Deserialize)]

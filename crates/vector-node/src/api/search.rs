@@ -73,6 +73,9 @@ struct Results {
     shards_searched: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     shards_missing: Option<Vec<ShardId>>,
+    /// The lost points that may match. Any of them may be nearer than the results.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Key>,
 }
 
 #[derive(Serialize)]
@@ -248,10 +251,11 @@ async fn run<'a, S: Store, T: Serialize>(
         .reservation
         .respond(move || {
             let results = hits.into_iter().zip(&searches.with).zip(&searches.partial).map(
-                |((Hits { found, shards_searched, shards_missing }, &with), partial)| Results {
+                |((Hits { found, shards_searched, shards_missing, lost }, &with), partial)| Results {
                     results: found.into_iter().filter_map(|hit| hit_json(hit, with, &values)).collect(),
                     shards_searched,
                     shards_missing: partial.then_some(shards_missing),
+                    lost,
                 },
             );
             Ok(body_of(results.collect()))

@@ -206,7 +206,7 @@ async fn reject_mistaken_paths<S: Store>(
         }
         let exists = serde_json::value::to_raw_value(&serde_json::json!({ path: { "$exists": true } }));
         let exists = parse_filter(Some(exists.expect("a JSON value can be serialized")))?;
-        if shards.count(exists).await? > 0 {
+        if shards.count(exists).await?.count > 0 {
             continue;
         }
         // A request that selects nothing is harmless. It may repeat one that has deleted the last points with the field.

@@ -6,12 +6,14 @@ use std::collections::BTreeSet;
 use ruvector_cluster_data_node::node::{DataNode, SearchOptions, Searched, ShardStore};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_data_node::unstable::MAX_LOST_KEYS;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_server::http::{
     ApiError, Reservation, Round, Scroll, Share, Values, Window, count_shards,
 };
+use serde::Serialize;
 
-use crate::filter::Filter;
+use crate::filter::{Filter, may_match};
 use crate::query::{Payload, Query, Reply, Request, Search, With};
 use crate::store::{Found, Points, StoreOptions, nearest_of};
 
@@ -50,17 +52,23 @@ pub(super) struct Hits {
     pub(super) found: Vec<Found>,
     pub(super) shards_searched: usize,
     pub(super) shards_missing: Vec<ShardId>,
+    /// The lost points that may match.
+    pub(super) lost: Vec<Key>,
+}
+
+/// The merged result of a count.
+#[derive(Serialize)]
+pub(super) struct Count {
+    pub(super) count: u64,
+    /// The lost points that may match. They are not counted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) lost: Vec<Key>,
 }
 
 impl<S: Store> Shards<'_, S> {
-    async fn ask(
-        &self,
-        request: Request,
-        options: &SearchOptions,
-    ) -> Result<(Vec<Reply>, Vec<ShardId>), ApiError> {
+    async fn ask(&self, request: Request, options: &SearchOptions) -> Result<Searched<S::Found>, ApiError> {
         let query = S::query(Query(request)).ok_or_else(unsupported_by_store)?;
-        let Searched { found, missing, .. } = self.node.try_search_with(query, options).await?;
-        Ok((found.into_iter().map(S::reply).collect(), missing))
+        Ok(self.node.try_search_with(query, options).await?)
     }
 
     pub(super) fn count_of_shards(&self) -> usize {
@@ -68,27 +76,39 @@ impl<S: Store> Shards<'_, S> {
     }
 
     pub(super) async fn search(&self, searches: Vec<Search>) -> Result<Vec<Hits>, ApiError> {
-        let limits: Vec<usize> = searches.iter().map(|search| search.k).collect();
-        let (replies, shards_missing) = self.ask(Request::Search(searches), &self.options).await?;
-        let (mut merged, shards_searched) = (vec![Vec::new(); limits.len()], replies.len());
-        for reply in replies {
+        let asked: Vec<(usize, Option<Filter>)> =
+            searches.iter().map(|search| (search.k, search.filter.clone())).collect();
+        let Searched { found, missing, lost, .. } =
+            self.ask(Request::Search(searches), &self.options).await?;
+        let (mut merged, shards_searched) = (vec![Vec::new(); asked.len()], found.len());
+        for reply in found.into_iter().map(S::reply) {
             let Reply::Hits(by_search) = reply else { return Err(mismatch()) };
             merged.iter_mut().zip(by_search).for_each(|(all, hits)| all.extend(hits));
         }
-        let hits = |(found, k)| Hits {
+        let hits = merged.into_iter().zip(asked).map(|(found, (k, filter))| Hits {
             found: nearest_of(found, k),
             shards_searched,
-            shards_missing: shards_missing.clone(),
-        };
-        Ok(merged.into_iter().zip(limits).map(hits).collect())
+            shards_missing: missing.clone(),
+            lost: narrow_lost(&lost, |id| may_match(filter.as_ref(), id)),
+        });
+        Ok(hits.collect())
     }
 
-    pub(super) async fn count(&self, filter: Option<Filter>) -> Result<u64, ApiError> {
-        let (replies, _) = self.ask(Request::Count(filter), &self.options).await?;
-        replies
-            .into_iter()
-            .map(|reply| if let Reply::Count(count) = reply { Ok(count) } else { Err(mismatch()) })
-            .sum()
+    pub(super) async fn count(&self, filter: Option<Filter>) -> Result<Count, ApiError> {
+        let Searched { found, lost, .. } = self.ask(Request::Count(filter.clone()), &self.options).await?;
+        let mut count = 0;
+        for reply in found.into_iter().map(S::reply) {
+            let Reply::Count(of_shard) = reply else { return Err(mismatch()) };
+            count += of_shard;
+        }
+        Ok(Count { count, lost: narrow_lost(&lost, |id| may_match(filter.as_ref(), id)) })
+    }
+
+    /// Returns the lost points of which only their metadata could tell whether they match.
+    pub(super) async fn undecided_lost(&self, filter: &Filter) -> Result<Vec<Key>, ApiError> {
+        // Without a filter, a count reads no flushed point.
+        let Count { lost, .. } = self.count(None).await?;
+        Ok(narrow_lost(&lost, |id| filter.matches_id(id).is_none()))
     }
 
     /// Reads those of `ids` that exist.
@@ -141,12 +161,17 @@ impl<S: Store> Shards<'_, S> {
 
     async fn round(&self, request: Request, options: &SearchOptions) -> Result<Round, ApiError> {
         let mut round = Round::default();
-        for reply in self.ask(request, options).await?.0 {
+        for reply in self.ask(request, options).await?.found.into_iter().map(S::reply) {
             let Reply::Page(page) = reply else { return Err(mismatch()) };
             round.add(page);
         }
         Ok(round)
     }
+}
+
+/// Returns the `lost` ids that concern a request. A list that may be cut off is kept whole, since one of the rest may concern it.
+fn narrow_lost(lost: &[Key], concerns: impl Fn(&str) -> bool) -> Vec<Key> {
+    lost.iter().filter(|id| lost.len() >= MAX_LOST_KEYS || concerns(id)).cloned().collect()
 }
 
 pub(super) fn payload_of(with: With, Share { max_bytes, defers }: Share) -> Payload {

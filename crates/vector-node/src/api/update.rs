@@ -15,6 +15,7 @@ use axum::http::HeaderMap;
 use ruvector_cluster_data_node::node::{GatewayError, MAX_VALUE_BYTES, RequestError};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_data_node::unstable::MAX_LOST_KEYS;
 use ruvector_cluster_server::http::{ApiError, List, Scroll, Values, off_runtime, partition_field};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -62,7 +63,7 @@ pub(super) struct UpdateResponse {
     /// Only for an update by ids.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<Vec<Key>>,
-    /// Those of `missing` whose points exist, but are damaged in every copy.
+    /// The points that are damaged in every copy, and so are not updated: those of `missing`, or the first that may match.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     lost: Vec<Key>,
 }
@@ -102,7 +103,10 @@ pub(super) async fn update<S: Store>(
     let Update { updated, lost, .. } = update;
     let changed = if effect == Effect::Real { updated } else { 0 };
     let missing = missing.map_err(|error| error.after_changing(changed, "updated"))?;
-    let lost = missing.iter().flatten().filter(|id| lost.contains(*id)).cloned().collect();
+    let lost = match &missing {
+        Some(missing) => missing.iter().filter(|id| lost.contains(*id)).cloned().collect(),
+        None => lost.into_iter().take(MAX_LOST_KEYS).collect(),
+    };
     Ok(Json(Changed::new(UpdateResponse { updated, missing, lost }, effect)))
 }
 
@@ -137,6 +141,7 @@ impl<S: Store> Update<'_, S> {
         let (mut shards, mut after) = (self.service.primaries(), None);
         if let Some(filter) = &filter {
             reject_mistaken_filter(&mut shards, filter, absent_fields, "updated").await?;
+            self.lost.extend(shards.undecided_lost(filter).await?);
         }
         self.filter = filter;
         loop {

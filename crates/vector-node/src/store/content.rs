@@ -2,8 +2,9 @@
 //! database. The crate `ruvector-cluster-data-node` holds the *fresh* rows, which are not flushed yet, and knows which of the
 //! table's rows are outdated.
 //!
-//! Searches and counts skip a row that is lost or can't be decoded. A scroll (a paged listing) lists it without a value.
-//! With a filter, it lists only lost rows that way, and only if their ids don't rule out a match.
+//! Searches and counts skip a row that is lost or can't be decoded; the data node library reports the lost ones. A scroll (a paged
+//! listing) lists such a row without a value. With a filter, it lists only lost rows that way, and only if their ids don't rule
+//! out a match.
 //!
 //! If the view has a partition, every query sees only that partition's points.
 //!
@@ -24,7 +25,7 @@ use ruvector_cluster_server::http::raw::states_in;
 use super::table::{Candidates, Table};
 use super::top::Top;
 use super::{DamagedRow, Found, Points};
-use crate::filter::Filter;
+use crate::filter::{Filter, may_match};
 use crate::query::{Payload, Reply, Request, Search, With};
 use crate::value;
 
@@ -282,9 +283,4 @@ impl<S: ShardStore> Content<'_, S> {
         }
         Ok(Stored::Unreadable)
     }
-}
-
-/// Whether a point with unknown metadata may match.
-fn may_match(filter: Option<&Filter>, id: &str) -> bool {
-    filter.is_none_or(|filter| filter.matches_id(id) != Some(false))
 }

@@ -156,3 +156,26 @@ async fn requests_for_an_unrepaired_point_wait_and_then_name_it() {
     let others: Vec<&str> = NODES.into_iter().filter(|node| *node != away).collect();
     tokio::join!(check(others[0]), check(others[1]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn response_that_skips_a_lost_point_names_it() {
+    let cluster = with_damaged_point().await;
+    for node in NODES {
+        for (route, mut body) in [
+            ("count", json!({})),
+            ("count?consistency=stale", json!({})),
+            ("search", json!({"vector": point(1).vector, "k": 1, "exact": true})),
+            ("delete", json!({"filter": {"n": 7}})),
+            ("update", json!({"filter": {"n": 7}, "set": {"a": 1}})),
+        ] {
+            let path = format!("/v1/{route}");
+            assert_eq!(cluster.query(node, &path, &body).await["lost"], json!(["victim"]), "{node}: {route}");
+            body["filter"] = json!({"n": 7, "$id": {"$ne": "victim"}});
+            assert_eq!(cluster.query(node, &path, &body).await.get("lost"), None, "{node}: {route}");
+        }
+    }
+    let update = cluster.query("d1", "/v1/update", &json!({"all": true, "set": {"a": 1}})).await;
+    assert_eq!(update, json!({"updated": 1, "lost": ["victim"]}));
+    cluster.query("d1", "/v1/delete", &json!({"ids": ["victim"]})).await;
+    assert_eq!(cluster.query("d2", "/v1/count", &json!({})).await, json!({"count": 1}));
+}

@@ -73,6 +73,8 @@ class SearchResult:
     #: The shards that a partial search left out. They may have nearer points.
     shards_missing: tuple[int, ...] = ()
     extra: Extra = extra_field()
+    #: The first 100 points that a partial search left out, because no copy has them intact.
+    lost: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -84,6 +86,8 @@ class QueryResult:
     #: The shards that a partial query left out.
     shards_missing: tuple[int, ...] = ()
     extra: Extra = extra_field()
+    #: The first 100 keys that a partial query left out, because no copy has their rows intact.
+    lost: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

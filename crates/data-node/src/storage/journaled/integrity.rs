@@ -115,13 +115,20 @@ impl<S: ShardStore> Kept<S> {
         copy: &Copy<S>,
         partition: Option<&Partition>,
         query: &S::Query,
-    ) -> Result<S::Found, StoreError> {
+    ) -> Result<(S::Found, Vec<Key>), StoreError> {
         let keys = S::keys_of(query);
         let keys = keys.as_deref();
         let refused = || Err(StoreFault::from("the search needs a row that is not repaired"));
         // The view decides. The first check only saves building one for each retry.
         let lacks = unpoison(copy.content.read()).lacks(keys);
-        let search = |view: &View<'_, S>| if view.lacks(keys) { refused() } else { S::search(view, query) };
+        let search = |view: &View<'_, S>| {
+            if view.lacks(keys) {
+                return refused();
+            }
+            // A query for certain keys has skipped nothing, since it fails if one of them is lost.
+            let lost = if keys.is_some() { Vec::new() } else { view.first_lost_keys() };
+            S::search(view, query).map(|found| (found, lost))
+        };
         let found = if lacks { Ok(refused()) } else { copy.view(partition, search) };
         let failed = |error: StoreFault| {
             if error.is::<SearchFault>() {

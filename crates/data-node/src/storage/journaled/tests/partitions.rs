@@ -64,7 +64,7 @@ fn interrupted_cut_spreads_one_partition_and_may_leave_a_half_empty() {
                 let mut expected = keys_of(name);
                 expected.retain(|key| hash_of_key(if spread == Some(name) { key } else { name }) & 1 == bit);
                 let partition = Partition::new(name, cut.separator.unwrap()).unwrap();
-                assert_eq!(store.search_part(1, Some(&partition), &()).unwrap().all, expected);
+                assert_eq!(store.search_part(1, Some(&partition), &()).unwrap().0.all, expected);
                 let mut readable = keys_of(name);
                 readable.retain(|key| store.read(shard, &key.as_str().into()).is_ok());
                 assert_eq!(readable, expected);

@@ -216,7 +216,13 @@ async fn row_without_a_good_copy_is_lost_alone_until_it_is_written() {
     nodes.iter().for_each(|node| corrupt(&node.store(), "b"));
     let error = nodes[0].node.try_read(&"b".into(), None).await.unwrap_err().to_string();
     assert!(error.contains("damaged in every copy"), "{error}");
-    assert_eq!(nodes[0].node.try_search(()).await.unwrap()[0].all, ["a", "c"]);
+    for node in &nodes {
+        let searched = node.node.try_search_with((), &Default::default()).await.unwrap();
+        assert_eq!(searched.found[0].all, ["a", "c"]);
+        assert_eq!(searched.lost, [Key::from("b")]);
+        let Err(error) = node.node.try_search(()).await else { panic!("the lost row was skipped silently") };
+        assert!(error.to_string().contains(r#"such as "b""#), "{error}");
+    }
     assert!(nodes[0].sends_chunk(true), "a lost row delays no move");
     assert_eq!(nodes[1].verify().await.copies[0].lost_ids, ["b"]);
     nodes[0].put(["b"]).await;
