@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import warnings
+import json
 from typing import Any
 from unittest import mock
 
 from langchain_core.documents import Document
 from langchain_core.embeddings import DeterministicFakeEmbedding
-from langchain_core.runnables import ConfigurableField
 
 from ruvector_cluster import ConfigError
 from ruvector_cluster.langchain import RuvectorStore
@@ -53,43 +52,23 @@ class Tenants(Scripted):
     def relevance(self) -> float:
         return self.acme.similarity_search_with_relevance_scores("query")[0][1]
 
-    def test_retriever_of_a_partitioned_collection_refuses_unknown_arguments(self) -> None:
-        self.user.refresh()
-        for store in (self.all, self.acme):
-            for name in ("tenant", "namespace", "partition", "user_id", "filter"):
+    def test_retriever_refuses_unknown_arguments(self) -> None:
+        for store in (self.all, self.acme, RuvectorStore(self.user, EMBEDDING)):
+            for name in ("tenant", "namespace", "partition", "user_id", "fliter"):
                 with self.refused(name):
                     store.as_retriever(**{name: "globex"})
-            retriever = store.as_retriever(search_type="similarity", search_kwargs={"k": 1}, tags=["a"], metadata={}, name="mine")
-            self.assertEqual(len(retriever.invoke("query")), 1)
-
-    def test_retriever_made_before_the_map_is_loaded_refuses_each_search(self) -> None:
-        with self.assertWarns(UserWarning):
-            retriever = self.all.as_retriever(tenant="globex")
         self.assertEqual(self.control.asked, [])
-        configured = retriever.configurable_fields(search_kwargs=ConfigurableField("options")).with_config(options={"k": 1})
-        for search in (retriever.invoke, configured.invoke, lambda query: asyncio.run(retriever.ainvoke(query))):
-            with self.refused("tenant"):
-                search("query")
+        retriever = self.acme.as_retriever(search_type="similarity", search_kwargs={"k": 1}, tags=["a"], metadata={}, name="mine")
+        self.assertEqual(len(retriever.invoke("query")), 1)
 
-    def test_retriever_of_a_plain_collection_ignores_unknown_arguments_as_released(self) -> None:
+    def test_retriever_applies_a_filter_outside_search_kwargs(self) -> None:
         self.switch(PLAIN)
-        for store in (self.all, RuvectorStore(self.user, EMBEDDING)):
-            for name, warned in [("namespace", 1), ("partition", 1), ("k", 0)]:
-                with warnings.catch_warnings(record=True) as caught:
-                    warnings.simplefilter("always")
-                    retriever = store.as_retriever(**{name: 1})
-                self.assertEqual((len(caught), retriever.get_name(), retriever.vectorstore), (warned, "VectorStoreRetriever", store))
-                self.assertEqual(len(retriever.invoke("query")), 1)
-                self.assertEqual(len(asyncio.run(retriever.ainvoke("query"))), 1)
-
-    def test_retriever_refuses_once_its_alias_has_partitions(self) -> None:
-        self.switch(PLAIN)
-        retriever = self.all.as_retriever(user_id="globex")
-        retriever.invoke("query")
-        self.switch(COSINE)
-        self.user.refresh()
-        with self.refused("user_id"):
-            retriever.invoke("query")
+        retriever = self.all.as_retriever(filter={"owner": "acme"}, search_kwargs={"k": 2})
+        for search in (retriever.invoke, lambda query: asyncio.run(retriever.ainvoke(query))):
+            search("query")
+            [sent] = json.loads(self.data.asked[-1].body)["searches"]
+            self.assertEqual((sent["filter"], sent["k"]), ({"owner": "acme"}, 2))
+        self.assertRaisesRegex(TypeError, "only one", self.all.as_retriever, filter={"a": 1}, search_kwargs={"filter": {"b": 1}})
 
     def test_other_methods_name_the_way_to_select_a_tenant(self) -> None:
         calls = [

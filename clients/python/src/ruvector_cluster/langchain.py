@@ -11,12 +11,11 @@ import re
 import warnings
 from contextlib import suppress
 from copy import copy
-from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, NoReturn, Optional, Sequence, Union, cast
+from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, NoReturn, Optional, Sequence, Union
 from uuid import uuid4
 
 try:
     import numpy
-    from langchain_core.callbacks import AsyncCallbackManagerForRetrieverRun, CallbackManagerForRetrieverRun
     from langchain_core.documents import Document
     from langchain_core.embeddings import Embeddings
     from langchain_core.runnables.config import run_in_executor
@@ -48,6 +47,9 @@ _SIMILARITY: Mapping[str, Callable[[float], float]] = {
 
 #: LangChain's name for the search that takes a minimum relevance.
 _THRESHOLD_SEARCH = "similarity_score_threshold"
+
+#: The arguments of the searches that a retriever runs.
+_SEARCH_OPTIONS = frozenset(("k", "filter", "max_score", "exact", "ef", "consistency", "fetch_k", "lambda_mult", "score_threshold"))
 
 #: The other names that data nodes accept for a metric.
 _METRIC_ALIASES = {"l2": "euclidean", "euclid": "euclidean", "ip": "dot"}
@@ -237,28 +239,19 @@ class RuvectorStore(VectorStore):
     def as_retriever(self, **kwargs: Any) -> VectorStoreRetriever:
         """Returns a retriever for the store's documents. Does no I/O.
 
-        LangChain ignores unknown arguments, such as `tenant` or `filter`. On a partitioned collection they raise TypeError instead:
-        here if the client already knows the collection, and otherwise in each search.
+        A search's options, such as `filter` and `k`, may also be given outside `search_kwargs`. LangChain would ignore them there.
+        Any other unknown argument, such as `tenant`, raises TypeError.
         """
-        retriever = super().as_retriever(**kwargs)
-        fields = vars(retriever)
-        ignored = [name for name in kwargs if name not in fields]
-        if not ignored:
-            return retriever
-        space = self._vectors._router.held.key_space(self._vectors._collection)
-        if self._vectors._partition is not None or (space is not None and space.separator is not None):
-            raise _ignored_by_retriever(ignored)
-        # Programs written for 0.1.12 may pass these, and must keep working on collections without partitions.
-        for name in filter(_TENANT_ARGUMENT.search, ignored):
-            warnings.warn(f"as_retriever ignores {name!r}, and selects no tenant: {_TENANT_ADVICE}", stacklevel=2)
-        # Traces and event filters know a retriever by its name, which defaults to that of its class.
-        return _GuardedRetriever(**{**fields, "name": retriever.get_name(), "ignored": ignored})
-
-    def _is_partitioned(self) -> bool:
-        """Uses the cached map, unless that lacks the collection."""
-        if self._vectors._collection in (DEFAULT_COLLECTION, "@0"):
-            return False
-        return self._vectors._binding().record().partition_separator is not None
+        search_kwargs = dict(kwargs.pop("search_kwargs", None) or {})
+        for name in _SEARCH_OPTIONS.intersection(kwargs):
+            if name in search_kwargs:
+                raise TypeError(f"as_retriever got {name!r} both as an argument and in `search_kwargs`: give only one")
+            search_kwargs[name] = kwargs.pop(name)
+        retriever = super().as_retriever(search_kwargs=search_kwargs, **kwargs)
+        for name in kwargs:
+            if name not in vars(retriever):
+                raise TypeError(f"as_retriever takes no {name!r}: select documents by `filter`; {_TENANT_ADVICE}")
+        return retriever
 
     def _whole_ids(self, ids: Sequence[PointId]) -> Sequence[PointId]:
         """Converts the ids of documents to those of points. `Vectors` refuses what is not a list."""
@@ -350,35 +343,6 @@ class RuvectorStore(VectorStore):
         partition = self._vectors._partition
         id = point.id if partition is None else point.id[len(partition) + 1 :]
         return Document(id=id, page_content="" if text is None else str(text), metadata=fields)
-
-
-class _GuardedRetriever(VectorStoreRetriever):
-    """A retriever that was given unknown arguments. They may be meant to select a tenant, so it refuses a partitioned collection.
-
-    It checks after each search, which has loaded the map. An alias may have moved since the previous one.
-    """
-
-    ignored: list[str]
-
-    def _get_relevant_documents(self, query: str, *, run_manager: CallbackManagerForRetrieverRun, **kwargs: Any) -> list[Document]:
-        documents = super()._get_relevant_documents(query, run_manager=run_manager, **kwargs)
-        self._refuse_partitioned()
-        return documents
-
-    async def _aget_relevant_documents(
-        self, query: str, *, run_manager: AsyncCallbackManagerForRetrieverRun, **kwargs: Any
-    ) -> list[Document]:
-        documents = await super()._aget_relevant_documents(query, run_manager=run_manager, **kwargs)
-        await run_in_executor(None, self._refuse_partitioned)
-        return documents
-
-    def _refuse_partitioned(self) -> None:
-        if cast(RuvectorStore, self.vectorstore)._is_partitioned():
-            raise _ignored_by_retriever(self.ignored)
-
-
-def _ignored_by_retriever(names: Sequence[str]) -> TypeError:
-    return TypeError(f"as_retriever takes no {', '.join(map(repr, names))}: {_TENANT_ADVICE}; give a search's options in `search_kwargs`")
 
 
 def _canonical(metric: str) -> str:
