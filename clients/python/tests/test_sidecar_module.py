@@ -87,7 +87,7 @@ class SidecarCase(unittest.TestCase):
 
     def greet(self) -> None:
         self.first = self.accept()
-        self.assertEqual(json.loads(self.first.lines.readline()), {"protocol": 1})
+        self.assertEqual(json.loads(self.first.lines.readline()), {"protocol": 1, "source_hash": mock.ANY})
 
     def start(self, index: type[Index] = Values, **methods: Any) -> None:
         self.served = self.stack.enter_context(ThreadPoolExecutor()).submit(serve, type("Tested", (index,), methods))
@@ -113,12 +113,22 @@ class Calls(SidecarCase):
         self.stack.enter_context(ThreadPoolExecutor()).submit(serve, Values, index_version=2)
         self.assertEqual(json.loads(self.accept().lines.readline()), {"protocol": 1, "index_version": "2"})
 
+    def test_source_hash_changes_with_an_imported_module(self) -> None:
+        def source_hash(tokenizer: str) -> str:
+            Path(self.directory, "tokenizer.py").write_text(tokenizer)
+            program = "import tokenizer, ruvector_cluster.sidecar as sidecar; print(sidecar._source_hash())"
+            search_path = os.pathsep.join([self.directory, *sys.path])
+            return subprocess.check_output([sys.executable, "-B", "-c", program], env={"PYTHONPATH": search_path}, text=True)
+
+        self.assertEqual(source_hash("fold = str"), source_hash("fold = str"))
+        self.assertNotEqual(source_hash("fold = str"), source_hash("fold = str.lower"))
+
     def test_partitions_are_declared_only_for_a_query_that_takes_a_prefix(self) -> None:
         self.assertRaisesRegex(TypeError, "query must take .*prefix", serve, Values, partitions=True)
         index = type("Tested", (Values,), {"query": lambda self, query, prefix: prefix})
         self.stack.enter_context(ThreadPoolExecutor()).submit(serve, index, partitions=True)
         self.first = self.accept()
-        self.assertEqual(json.loads(self.first.lines.readline()), {"protocol": 1, "partitions": True})
+        self.assertEqual(json.loads(self.first.lines.readline()), {"protocol": 1, "source_hash": mock.ANY, "partitions": True})
         peer = self.open()
         self.assertEqual(peer.call("query", query=0, partition="é", prefix="é/"), {"result": "é/"})
         self.assertEqual(peer.call("query", query=0), {"result": ""})

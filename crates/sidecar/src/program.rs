@@ -6,6 +6,7 @@
 mod activity;
 mod connection;
 mod exchange;
+mod fingerprint;
 mod group;
 mod home;
 mod link;

@@ -67,6 +67,8 @@ pub(crate) struct Put<'a> {
 pub(crate) struct Declared {
     /// Empty if it has none.
     pub(crate) index_version: String,
+    /// Identifies the code that it has loaded. Empty if it doesn't say.
+    pub(crate) source_hash: String,
     /// Its queries filter by `prefix`.
     pub(crate) partitions: bool,
 }
@@ -182,12 +184,14 @@ pub(crate) fn parse_greeting(line: &[u8]) -> Result<Declared, String> {
     struct Greeting {
         protocol: u64,
         index_version: Option<Value>,
+        source_hash: Option<Value>,
         /// An older program may use this name for something else.
         partitions: Option<Value>,
     }
     match decode(line) {
-        Ok(Greeting { protocol: VERSION, index_version, partitions }) => Ok(Declared {
+        Ok(Greeting { protocol: VERSION, index_version, source_hash, partitions }) => Ok(Declared {
             index_version: text_of_version(index_version)?,
+            source_hash: source_hash.map(|hash| hash.to_string()).unwrap_or_default(),
             partitions: partitions == Some(Value::Bool(true)),
         }),
         Ok(Greeting { protocol, .. }) => {

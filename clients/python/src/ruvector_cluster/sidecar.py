@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import abc
 import contextlib
+import hashlib
 import inspect
 import io
 import itertools
@@ -52,6 +53,8 @@ _MAX_ERROR_CHARACTERS = 1000
 _EXIT_TIMEOUT_S = 10.0
 # The same traceback is printed at most this often, since clients can repeat a bad query at any rate.
 _TRACEBACK_INTERVAL_S = 60.0
+# A larger module, such as a native library, is identified by its size and time, so that it doesn't delay each start.
+_MAX_HASHED_BYTES = 16 << 20
 
 
 class Row(NamedTuple):
@@ -112,8 +115,9 @@ class Index(abc.ABC):
 def serve(index: type[Index], *, index_version: str | int | None = None, partitions: bool = False) -> None:
     """Serves instances of `index` to the sidecar that started this process. The program should end when this returns.
 
-    Change `index_version` whenever saved indexes no longer suit the program, such as with a new tokenizer. The sidecar then
-    rebuilds them from the rows. It has at most 64 bytes.
+    The sidecar rebuilds saved indexes from the rows whenever the program changes: its command line, or any module that it has
+    imported by now. To decide that yourself, give an `index_version` of at most 64 bytes. Change it whenever saved indexes no
+    longer suit the program, such as with a new tokenizer.
 
     `partitions` declares that `Index.query` filters by its argument `prefix`, which partitioned collections need.
 
@@ -161,12 +165,33 @@ def serve(index: type[Index], *, index_version: str | int | None = None, partiti
 
 def _greeting(index_version: object) -> dict[str, Any]:
     if index_version is None:
-        return {"protocol": 1}
+        return {"protocol": 1, "source_hash": _source_hash()}
     if not isinstance(index_version, (str, int)):
         raise TypeError(f"index_version must be a string or an integer, not {index_version!r}")
     if len(str(index_version).encode()) > _MAX_INDEX_VERSION_BYTES:
         raise ValueError(f"index_version must have at most {_MAX_INDEX_VERSION_BYTES} bytes")
     return {"protocol": 1, "index_version": str(index_version)}
+
+
+def _source_hash() -> str:
+    """Hashes the files of the imported modules. Libraries count too, since a new one may change a tokenizer or a file format."""
+    digest = hashlib.sha256()
+    for name, module in sorted(sys.modules.copy().items()):
+        # An ordinary lookup would load a lazy module.
+        file = inspect.getattr_static(module, "__file__", None)
+        if isinstance(file, str) and name.partition(".")[0] != __package__:
+            digest.update(_identity_of(Path(file)))
+    return digest.hexdigest()
+
+
+def _identity_of(file: Path) -> bytes:
+    # A module in a zip archive has no file of its own.
+    for path in (file, *file.parents):
+        with contextlib.suppress(OSError):
+            if path.is_file():
+                status = path.stat()
+                return path.read_bytes() if status.st_size <= _MAX_HASHED_BYTES else b"%d %d" % (status.st_size, status.st_mtime_ns)
+    return b""
 
 
 def _check_class(index: type[Index]) -> None:

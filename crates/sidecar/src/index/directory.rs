@@ -17,15 +17,15 @@ pub(super) fn prepare(dir: &Path, version: &str) -> io::Result<()> {
     }
 }
 
-/// Removes `dir` unless `version` has written it, and records the version. An undeclared version is empty, and has no file.
+/// Removes `dir` unless `version` has written it, and records the version, which is never empty.
 fn set_version(dir: &Path, version: &str) -> io::Result<()> {
     let path = version_file(dir);
     let stored = disk::if_present(disk::read(&path))?;
-    if stored.as_deref() == (!version.is_empty()).then_some(version.as_bytes()) {
+    if stored.as_deref() == Some(version.as_bytes()) {
         return Ok(());
     }
     if !is_empty(dir) {
-        tracing::info!(dir = %dir.display(), version, "rebuilding an index, since the program's index version has changed");
+        tracing::info!(dir = %dir.display(), version, "rebuilding an index, since the program or its index version has changed");
     }
     // An empty file matches no version, so an interrupted deletion is repeated.
     let file = File::open(&path, Mode::Truncate)?;
@@ -33,9 +33,6 @@ fn set_version(dir: &Path, version: &str) -> io::Result<()> {
     disk::sync_parent(&path)?;
     disk::remove(dir)?;
     disk::sync_parent(dir)?;
-    if version.is_empty() {
-        return disk::remove(&path);
-    }
     file.write_at(version.as_bytes(), 0)?;
     file.sync_all()
 }
@@ -88,25 +85,21 @@ mod tests {
     }
 
     fn power_failures_during_a_change_of_version() {
-        for (old, new) in [("1", "2"), ("", "1"), ("1", "")] {
-            let simulated = SimDisk::new();
-            let dir = simulated.path(DIR);
-            set_version(&dir, old).unwrap();
-            write_index(&dir, old);
-            simulated.record();
-            set_version(&dir, new).unwrap();
-            for image in simulated.take_history() {
-                for (loss, version) in Loss::kinds(64).flat_map(|loss| [(loss, old), (loss, new)]) {
-                    let found = found_after(&image, loss, version);
-                    assert!(
-                        found.is_empty() || found == index_of(version),
-                        "{version:?}, {loss:?}: {found:?}"
-                    );
-                }
+        let (old, new) = ("1", "2");
+        let simulated = SimDisk::new();
+        let dir = simulated.path(DIR);
+        set_version(&dir, old).unwrap();
+        write_index(&dir, old);
+        simulated.record();
+        set_version(&dir, new).unwrap();
+        for image in simulated.take_history() {
+            for (loss, version) in Loss::kinds(64).flat_map(|loss| [(loss, old), (loss, new)]) {
+                let found = found_after(&image, loss, version);
+                assert!(found.is_empty() || found == index_of(version), "{version:?}, {loss:?}: {found:?}");
             }
-            write_index(&dir, new);
-            assert_eq!(found_after(&simulated.image(), Loss::All, new), index_of(new), "a needless rebuild");
         }
+        write_index(&dir, new);
+        assert_eq!(found_after(&simulated.image(), Loss::All, new), index_of(new), "a needless rebuild");
     }
 
     #[test]
@@ -119,24 +112,25 @@ mod tests {
     fn directory_of_a_deleted_copy_is_not_created_again() {
         let parent = tempfile::tempdir().unwrap();
         let copy = parent.path().join("7");
-        for version in ["", "1"] {
-            assert!(prepare(&copy.join(DIR), version).is_err() && !copy.exists(), "{version:?}");
-        }
+        assert!(prepare(&copy.join(DIR), "1").is_err() && !copy.exists());
     }
 
     #[test]
     fn only_a_change_of_version_empties_the_directory() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("database-1.index");
-        let steps =
-            [("", true), ("", false), ("1", true), ("1", false), ("2", true), ("", true), ("", false)];
+        let steps = [("1", true), ("1", false), ("2", true), ("1", true), ("1", false)];
         for (version, is_emptied) in steps {
             prepare(&dir, version).unwrap();
             assert_eq!(is_empty(&dir), is_emptied, "{version:?}");
             fs::write(dir.join("rows"), "").unwrap();
         }
         fs::write(version_file(&dir), "").unwrap();
-        prepare(&dir, "").unwrap();
+        prepare(&dir, "1").unwrap();
         assert!(is_empty(&dir), "an interrupted change");
+        fs::write(dir.join("rows"), "").unwrap();
+        fs::remove_file(version_file(&dir)).unwrap();
+        prepare(&dir, "1").unwrap();
+        assert!(is_empty(&dir), "an index whose program 0.1.17 has not recorded");
     }
 }

@@ -130,7 +130,7 @@ impl Index {
             tracing::warn!(dir = %self.dir.display(), failures, "emptying the directory of an index that can't be opened");
             std::fs::remove_dir_all(&self.dir)?;
         }
-        directory::prepare(&self.dir, &link.declared.index_version)?;
+        directory::prepare(&self.dir, &link.index_version())?;
         attempts.was_empty |= directory::is_empty(&self.dir);
         Ok(())
     }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::activity::{Activity, Task, Timeouts};
 use super::connection::{CallError, Connection, expect_silence};
 use super::exchange::{accept, wait_for};
+use super::fingerprint::Fingerprint;
 use super::home::Socket;
 use crate::command_line::ProgramFlags;
 use crate::protocol::{Declared, Request};
@@ -64,6 +65,7 @@ pub(crate) struct Link {
     has_indexed: AtomicBool,
     pub(super) timeouts: Timeouts,
     pub(crate) declared: Declared,
+    fingerprint: Fingerprint,
 }
 
 /// Counts as a call of the program until it is dropped.
@@ -78,6 +80,7 @@ impl Link {
         socket: Socket,
         flags: &ProgramFlags,
         declared: Declared,
+        fingerprint: Fingerprint,
     ) -> Arc<Self> {
         let timeouts =
             Timeouts { call: flags.call_timeout, long: flags.open_timeout.max(flags.call_timeout) };
@@ -93,7 +96,16 @@ impl Link {
             has_indexed,
             timeouts,
             declared,
+            fingerprint,
         })
+    }
+
+    /// Returns the version of the indexes that this run writes: the declared one, or else a hash of the program.
+    pub(crate) fn index_version(&self) -> String {
+        match self.declared.index_version.as_str() {
+            "" => self.fingerprint.index_version(&self.declared.source_hash),
+            declared => declared.to_owned(),
+        }
     }
 
     /// Has the program open another connection. If that is late, the next caller gets it.

@@ -13,6 +13,7 @@ use ruvector_cluster_server::process::with_inherited_pages;
 use tokio::time::Instant;
 
 use super::exchange::{Exchange, accept};
+use super::fingerprint::Fingerprint;
 use super::home::{Home, Socket};
 use super::link::{Failure, Link, POLL};
 use crate::command_line::ProgramFlags;
@@ -28,6 +29,7 @@ const EXIT_POLL: Duration = Duration::from_millis(2);
 pub(crate) struct Process {
     child: Child,
     home: Home,
+    fingerprint: Fingerprint,
     /// `None` once the program has connected.
     socket: Option<Socket>,
     /// Once the leader is reaped, its id may belong to another process.
@@ -39,6 +41,7 @@ impl Process {
     pub(crate) fn spawn(flags: &ProgramFlags, home: &Home, lock: File) -> Result<Self, String> {
         let (name, arguments) = flags.command.split_first().ok_or("no program is given")?;
         let socket = home.listen().map_err(|error| format!("cannot create the program's socket: {error}"))?;
+        let fingerprint = Fingerprint::of(&flags.command);
         let mut command = Command::new(name);
         command.args(arguments).env(SOCKET_VARIABLE, &socket.path).env_remove("NOTIFY_SOCKET");
         command.stdin(lock).stdout(io::stderr()).process_group(0);
@@ -46,7 +49,7 @@ impl Process {
             format!("cannot start the program {name:?}: {error}{}", hint_for(Path::new(name), &error))
         })?;
         home.save_pid(child.id());
-        Ok(Self { child, home: home.clone(), socket: Some(socket), is_reaped: false })
+        Ok(Self { child, home: home.clone(), fingerprint, socket: Some(socket), is_reaped: false })
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -89,7 +92,7 @@ impl Process {
             }
         };
         let declared = protocol::parse_greeting(&line).map_err(Failure::Broke)?;
-        Ok(Link::new(control, socket, flags, declared))
+        Ok(Link::new(control, socket, flags, declared, self.fingerprint))
     }
 
     /// Whether a signal has stopped the process.
