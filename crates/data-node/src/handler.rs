@@ -5,8 +5,12 @@
 //! (docs/reference/data-node-contract.md). [`HandlerHost`] (the *driver*) wraps the handler as a
 //! [`ShardHost`](crate::agent::ShardHost), the trait through which assignments arrive from the control nodes. The driver calls
 //! the handler's methods, and reports their results to the coordinator. If a newer assignment makes a call obsolete, the driver
-//! cancels the call and doesn't report its result. Every method of the handler has a default implementation that succeeds
-//! immediately. For ready-made replication, see [`copies`](crate::copies).
+//! cancels the call and doesn't report its result. For ready-made replication, see [`copies`](crate::copies).
+//!
+//! Every method has a default, which suits a handler without data. A handler *stores data* if it implements
+//! [`create`](ShardHandler::create) or [`delete`](ShardHandler::delete), or lists copies in [`held`](ShardHandler::held). It must
+//! then also implement [`forward`](ShardHandler::forward), [`copy`](ShardHandler::copy), [`admit`](ShardHandler::admit) and
+//! [`hand_over`](ShardHandler::hand_over). Their defaults fail for such a handler, which aborts the migration and keeps the data.
 //!
 //! Some of the handler's methods take a [`Duty`], which holds the assignment and a cancellation token. A call of such a method is
 //! a *task*. These rules apply:
@@ -35,12 +39,14 @@
 
 mod driver;
 mod host;
+mod omission;
 mod reports;
 mod shard;
 #[cfg(test)]
 mod tests;
 mod work;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -198,8 +204,19 @@ pub trait ShardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`DutyError`].
-    async fn create(&self, _duty: &Duty) -> Result<(), DutyError> {
-        Ok(())
+    ///
+    /// # Implementing
+    /// Write `async fn create(&self, duty: &Duty) -> Result<(), DutyError>`, like the other tasks.
+    fn create<'life0, 'life1, 'async_trait>(
+        &'life0 self,
+        _duty: &'life1 Duty,
+    ) -> Pin<Box<dyn Future<Output = Result<(), DutyError>> + Send + 'async_trait>>
+    where
+        'life0: 'async_trait,
+        'life1: 'async_trait,
+        Self: 'async_trait,
+    {
+        omission::succeed()
     }
 
     /// Initializes a shard on its primary. Creates the local empty copy, and returns the nodes that have a copy, including this
@@ -223,8 +240,8 @@ pub trait ShardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`DutyError`].
-    async fn forward(&self, _duty: &Duty) -> Result<(), DutyError> {
-        Ok(())
+    async fn forward(&self, duty: &Duty) -> Result<(), DutyError> {
+        omission::succeed_without_data(self, duty, "forward")
     }
 
     /// Makes the copy equal to the source, except for writes forwarded in this epoch, which are newer. Called on the target in
@@ -235,8 +252,8 @@ pub trait ShardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`DutyError`]. Return [`DutyError::Gap`] if forwarded writes are missing.
-    async fn copy(&self, _duty: &Duty, _progress: &Progress) -> Result<(), DutyError> {
-        Ok(())
+    async fn copy(&self, duty: &Duty, _progress: &Progress) -> Result<(), DutyError> {
+        omission::succeed_without_data(self, duty, "copy")
     }
 
     /// Adds the target to the write quorum. Called on the primary in `admitting`. Once this returns, every write must wait for
@@ -245,8 +262,8 @@ pub trait ShardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`DutyError`].
-    async fn admit(&self, _duty: &Duty) -> Result<(), DutyError> {
-        Ok(())
+    async fn admit(&self, duty: &Duty) -> Result<(), DutyError> {
+        omission::succeed_without_data(self, duty, "admit")
     }
 
     /// Gives up the primary role. Called on the primary in `handing_over`. Holds new requests, or sends them to the target once
@@ -257,8 +274,8 @@ pub trait ShardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// An error cancels the hand-over: this node remains primary, at a higher epoch.
-    async fn hand_over(&self, _duty: &Duty) -> Result<(), DutyError> {
-        Ok(())
+    async fn hand_over(&self, duty: &Duty) -> Result<(), DutyError> {
+        omission::succeed_without_data(self, duty, "hand_over")
     }
 
     /// Deletes a retiring copy. A copy with a higher epoch than the assignment's must be kept.
@@ -267,8 +284,19 @@ pub trait ShardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`DutyError`]. The call is retried.
-    async fn delete(&self, _duty: &Duty) -> Result<(), DutyError> {
-        Ok(())
+    ///
+    /// # Implementing
+    /// Write `async fn delete(&self, duty: &Duty) -> Result<(), DutyError>`, like the other tasks.
+    fn delete<'life0, 'life1, 'async_trait>(
+        &'life0 self,
+        _duty: &'life1 Duty,
+    ) -> Pin<Box<dyn Future<Output = Result<(), DutyError>> + Send + 'async_trait>>
+    where
+        'life0: 'async_trait,
+        'life1: 'async_trait,
+        Self: 'async_trait,
+    {
+        omission::succeed()
     }
 
     /// Returns the state of an assigned shard. Must be fast: it is called several times a second for each shard.

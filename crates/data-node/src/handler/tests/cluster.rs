@@ -1,9 +1,11 @@
 //! Tests of handlers with real agents and the in-memory coordinator.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::{Phase, Role};
+use ruvector_cluster_protocol::wire::{HeldShard, Phase, Role};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -11,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::rig::{Does, Recorder, TestClock, node};
 use crate::agent::{Agent, AgentConfig, AgentError, LeaseWatch, Outbox};
 use crate::copies::TokioSpawn;
-use crate::handler::{HandlerHost, HandlerOptions, ShardHandler};
+use crate::handler::{Duty, DutyError, HandlerHost, HandlerOptions, ShardHandler};
 use crate::testing::{Coordinator, CoordinatorOptions};
 
 /// A handler that has only the default methods.
@@ -115,4 +117,55 @@ async fn cancelled_migration_stops_call_and_deletes_copy() {
         .until("the row's end", |c| c.assignments(&node(3)).iter().all(|held| held.shard != SHARD))
         .await;
     assert_eq!(coordinator.shard(SHARD).unwrap().in_sync, [node(1), node(2)]);
+}
+
+/// A handler that only deletes its copies.
+#[derive(Default)]
+struct Deleting(AtomicBool);
+
+#[async_trait]
+impl ShardHandler for Deleting {
+    async fn delete(&self, _: &Duty) -> Result<(), DutyError> {
+        self.0.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+/// A handler that only creates its copies.
+struct Creating;
+
+#[async_trait]
+impl ShardHandler for Creating {
+    async fn create(&self, _: &Duty) -> Result<(), DutyError> {
+        Ok(())
+    }
+}
+
+/// A handler that only lists its copy.
+struct Listing;
+
+impl ShardHandler for Listing {
+    fn held(&self) -> Vec<HeldShard> {
+        vec![HeldShard { id: SHARD, ..HeldShard::default() }]
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_with_data_loses_none_by_an_omitted_step() {
+    let deleting = Arc::new(Deleting::default());
+    let complete = || -> Arc<dyn ShardHandler> { Arc::new(Recorder::default()) };
+    // The source is the first handler, and the target is the last.
+    let cases: [[Arc<dyn ShardHandler>; 3]; 4] = [
+        [deleting.clone(), complete(), complete()],
+        [Arc::new(Listing), complete(), complete()],
+        [complete(), complete(), Arc::new(Creating)],
+        [complete(), complete(), Arc::new(Deleting::default())],
+    ];
+    for (case, handlers) in cases.into_iter().enumerate() {
+        let (coordinator, _processes) = founded(handlers).await;
+        let moved = coordinator.migrate(SHARD, &node(3), None).unwrap();
+        assert_eq!(coordinator.until_ended(moved).await.phase, Phase::Aborted, "{case}");
+        assert_eq!(coordinator.shard(SHARD).unwrap().in_sync, [node(1), node(2)], "{case}");
+    }
+    assert!(!deleting.0.load(Ordering::SeqCst), "the source's copy was deleted");
 }
