@@ -166,6 +166,12 @@ class Import(SharedCluster):
         stored = {point.id: point.vector[1] for point in self.vectors.scroll()}
         self.assertEqual(stored, {"doc-0": 0, "doc-1": 1, "0": 2, "1": 3})
 
+    def test_a_second_file_is_compared_beyond_its_first_rows(self) -> None:
+        for last, code in [(1.0, 0), (1.0, 0), (2.0, 1)]:
+            self.save(vector=[[1.0, 1.0]] * 1_500 + [[1.0, last]])
+            self.assertEqual(self.command()[0], code)
+        self.assertEqual(self.vectors.get(1_500), Point("1500", (1, 1)))
+
     def test_a_directory_is_one_table_with_its_partitions(self) -> None:
         rows = [{"year": 2020, "zip": "01067", "_to": "a/b=ü"}, {"year": 2021, "zip": "10115", "_to": None}]
         pq.write_to_dataset(pa.Table.from_pylist([{**row, "vector": [1.0, 2.0]} for row in rows]), self.path, list(rows[0]))

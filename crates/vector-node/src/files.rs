@@ -21,6 +21,7 @@ mod json_array;
 mod json_lines;
 mod json_records;
 mod kind;
+mod made_up_ids;
 mod npy;
 mod npz;
 mod output;

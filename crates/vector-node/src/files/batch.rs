@@ -10,6 +10,7 @@ use ruvector_cluster_server::refusal::Refusal;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::made_up_ids::MadeUp;
 use super::point::{BadRow, Location, Point};
 
 /// A tenth of a node's limit, so that a request finishes well within the node's deadline of 10 s.
@@ -55,6 +56,8 @@ pub(super) struct Batch {
     /// In the order of the request.
     pub(super) locations: Vec<Location>,
     ids: Vec<String>,
+    /// The points that must not replace another.
+    pub(super) made_up: Vec<MadeUp>,
 }
 
 impl Batch {
@@ -85,6 +88,9 @@ impl Batch {
         };
         let encoded = EncodedPoint { id: &point.id, vector, metadata: point.metadata.as_deref() };
         let json = serde_json::to_vec(&encoded)?;
+        if point.has_made_up_id {
+            self.made_up.push(MadeUp::of(&point));
+        }
         self.bytes += json.len();
         self.points.push(json);
         self.text_bytes += point.text.len();

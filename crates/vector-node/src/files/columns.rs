@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 
 use super::UsageError;
 use super::csv_options::CsvOptions;
-use super::point::{Location, excerpt, shortened};
+use super::point::{Location, Point, excerpt, shortened};
 use super::progress::print_line;
 use super::record::METADATA;
 use super::types::Type;
@@ -149,6 +149,11 @@ impl Columns {
         format!("{}{number}", self.id_prefix.as_deref().unwrap_or_default())
     }
 
+    /// Returns the point of a row that has only a vector.
+    pub(super) fn numbered_point(&self, location: Location, row: u64, vector: Vec<f32>) -> Point {
+        Point { has_made_up_id: !self.numbers_rows(), ..Point::new(location, self.id_of(row), vector, None) }
+    }
+
     /// Whether the user has asked for row numbers as ids.
     pub(super) fn numbers_rows(&self) -> bool {
         self.id_prefix.is_some() || self.first_id.is_some()
@@ -185,8 +190,7 @@ impl Columns {
     pub(super) fn note_substitute_ids(&self, substitute: &str, others: &[&str]) {
         if !self.numbers_rows() && !others.is_empty() {
             print_line(&format!(
-                "note: there is no `id` among {}, so the ids are {substitute}, which another file may repeat: \
-                 pass --id-column or --id-prefix to choose others",
+                "note: there is no `id` among {}, so the ids are {substitute}: pass --id-column or --id-prefix to choose others",
                 list(others)
             ));
         }

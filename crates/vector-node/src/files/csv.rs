@@ -140,6 +140,7 @@ impl<R: BufRead> Csv<R> {
         // The cell's text counts, whatever type its column has, so that 007 and 7 stay two partitions.
         let partition = self.header.partition.map(|at| cells[at].text.trim_ascii().to_owned());
         Ok(Point {
+            has_made_up_id: self.header.has_made_up_ids,
             partition,
             ..Point::new(location, id, vector, record::metadata_of(fields, &self.columns)?)
         })

@@ -4,6 +4,7 @@
 //! - Two batches that share an id are never in flight together, so the last point with an id wins.
 //! - Completed batches are counted in the order of the file. So if the command reports N points as imported, those are the file's
 //!   first N points, apart from the rows in `--bad-rows`.
+//! - A point whose id is made up replaces only a point with the same vector ([`made_up_ids`]).
 //! - If the file has an unreadable point, all points before it are written first.
 
 use std::collections::VecDeque;
@@ -26,7 +27,7 @@ use super::partitions::Source;
 use super::point::{BadRow, Location, Point, Points};
 use super::progress::{Progress, print_line};
 use super::repeats::Repeats;
-use super::{UsageError, dry_run, encoding, until_signal};
+use super::{UsageError, dry_run, encoding, made_up_ids, until_signal};
 
 /// Enough for the node to parse one batch while it replicates and syncs others.
 const MAX_IN_FLIGHT: usize = 4;
@@ -164,13 +165,24 @@ impl Import {
             while self.must_complete_oldest_before(&batch) {
                 self.complete_oldest().await?;
             }
+            if let Err(conflict) =
+                made_up_ids::check(&self.client, self.partitions.name(), &batch.made_up).await
+            {
+                self.complete_all().await?;
+                return Err(conflict);
+            }
             let request = self.send(batch);
             self.in_flight.push_back(request);
         }
+        self.complete_all().await?;
+        reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    async fn complete_all(&mut self) -> anyhow::Result<()> {
         while !self.in_flight.is_empty() {
             self.complete_oldest().await?;
         }
-        reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        Ok(())
     }
 
     fn must_complete_oldest_before(&self, next: &Batch) -> bool {

@@ -124,7 +124,7 @@ impl<I: Iterator<Item = Unparsed>> JsonRecords<I> {
         };
         if text.starts_with('[') {
             serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(explain)?;
-            return Ok(Point::new(location, self.columns.id_of(self.row), record::parse_vector(text)?, None));
+            return Ok(self.columns.numbered_point(location, self.row, record::parse_vector(text)?));
         }
         let repaired;
         let entries = match parse_entries(text.trim_ascii_end()) {

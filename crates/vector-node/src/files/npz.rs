@@ -97,6 +97,7 @@ impl Arrays {
         let bad_row = || BadRow::at(location);
         if let Some(id) = id {
             point.id = id.and_then(|json| record::parse_id(&json)).with_context(bad_row)?;
+            point.has_made_up_id = false;
         }
         let values = values.into_iter().collect::<anyhow::Result<Vec<_>>>().with_context(bad_row)?;
         point.partition =

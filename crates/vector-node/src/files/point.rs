@@ -18,6 +18,8 @@ pub(super) type Points = Box<dyn Iterator<Item = anyhow::Result<Point>> + Send>;
 pub(super) struct Point {
     pub(super) location: Location,
     pub(super) id: String,
+    /// The id is a row number or pandas' index, and the user has not asked for that.
+    pub(super) has_made_up_id: bool,
     /// Its partition, until that becomes part of the id.
     pub(super) partition: Option<String>,
     /// All components are finite.
@@ -35,7 +37,7 @@ impl Point {
         vector: Vec<f32>,
         metadata: Option<Box<RawValue>>,
     ) -> Self {
-        Self { location, id, partition: None, vector, metadata, text: Vec::new() }
+        Self { location, id, has_made_up_id: false, partition: None, vector, metadata, text: Vec::new() }
     }
 }
 

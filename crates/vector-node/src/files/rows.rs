@@ -80,7 +80,7 @@ impl<R: BufRead> Rows<R> {
                 Element::F32(f32::from_le_bytes).read_vector(&mut self.reader, dimensions)?
             }
         };
-        let point = Point::new(Location::Row(self.row), self.ids.id_of(self.row), vector, None);
+        let point = self.ids.numbered_point(Location::Row(self.row), self.row, vector);
         self.row += 1;
         Ok(Some(point))
     }

@@ -172,3 +172,34 @@ async fn lost_points_are_named_by_scrolls_and_exports_until_they_are_deleted() {
     assert_eq!(deleted(json!({"all": true})).await, 8);
     assert_eq!(lost(json!({})).await, json!(null));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_file_without_ids_does_not_replace_the_first() {
+    let cluster = Cluster::start().await;
+    let import = async |name: &str, text: String, flags: &[&str], code| {
+        fs::write(cluster.dir.path().join(name), text).unwrap();
+        run(&cluster, &[&["import", name], flags].concat(), Stdio::null(), code).await.1
+    };
+    // Two batches. The files differ only in their last row.
+    let rows =
+        |last: usize| json!(Vec::from_iter((0..1_001).chain([last]).map(|n| point(n).vector))).to_string();
+    let stored = async |id| cluster.read("d2", id).await.unwrap().vector;
+    for _ in 0..2 {
+        import("first.json", rows(1), &[], 0).await;
+    }
+    let stderr = import("second.json", rows(2), &[], 1).await;
+    assert!(stderr.contains(r#"row 1001: the file has no ids, and the id "1001""#), "{stderr}");
+    let numbers = "9.5,9,9,9,9,9,9,9\n".to_owned();
+    let indexed = |index: &str| format!(",vector\n{index},9 9 9 9 9 9 9 9\n");
+    let concatenated = indexed("new") + "new,8 8 8 8 8 8 8 8\n";
+    for text in [numbers, indexed("7"), concatenated] {
+        assert!(import("table.csv", text, &[], 1).await.contains("belongs to another point"));
+    }
+    assert_eq!(stored("1001").await, point(1).vector);
+    assert_eq!(cluster.query("d1", "/v1/count", &json!({})).await["count"], 1_002);
+
+    import("second.json", rows(2), &["--first-id", "0"], 0).await;
+    assert_eq!(stored("1001").await, point(2).vector);
+    import("table.csv", indexed("7"), &["--id-column", ""], 0).await;
+    assert_eq!(stored("7").await, [9.0; 8]);
+}

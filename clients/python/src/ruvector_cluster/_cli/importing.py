@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from array import array
 from contextlib import closing, suppress
+from functools import partial
 from itertools import islice
-from typing import Iterator, Optional
+from typing import Iterable, Iterator, Optional
 
 from ..client import Client
 from ..errors import ClusterError, ConfigError, Unsupported
@@ -28,8 +29,6 @@ from .tally import Tally
 _SHOWN_POINTS, _SHOWN_COMPONENTS = 3, 4
 #: A dry run has no cluster to ask for the separator.
 _ASSUMED_SEPARATOR = "/"
-#: How many numbered rows are compared with the stored points of their ids.
-_COMPARED_ROWS = 100
 
 
 def run_import(options: Options) -> str:
@@ -79,12 +78,11 @@ class _Import:
                 record = vectors.resolve()
                 vectors, separator = client.vectors_in(record.reference), record.partition_separator
             self._use_separator(separator)
-            if not self._dataset.has_ids and not options.numbers_rows:
-                with suppress(Unsupported):
-                    self._refuse_taken_numbers(vectors)
+            if self._has_made_up_ids() and separator is not None and not options.adds_partitions:
+                raise ConfigError(f"the ids are row numbers, but the collection is partitioned: pass {PARTITION} or {PARTITION_COLUMN}")
             try:
                 if options.bad_rows is None:
-                    vectors.put_many(self._all_points())
+                    vectors.put_many(self._all_points(vectors))
                 else:
                     self._write_good_rows(vectors)
             except ClusterError as error:
@@ -97,22 +95,31 @@ class _Import:
             prefix_of(partition_name(self._options.partition), separator)
         self._separator = separator
 
-    def _refuse_taken_numbers(self, vectors: Vectors) -> None:
+    def _has_made_up_ids(self) -> bool:
+        return not self._dataset.has_ids and not self._options.numbers_rows
+
+    def _refuse_taken_numbers(self, vectors: Vectors, points: Iterable[Point]) -> None:
         """Keeps a file without ids from replacing the points of another. The same file may be imported again."""
-        if self._separator is not None and not self._options.adds_partitions:
-            raise ConfigError(f"the ids are row numbers, but the collection is partitioned: pass {PARTITION} or {PARTITION_COLUMN}")
-        blocks = self._dataset.blocks(self._separator)
-        points = list(islice((row for rows in blocks for row in rows if isinstance(row, Point)), _COMPARED_ROWS))
-        stored = vectors.get_many([point.id for point in points], with_metadata=False)
-        for point in points:
-            if point.id in stored and array("f", stored[point.id].vector) != array("f", point.vector):
+        if not self._has_made_up_ids():
+            return
+        by_id = {point.id: point for point in points}
+        if self._options.partition is not None:
+            vectors = vectors.partition(self._options.partition)
+        # Unlike a get, a scroll passes over a lost point, which the import may restore. Usually no id exists, and a scroll of one
+        # point doesn't make the indexer yield to queries.
+        scroll = partial(vectors.scroll, {"$id": {"$in": list(by_id)}}, with_metadata=False, partial=True)
+        if not any(scroll(page_size=1)):
+            return
+        for stored in scroll():
+            if array("f", stored.vector) != array("f", by_id[stored.id].vector):
                 raise ConfigError(
-                    f"the ids are row numbers, but the collection has another point {point.id!r} already: pass {ID_COLUMN}, "
-                    f"a new {ID_PREFIX}, or {FIRST_ID} 0 to replace such points; nothing was imported"
+                    f"the ids are row numbers, but the collection has another point {stored.id!r} already: pass {ID_COLUMN}, "
+                    f"a new {ID_PREFIX}, or {FIRST_ID} 0 to replace such points"
                 )
 
-    def _all_points(self) -> Iterator[Point]:
+    def _all_points(self, vectors: Vectors) -> Iterator[Point]:
         for block in self._blocks():
+            self._refuse_taken_numbers(vectors, block.values())
             # The consumer validates the ids first.
             yield from block.values()
             self._tally.add(block.values())
@@ -122,6 +129,7 @@ class _Import:
             info = vectors.info()
             self._dimensions, self._metric = info.dimensions, info.metric
         for block in self._valid_blocks():
+            self._refuse_taken_numbers(vectors, block.values())
             # A node names only the first point that it refuses. That is rare after `_check`.
             while block:
                 try:

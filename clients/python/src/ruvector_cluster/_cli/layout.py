@@ -52,10 +52,7 @@ class Layout:
         if options.id_column is None and "id" not in self._types:
             found = find_name((name for name, kind in self._types.items() if is_id_type(kind)), ID_NAMES)
             if found is None and not options.numbers_rows:
-                self.notes.append(
-                    "there is no column 'id', so the ids are row numbers, which another file may repeat: "
-                    f"pass {ID_COLUMN} or {ID_PREFIX} to choose others"
-                )
+                self.notes.append(f"there is no column 'id', so the ids are row numbers: pass {ID_COLUMN} or {ID_PREFIX} to choose others")
             elif found is not None and options.numbers_rows:
                 self.notes.append(f"the ids are row numbers; if column {found!r} has the ids, pass {ID_COLUMN} {found}")
             return None if options.numbers_rows else found

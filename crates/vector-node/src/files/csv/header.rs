@@ -17,6 +17,8 @@ pub(super) struct Header {
     pub(super) names: Vec<String>,
     /// `None` if the rows are numbered.
     pub(super) id: Option<usize>,
+    /// The ids are row numbers or pandas' index, and the user has not asked for that.
+    pub(super) has_made_up_ids: bool,
     pub(super) partition: Option<usize>,
     vector: Vector,
     pub(super) metadata: Vec<(usize, Choice)>,
@@ -104,6 +106,7 @@ impl Header {
             return Ok(Self {
                 names: owned(),
                 id: None,
+                has_made_up_ids: !columns.numbers_rows(),
                 partition,
                 vector,
                 metadata: Vec::new(),
@@ -137,7 +140,9 @@ impl Header {
             let others: Vec<&str> = metadata.iter().map(|(at, _)| names[*at]).collect();
             columns.note_substitute_ids("the first column's values", &others);
         }
-        Ok(Self { names: owned(), id, partition, vector, metadata, is_absent: false })
+        let is_chosen = columns.id_column.is_some() || columns.numbers_rows();
+        let has_made_up_ids = !is_chosen && (id.is_none() || id == index);
+        Ok(Self { names: owned(), id, has_made_up_ids, partition, vector, metadata, is_absent: false })
     }
 }
 
