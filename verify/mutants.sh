@@ -52,6 +52,12 @@ promise-binds-one-half split-promises 100000
 condition-ignores-pending conditions 100000
 failed-condition-unconfirmed conditions-replaced 100000
 failed-condition-before-ack conditions-failover 100000
+write-id-ignored attempts 100000
+forgotten-writer-is-new attempts 100000
+earlier-attempt-accepted attempts 100000
+repeat-before-ack attempts-failover 100000
+fill-forgets-writers attempts-move 100000
+given-up-forward-accepted attempts-given-up 100000
 MUTANTS
 
 say "== tests"

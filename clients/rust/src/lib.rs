@@ -5,6 +5,7 @@
 //! - [`control`]: the HTTP client for the control nodes.
 //! - [`security`]: tokens, TLS, and the files that give a client its credentials (access files).
 //! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
+//! - [`write_id`]: identifies the attempts of a write to a data node.
 //! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
 //! - [`origin`], [`resolve`]: a check against cross-origin browser requests, and name resolution that survives DNS outages.
 //! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
@@ -27,7 +28,7 @@ pub use ruvector_cluster_data_node::testing;
 pub use ruvector_cluster_data_node::{agent, copies, handler, node, replica};
 pub use ruvector_cluster_protocol::{
     BodyError, causes, chance, clock, control, decode_json_body, hashing, ids, map, origin, recurring,
-    resolve, router, watch, wire,
+    resolve, router, watch, wire, write_id,
 };
 #[doc(hidden)]
 pub use ruvector_cluster_protocol::{debug_with_causes, fail_point};

@@ -1,4 +1,5 @@
-//! Sends requests to a cluster's data nodes, and retries those that may succeed later. All requests must be safe to repeat.
+//! Sends requests to a cluster's data nodes, and retries those that may succeed later. A request that changes rows gets an id
+//! ([`Client::write`]), and all others must be safe to repeat.
 //!
 //! Only the TLS client, [`Https`], holds the access token, so the token is never sent without TLS.
 
@@ -10,6 +11,7 @@ mod node_list;
 mod retry;
 #[cfg(test)]
 pub(crate) mod tests;
+mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode};
 use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::write_id::Writers;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, TOKEN_VARIABLE};
 use ruvector_cluster_server::raw::BINARY;
 use ruvector_cluster_server::refusal::Refusal;
@@ -31,6 +34,7 @@ pub use endpoint::{Connection, Endpoint};
 use gateways::Gateways;
 use node_list::NodeList;
 use retry::Retries;
+use write::WriteAttempts;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many nodes are probed at once.
@@ -55,6 +59,12 @@ pub enum RequestError {
     /// The request may succeed later. It may also have taken effect.
     #[error("{0}")]
     Transient(String),
+    /// Some primaries have refused a write's id, and others have made their part of it. No attempt is still on its way.
+    #[error("a primary has forgotten this client, and the write is incomplete")]
+    PartlyFenced {
+        /// The keys that were not written, if the request was a batch.
+        not_done: Option<Vec<String>>,
+    },
 }
 
 impl RequestError {
@@ -85,6 +95,9 @@ pub struct Client {
     /// The id of the collection that must serve every request.
     pinned: Option<u32>,
     retry_for: Duration,
+    writers: Writers,
+    /// Set while the client sends a write.
+    write: Option<WriteAttempts>,
 }
 
 impl Client {
@@ -125,6 +138,8 @@ impl Client {
             collection: None,
             pinned: None,
             retry_for: Duration::from_millis(endpoint.retry_for_ms),
+            writers: Writers::default(),
+            write: None,
         })
     }
 
@@ -207,10 +222,10 @@ impl Client {
         self.request(Method::POST, path, json.into()).await.map(|(body, _)| body)
     }
 
-    /// Like [`Client::post`], for a binary body.
-    pub(crate) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+    /// Like [`Client::write`], for a binary body.
+    pub(crate) async fn write_bytes(&self, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
         let binary = Self { content_type: BINARY, ..self.clone() };
-        binary.request(Method::POST, path, body).await.map(|(body, _)| body)
+        binary.write(path, body).await
     }
 
     /// Whether a node lacks the raw routes, and no node that responds has them.

@@ -308,7 +308,7 @@ impl<N: NodeStore> Copies<N> {
                 // A read changes nothing, so its outcome is never unknown.
                 Reply::Refused(Refusal::OutcomeUnknown) => return Outcome::Unavailable,
                 Reply::Refused(refusal) => return refusal.into(),
-                Reply::Written { .. } | Reply::ConditionFailed { .. } => {
+                Reply::Written { .. } | Reply::Repeated { .. } | Reply::ConditionFailed { .. } => {
                     debug_assert!(false, "a read got the reply to a write");
                     return Outcome::Unavailable;
                 }

@@ -5,7 +5,7 @@
 //! The gateway retries a write only if a refusal or a failed connection proves that the write had no effect. If the outcome of a
 //! write is unknown, the client gets an error that says so, and may repeat the write. The gateway always retries reads. So a
 //! request survives a handover or failover, provided that the new primary serves before the request's deadline. The exception is
-//! a write that was in flight when its primary died.
+//! a write that was in flight when its primary died. A write that the gateway gives up can't overtake its later ones ([`give_ups`]).
 //!
 //! A read of a lost row is not retried ([`damaged_rows`]).
 //!
@@ -19,8 +19,10 @@ mod accounts;
 mod damaged_rows;
 pub(crate) mod fence;
 mod forward;
+mod give_ups;
 pub(crate) mod limits;
 mod local;
+mod markers;
 mod min_in_sync;
 mod partition;
 pub(crate) mod piece;
@@ -39,6 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::map::MapGuard;
@@ -46,7 +49,7 @@ use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus};
 
 use crate::agent::LeaseWatch;
-use crate::copies::Outcome;
+use crate::copies::{NodeStore, Outcome};
 use crate::replica::wire::Write;
 use crate::replica::{Key, Value};
 use tokio::time::{Instant, timeout_at};
@@ -61,6 +64,7 @@ use accounts::Accounts;
 use damaged_rows::DamageReports;
 use fence::Scope;
 use forward::AbandonOnce;
+use give_ups::GiveUps;
 use limits::{Limits, StoreThreads};
 use request_error::{GatewayError, RequestError};
 pub use search::{SearchOptions, Searched};
@@ -106,6 +110,7 @@ pub(crate) struct Gateway<S: ShardStore> {
     threads: StoreThreads,
     server_state: ServerState,
     reachability: Reachability,
+    give_ups: GiveUps,
     pub(crate) limits: Limits,
     pub(crate) accounts: Accounts,
     /// A search that takes this long is logged.
@@ -133,6 +138,7 @@ impl Target {
             | Outcome::StaleEpoch { .. }
             | Outcome::Done { .. }
             | Outcome::Unavailable
+            | Outcome::Fenced { .. }
             | Outcome::Unknown => None,
         }
     }
@@ -146,6 +152,8 @@ struct Attempts {
     deadline: Instant,
     /// The revision of the map that the last attempt was routed by.
     seen: Option<Revision>,
+    /// The shard's epoch in that map.
+    map_epoch: Epoch,
     /// A primary that a refusal named, which may be newer than the map's.
     hint: Option<Target>,
     /// How many refusals have named a primary.
@@ -163,6 +171,7 @@ impl Attempts {
             server_state: server_state.clone(),
             deadline: Instant::now() + Duration::from_millis(HOLD_MS),
             seen: None,
+            map_epoch: Epoch(0),
             hint: None,
             hints: 0,
             last_epoch: Epoch(0),
@@ -210,7 +219,9 @@ impl<S: ShardStore> Gateway<S> {
     ) -> io::Result<Self> {
         let cores = limits::cores();
         let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
+        let stored = copies.node_store().age().unwrap_or_default().incarnation;
         Ok(Self {
+            give_ups: GiveUps::new(&node, stored, SystemClock.wall_ms()),
             node,
             router,
             copies,
@@ -352,6 +363,7 @@ impl<S: ShardStore> Gateway<S> {
             return Ok(None);
         }
         let known = row.map(|row| row.epoch).unwrap_or_default();
+        attempts.map_epoch = known;
         // A client that doesn't know splits sends the epoch of another shard for the keys of a split-off shard.
         let is_original = held.as_ref().is_some_and(|map| shard.0 < map.num_shards);
         let is_comparable = is_original || !attempts.scope.id().is_default();

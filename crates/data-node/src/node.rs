@@ -48,6 +48,7 @@ mod serve;
 mod shutdown;
 mod starting;
 mod task;
+mod write_ids;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -320,12 +321,9 @@ impl<S: ShardStore> DataNode<S> {
         // No write has the default position, and on the wire it means that there is no condition.
         let (stamped, unstamped): (Vec<_>, Vec<_>) =
             writes.into_iter().partition(|(_, stamp, _)| *stamp != Position::default());
-        let writes = stamped.into_iter().map(|(key, stamp, value)| ClientWrite {
-            key,
-            value,
-            if_stamp: Some(stamp),
-            if_missing: false,
-        });
+        let writes = stamped
+            .into_iter()
+            .map(|(key, stamp, value)| ClientWrite { if_stamp: Some(stamp), ..ClientWrite::new(key, value) });
         let written = self
             .inner
             .gateway

@@ -29,6 +29,8 @@
 //!    primary nor serves requests (see the module `rollback`).
 //! 9. A conditional write gets a position only if its key's last write in the primary's log has the expected stamp. A failed
 //!    condition is a read, so invariants 4 and 5 apply to its reply (see the module `conditions`).
+//! 10. A write with an id gets a position only if the primary's log has neither that write nor a later attempt or call of its
+//!     writer (see the module [`writers`]). A gateway's write gets none after a later generation of that gateway (`origins`).
 //!
 //! The module `invariants` lists what these rules mean for the state of one replica. Builds with debug assertions check that
 //! after each input.
@@ -63,6 +65,7 @@ mod limits;
 pub mod memory;
 mod min_in_sync;
 mod ops;
+pub(crate) mod origins;
 pub(crate) mod output;
 pub(crate) mod pace;
 pub(crate) mod partitioning;
@@ -74,6 +77,7 @@ pub mod store;
 pub mod tail;
 mod verification;
 pub mod wire;
+pub mod writers;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

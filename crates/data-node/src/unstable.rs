@@ -24,6 +24,7 @@ pub use crate::node::raw_rows::{MissingRow, search_options_of, write_missing};
 use crate::node::{DataNode, RequestError, ShardStore};
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
+pub use crate::replica::origins::Origin;
 pub use crate::replica::output::{Output, Reply};
 pub use crate::replica::partitioning::{CutRule, Partitioning};
 use crate::replica::wire::Request;

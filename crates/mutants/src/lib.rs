@@ -160,6 +160,18 @@ mutants! {
     FailedConditionUnconfirmed = "failed-condition-unconfirmed",
     /// A failed condition is reported before the write that made it fail is acknowledged.
     FailedConditionBeforeAck = "failed-condition-before-ack",
+    /// A primary applies every attempt of a write, however late it arrives.
+    WriteIdIgnored = "write-id-ignored",
+    /// A primary takes the write of a writer that it has forgotten for a new one.
+    ForgottenWriterIsNew = "forgotten-writer-is-new",
+    /// A primary applies an attempt of a call after a later attempt has been logged.
+    EarlierAttemptAccepted = "earlier-attempt-accepted",
+    /// A repeat is acknowledged while the write that it repeats is still in flight.
+    RepeatBeforeAck = "repeat-before-ack",
+    /// A fill starts without the primary's table of writers.
+    FillForgetsWriters = "fill-forgets-writers",
+    /// A primary applies a write that its gateway has given up, after a later write through that gateway.
+    GivenUpForwardAccepted = "given-up-forward-accepted",
     /// A primary serves a request under a name that its collection has lost.
     NameUnfenced = "name-unfenced",
     /// A primary does not check a request's name again before it responds.

@@ -4,6 +4,7 @@
 //! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
 //! - [`control`]: the HTTP client for the control nodes.
 //! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
+//! - [`write_id`]: identifies the attempts of a write to a data node.
 //! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
 //! - [`origin`], [`resolve`]: a check that rejects cross-origin browser requests, and name resolution that survives DNS outages.
 //! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
@@ -33,6 +34,7 @@ pub mod router;
 mod rules;
 pub mod watch;
 pub mod wire;
+pub mod write_id;
 
 #[doc(hidden)]
 pub use body::is_plain as is_plain_body;

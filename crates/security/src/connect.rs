@@ -94,7 +94,8 @@ impl Connector {
     }
 
     fn tcp(&self, uri: &Uri) -> Connecting<TcpStream> {
-        tcp(self.resolver.clone(), self.timeout, uri)
+        let connecting = tcp(self.resolver.clone(), self.timeout, uri);
+        if self.is_between_nodes { connecting.map_ok(reset_on_close).boxed() } else { connecting }
     }
 
     async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
@@ -143,6 +144,13 @@ pub(crate) fn tcp(resolver: Option<Arc<dyn Resolve>>, timeout: Duration, uri: &U
     tcp.set_keepalive_interval(Some(KEEPALIVE));
     tcp.set_connect_timeout(Some(timeout));
     tcp.oneshot(uri.clone()).map_ok(TokioIo::into_inner).err_into().boxed()
+}
+
+/// Makes a close discard the unsent data. The kernel would otherwise deliver an abandoned request once the link works again.
+pub(crate) fn reset_on_close(stream: TcpStream) -> TcpStream {
+    // This fails only if the connection has ended already, which its first use reports.
+    stream.set_zero_linger().unwrap_or_default();
+    stream
 }
 
 async fn resolve(

@@ -16,7 +16,7 @@ use reqwest::dns::Resolve;
 use reqwest::{Body, RequestBuilder, Response};
 use tokio::net::TcpStream;
 use tower::util::BoxCloneSyncService;
-use tower::{Service, service_fn};
+use tower::{Service, ServiceExt, service_fn};
 
 use crate::connect;
 use crate::error::BoxError;
@@ -64,10 +64,13 @@ impl PeerClient {
         let connect =
             move |uri: Uri| connect::tcp(resolver.clone(), connect_timeout, &uri).map_ok(TokioIo::new);
         let connector = BoxCloneSyncService::new(service_fn(connect));
+        let reset_on_close =
+            |stream: TokioIo<TcpStream>| TokioIo::new(connect::reset_on_close(stream.into_inner()));
+        let resetting = BoxCloneSyncService::new(connector.clone().map_response(reset_on_close));
         let plain = pool_builder()
             .http2_only(true)
             .http2_adaptive_window(window == ReceiveWindow::Adaptive)
-            .build(connector.clone());
+            .build(resetting);
         Ok(Self { requests: reqwest::Client::builder().no_proxy().build()?, connector, plain })
     }
 

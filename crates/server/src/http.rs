@@ -40,7 +40,9 @@ pub use cursor::cursor_of;
 pub use list::List;
 pub use partition::in_partition;
 pub use problem::ApiError;
-pub use request::{SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_options, with_epoch};
+pub use request::{
+    SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_options, with_epoch, with_write_id,
+};
 pub use response::{Reservation, ResponseBudget};
 pub use round::{Page, Round, Share, Values};
 pub use scroll::{Scroll, Window, count_shards};

@@ -75,6 +75,7 @@ impl FromRequestParts<Self> for Service {
         }
         http::requested_options(&head.uri)?;
         let node = http::named_collection(head).unwrap_or_else(|| http::for_caller(&default.node, head));
+        let node = http::with_write_id(node, &head.headers)?;
         Ok(Self { node, responses: default.responses.clone() })
     }
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 
+use crate::attempts::Attempt;
 use crate::copy::CopyId;
 use crate::ghost::Rule;
-use crate::key::Key;
+use crate::key::{KEY, Key};
 use crate::node::NODES;
 use crate::world::{Message, World};
 
@@ -36,6 +37,8 @@ pub enum Action {
     Write(CopyId, Key),
     /// A client writes a key at a copy, on the condition that the key has this stamp.
     WriteIf(CopyId, Key, Position),
+    /// An attempt of a repeated or given-up write reaches a copy.
+    Attempt(CopyId, Attempt),
     /// A copy's oldest read of stamps takes its next step.
     ReadStamps(CopyId),
     /// A client reads a key at a copy.
@@ -174,6 +177,10 @@ impl World {
             actions.push(Action::Beat(at));
         }
         for id in self.copies_on(at).filter(|id| self[*id].leads()) {
+            if self.ever_had(id.shard, KEY) {
+                let left = Attempt::ALL.into_iter().filter(|attempt| self.left.attempts & attempt.bit() != 0);
+                actions.extend(left.map(|attempt| Action::Attempt(id, attempt)));
+            }
             for key in self.keys().filter(|key| self.ever_had(id.shard, *key)) {
                 actions.extend((self.left.writes > 0).then_some(Action::Write(id, key)));
                 actions.extend((self.left.reads > 0).then_some(Action::Read(id, key)));
@@ -304,6 +311,10 @@ impl World {
                 self.left.conditional_writes -= 1;
                 self.write_if(at, key, format!("c{}", self.left.conditional_writes), stamp);
             }
+            Action::Attempt(at, attempt) => {
+                self.left.attempts &= !attempt.bit();
+                self.attempt(at, attempt);
+            }
             Action::ReadStamps(at) => return self.continue_stamp_read(at),
             Action::Read(at, key) => {
                 self.left.reads -= 1;
@@ -314,12 +325,7 @@ impl World {
                 self.crash(at, is_stored);
             }
             Action::Start(at) => return self.start(at),
-            Action::Wipe(at) => {
-                self.left.wipes -= 1;
-                let node = self.node(at);
-                node.replace_disk(None, Incarnation(0));
-                node.store += 1;
-            }
+            Action::Wipe(at) => self.wipe(at),
             Action::SetBack(at) => {
                 self.left.set_backs -= 1;
                 self.rolled_back = Some(at);
@@ -342,6 +348,13 @@ impl World {
             Action::Split(action) => return self.act_on_split(action),
         }
         true
+    }
+
+    fn wipe(&mut self, at: usize) {
+        self.left.wipes -= 1;
+        let node = self.node(at);
+        node.replace_disk(None, Incarnation(0));
+        node.store += 1;
     }
 
     fn act_on_split(&mut self, action: SplitAction) -> bool {

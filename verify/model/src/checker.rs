@@ -107,6 +107,9 @@ impl Model for Space {
             always("a condition fails only if its key has another stamp", |_, world| {
                 holds(world, Rule::FailureJustified)
             }),
+            always("a write takes effect at most once, and only while its call runs", |_, world| {
+                holds(world, Rule::OnceWithinCall)
+            }),
             always(LIVE, |space, world| !space.is_sampled(world) || world.is_live()),
             always(LIVE_IN_OUTAGE, |space, world| {
                 !world.is_outage || !space.is_sampled(world) || world.can_serve_in_outage()

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, HeldShard, Role};
 
+use crate::attempts::Attempt;
 use crate::ghost::{Began, Seen};
 use crate::key::Key;
 
@@ -63,6 +64,7 @@ pub(crate) enum Waiter {
         value: Option<Value>,
         if_stamp: Option<Position>,
         began: Began,
+        attempt: Option<Attempt>,
     },
 }
 

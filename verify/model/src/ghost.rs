@@ -28,6 +28,7 @@ pub(crate) enum Rule {
     SplitFailsNothing,
     ConditionHeld,
     FailureJustified,
+    OnceWithinCall,
 }
 
 /// A violated property, with a description of the violation.
@@ -76,6 +77,10 @@ pub(crate) struct Ghost {
     pub(crate) keys: Vec<History>,
     /// Number of acknowledged writes.
     pub(crate) acknowledged: u32,
+    /// The position at which each value of an attempt took effect.
+    pub(crate) effects: BTreeMap<&'static str, Position>,
+    /// The position after which a value must not take effect any more.
+    pub(crate) fenced_after: BTreeMap<&'static str, Position>,
     /// Whether the shard has ever been initialized.
     pub(crate) opened: bool,
     /// The first violation.

@@ -48,6 +48,7 @@
 //! Caveat: states are compared by fingerprint, which omits log indices and the order of the messages in flight.
 
 mod actions;
+mod attempts;
 mod benign;
 pub mod checker;
 mod control;

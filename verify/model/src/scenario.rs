@@ -1,5 +1,6 @@
 //! The scenarios. Each stresses one part of the protocol, within its own bounds.
 
+mod attempts;
 mod conditions;
 mod fencing;
 mod leases;
@@ -19,6 +20,8 @@ pub struct Bounds {
     pub writes: u8,
     /// Clients' conditional writes.
     pub conditional_writes: u8,
+    /// The attempts of repeated and given-up writes that may arrive, with one bit for each.
+    pub attempts: u8,
     /// Clients' reads.
     pub reads: u8,
     /// Crashes of data nodes.
@@ -236,6 +239,7 @@ const NONE: Bounds = Bounds {
     ticks: 0,
     writes: 0,
     conditional_writes: 0,
+    attempts: 0,
     reads: 0,
     crashes: 0,
     wipes: 0,
@@ -345,6 +349,11 @@ pub const ALL: &[Scenario] = &[
     conditions::REPLACED_PRIMARY,
     conditions::HAND_OVER,
     conditions::SPLIT,
+    attempts::ORDERS,
+    attempts::FAILOVER,
+    attempts::MOVE,
+    attempts::SPLIT,
+    attempts::GIVEN_UP,
 ];
 
 /// Looks up a scenario by name.

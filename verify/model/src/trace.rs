@@ -99,6 +99,7 @@ impl World {
             | Action::Decide
             | Action::Write(..)
             | Action::WriteIf(..)
+            | Action::Attempt(..)
             | Action::ReadStamps(_)
             | Action::Read(..)
             | Action::Crash(..)

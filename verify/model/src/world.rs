@@ -1,5 +1,6 @@
 //! The model's state: the control cluster, the data nodes, the messages in flight, the remaining bounds, and the ghost state.
 
+mod attempt_steps;
 mod condition_steps;
 mod control_steps;
 mod fencing_steps;
@@ -123,6 +124,7 @@ impl World {
     pub(crate) fn new(scenario: &Scenario, fenced: [bool; NODES]) -> Self {
         let limits = Limits {
             chunk_bytes: 4,
+            writers: 1,
             settle_ms: 3 * TICK_MS,
             retry_ms: 100,
             silence_ms: TICK_MS,

@@ -148,6 +148,8 @@ impl Outcome {
         require("data writes acknowledged", stats.data_writes.0, self.runs * 80);
         require("data reads answered", stats.data_reads, self.runs * 80);
         require("data operations checked", stats.judged, self.runs * 150);
+        require("writes with late attempts acknowledged", stats.late_writes.0, self.runs * 2);
+        require("writes with late attempts given up", stats.late_writes.1, self.runs * 2);
         require("conditional data writes acknowledged", stats.conditional_writes.0, self.runs * 2);
         require("conditions of data writes failed", stats.conditional_writes.1, self.runs * 2);
         require("stale data reads answered", stats.stale_reads, self.runs * 10);
@@ -192,6 +194,8 @@ impl Outcome {
             "data                  {} writes acknowledged, {} unknown; {} reads, {} stale reads",
             stats.data_writes.0, stats.data_writes.1, stats.data_reads, stats.stale_reads
         );
+        let (acknowledged, given_up) = stats.late_writes;
+        println!("with late attempts    {acknowledged} acknowledged, {given_up} given up");
         let (held, failed) = stats.conditional_writes;
         println!("conditional writes    {held} acknowledged, {failed} failed their condition");
         println!("outages checked       {}", stats.checked_outages);

@@ -218,7 +218,7 @@ impl Run {
             control: control_addresses(&plan),
             recorder: DataRecorder::new(Events::default()),
             failures: cluster.failures.clone(),
-            mix: Mix::default(),
+            mix: Mix { late_per_mille: 200, ..Mix::default() },
         };
         let shards = plan.settings.num_shards;
         let own = (1..=plan.clients.1).flat_map(|n| keys::own(shards, KEYS.1, u32::try_from(n).unwrap_or(0)));

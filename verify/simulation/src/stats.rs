@@ -28,6 +28,8 @@ pub struct Stats {
     pub data_writes: (u64, u64),
     /// Conditional data writes that were acknowledged, and those whose condition failed.
     pub conditional_writes: (u64, u64),
+    /// Data writes whose attempts may arrive late: acknowledged, and given up.
+    pub late_writes: (u64, u64),
     /// Successful data reads.
     pub data_reads: u64,
     /// Successful stale data reads.
@@ -90,6 +92,10 @@ impl Stats {
                 stats.conditional_writes.0 += u64::from(matches!(outcome, DataOutcome::Acknowledged { .. }));
                 stats.conditional_writes.1 += u64::from(*outcome == DataOutcome::ConditionFailed);
             }
+            if let (Some(_), Recorded::Write { outcome, .. }) = (record.writer, &record.act) {
+                stats.late_writes.0 += u64::from(matches!(outcome, DataOutcome::Acknowledged { .. }));
+                stats.late_writes.1 += u64::from(*outcome == DataOutcome::Unknown);
+            }
             match &record.act {
                 Recorded::Write { outcome: DataOutcome::Acknowledged { .. }, .. } => stats.data_writes.0 += 1,
                 Recorded::Write { outcome: DataOutcome::Unknown, .. } => stats.data_writes.1 += 1,
@@ -116,6 +122,8 @@ impl AddAssign<&Self> for Stats {
         self.reads += other.reads;
         self.data_writes.0 += other.data_writes.0;
         self.data_writes.1 += other.data_writes.1;
+        self.late_writes.0 += other.late_writes.0;
+        self.late_writes.1 += other.late_writes.1;
         self.conditional_writes.0 += other.conditional_writes.0;
         self.conditional_writes.1 += other.conditional_writes.1;
         self.data_reads += other.data_reads;

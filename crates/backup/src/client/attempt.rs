@@ -4,7 +4,9 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header};
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::control::CLUSTER_ID;
+use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::Problem;
+use ruvector_cluster_protocol::write_id;
 use ruvector_cluster_security::{SendError, send};
 use ruvector_cluster_server::raw::{BINARY, CAPABILITY, PIECES};
 use ruvector_cluster_server::refusal::Refusal;
@@ -124,10 +126,17 @@ impl Client {
         if let Some((pinned, now)) =
             self.pinned.zip(collection_id(&headers)).filter(|(pinned, now)| pinned != now)
         {
-            let detail = format!(
-                "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
-            );
+            let mut detail = format!("the alias has moved from the collection @{pinned} to @{now}");
+            if status != StatusCode::CONFLICT {
+                detail += ", which got the last request";
+            }
             return Err(RequestError::rejected(StatusCode::CONFLICT, detail).into());
+        }
+        if status == StatusCode::CONFLICT
+            && let Some(failure) =
+                self.write.as_ref().and_then(|write| write.after_fence(&self.writers, &body))
+        {
+            return Err(failure);
         }
         if status == StatusCode::OK {
             Ok((body, headers))
@@ -147,13 +156,26 @@ impl Client {
             let root_cause = causes.rsplit(": ").next().unwrap_or_default();
             RequestError::Transient(format!("no response from {}: {root_cause}", self.address))
         };
+        // The probes of a write are no attempts of it.
+        let write = if method == Method::POST { self.write.as_ref() } else { None };
         // `Https` uses TLS regardless of the scheme.
         let request = self.http.request(method, format!("http://{}{path}", self.address));
         let mut request = request.header(header::CONTENT_TYPE, self.content_type).body(body);
         if let Some(id) = self.gateways.cluster_id.get() {
             request = request.header(CLUSTER_ID, &**id);
         }
-        let mut response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
+        if let Some(write) = write {
+            request = request.header(write_id::HEADER, write.start(self.pinned.map(CollectionId)));
+        }
+        let sent = send(self.tls.as_ref(), request).await;
+        let had_no_effect = match &sent {
+            Ok(response) => response.status().is_client_error() && response.status() != StatusCode::CONFLICT,
+            Err(error) => !error.may_be_delivered(),
+        };
+        if had_no_effect && let Some(write) = write {
+            write.had_no_effect();
+        }
+        let mut response = sent.map_err(|error| match error {
             SendError::Untrusted(error) => RequestError::Untrusted(error.to_string()),
             error => no_response(&error),
         })?;

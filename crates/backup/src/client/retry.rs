@@ -59,7 +59,7 @@ impl Failure {
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         let retry = match error {
-            RequestError::Rejected { .. } => Retry::Never,
+            RequestError::Rejected { .. } | RequestError::PartlyFenced { .. } => Retry::Never,
             RequestError::Untrusted(_) => Retry::WrongNode,
             RequestError::Transient(_) => Retry::Elsewhere(Duration::ZERO),
         };

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::CollectionId;
@@ -87,11 +88,20 @@ impl<'a> Nodes<'a> {
             .preferring(node.filter(|node| node.status == NodeStatus::Alive).map(|node| node.addr.as_str()))
     }
 
+    /// A partly fenced request is sent again as a whole. Its written rows are no longer missing, so they are skipped.
+    async fn write_conditionally(&self, body: Bytes) -> Result<Bytes, RequestError> {
+        let path = self.client.path(WRITE_MISSING);
+        match self.next_client().write_bytes(&path, body.clone()).await {
+            Err(RequestError::PartlyFenced { .. }) => self.next_client().write_bytes(&path, body).await,
+            result => result,
+        }
+    }
+
     async fn write_ordinarily(&self, rows: Vec<MissingRow>) -> anyhow::Result<()> {
         let rows: Vec<Row> =
             rows.into_iter().map(|row| Row { key: row.key.to_string(), value: row.value }).collect();
         let (operation, body) = self.cluster.kind.write_request(&rows)?;
-        self.next_client().post(&self.client.path(operation), body).await?;
+        self.next_client().write(&self.client.path(operation), body.into()).await?;
         if self.writes.replace(Writes::Ordinary) != Writes::Ordinary {
             print_line(
                 "warning: data nodes of 0.1.12 or older have no conditional writes: don't write to the collection during its \
@@ -160,11 +170,7 @@ impl Destination for Nodes<'_> {
     async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>> {
         let request = MissingRows { collection_id: self.id, rows };
         if self.writes.get() != Writes::Ordinary {
-            match self
-                .next_client()
-                .post_bytes(&self.client.path(WRITE_MISSING), request.encode().into())
-                .await
-            {
+            match self.write_conditionally(request.encode().into()).await {
                 Ok(body) => {
                     return Ok(serde_json::from_slice::<WrittenRows>(&body).context(UNEXPECTED)?.skipped);
                 }

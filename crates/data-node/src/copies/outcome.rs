@@ -33,6 +33,11 @@ pub enum Outcome<T> {
     },
     /// The request can't be executed now. Nothing was done.
     Unavailable,
+    /// The write's id has been superseded or forgotten. This attempt did nothing. Only a write with an id gets this outcome.
+    Fenced {
+        /// A sequence number that the primary accepts for a new call.
+        next_sequence: u64,
+    },
     /// It may or may not have taken effect.
     Unknown,
 }
@@ -50,6 +55,7 @@ impl<T> From<Refusal> for Outcome<T> {
             Refusal::StaleEpoch(epoch) => Self::StaleEpoch { epoch },
             Refusal::NotPrimary { epoch, primary } => Self::NotPrimary { epoch, primary },
             Refusal::Unavailable => Self::Unavailable,
+            Refusal::Fenced { next_sequence } => Self::Fenced { next_sequence },
             Refusal::OutcomeUnknown => Self::Unknown,
         }
     }
@@ -60,6 +66,7 @@ impl Outcome<Position> {
     pub(super) fn of_write(reply: Reply) -> Self {
         match reply {
             Reply::Written { position } => Self::Done { epoch: position.epoch, body: position },
+            Reply::Repeated { epoch, position } => Self::Done { epoch, body: position },
             // Released nodes know no other outcome for a skipped write.
             Reply::ConditionFailed { epoch } => Self::Done { epoch, body: Position::default() },
             Reply::Refused(refusal) => refusal.into(),

@@ -93,25 +93,26 @@ pub fn group_of(actions: &[StoreAction]) -> usize {
     let mut bytes = 0;
     let fits = |action: &&StoreAction| {
         let fits = bytes < MAX_GROUP_BYTES;
-        bytes += writes_of(action).iter().map(Write::size_bytes).sum::<usize>();
+        bytes += size_bytes(action);
         fits
     };
     let sharing = actions.iter().take(MAX_GROUP).take_while(shares).take_while(fits).count();
     sharing.max(actions.len().min(1))
 }
 
-fn writes_of(action: &StoreAction) -> &[Write] {
+/// Returns the bytes of the keys and values that `action` writes.
+fn size_bytes(action: &StoreAction) -> usize {
     match action {
-        StoreAction::Append(writes) => writes,
-        StoreAction::FillRange { chunk, .. } => &chunk.writes,
-        StoreAction::Align(alignment) => &alignment.writes,
+        StoreAction::Append(entries) => entries.iter().map(|entry| entry.write.size_bytes()).sum(),
+        StoreAction::FillRange { chunk, .. } => chunk.writes.iter().map(Write::size_bytes).sum(),
+        StoreAction::Align(alignment) => alignment.writes.iter().map(Write::size_bytes).sum(),
         StoreAction::Create
         | StoreAction::Adopt(_)
         | StoreAction::BeginFill { .. }
         | StoreAction::EndFill
         | StoreAction::ReadKeys(_)
         | StoreAction::ReadChunk { .. }
-        | StoreAction::Delete => &[],
+        | StoreAction::Delete => 0,
     }
 }
 

@@ -382,8 +382,7 @@ async fn unopenable_copy_is_kept_reported_and_retried() {
 async fn conditional_write_sees_a_write_whose_outcome_was_unknown() {
     let node = alone().await;
     let delete_if = async |stamp| {
-        let write =
-            ClientWrite { key: "first".into(), value: None, if_stamp: Some(stamp), if_missing: false };
+        let write = ClientWrite { if_stamp: Some(stamp), ..ClientWrite::new("first".into(), None) };
         node.copies.submit_writes(SHARD, None, vec![write]).await.pop().unwrap()
     };
     let stamp = |n| Position { epoch: Epoch(1), n };

@@ -14,6 +14,7 @@ use ruvector_cluster_protocol::hashing::{Partition, Separator};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::CollectionRecord;
+use ruvector_cluster_protocol::write_id::WriteId;
 
 use crate::agent::collections::refuses_name;
 use crate::gateway::request_error::RequestError;
@@ -41,6 +42,8 @@ pub(crate) struct Scope {
     pub(crate) partition: Option<Partition>,
     /// The client on whose authority the request runs.
     pub(crate) caller: Caller,
+    /// The attempt that the request's writes belong to.
+    pub(crate) write_id: Option<WriteId>,
 }
 
 impl Scope {

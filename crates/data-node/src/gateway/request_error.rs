@@ -34,7 +34,7 @@ pub struct Misdirected {
 }
 
 /// Why a request was rejected or failed. Nothing was done, except in the cases of [`RequestError::Failed`],
-/// [`RequestError::CollectionChanged`] and [`RequestError::TokenRefused`].
+/// [`RequestError::Fenced`], [`RequestError::CollectionChanged`] and [`RequestError::TokenRefused`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}; nothing was done", self.refusal_cause().unwrap_or_default())]
 #[non_exhaustive]
@@ -85,6 +85,16 @@ pub enum RequestError {
     /// [`DataNode::follow_name`](crate::node::DataNode::follow_name) finds the name's new collection.
     #[error("{0:?} no longer refers to the same collection")]
     CollectionChanged(String),
+    /// A primary has forgotten the request's writer, or has seen a later attempt or call of it: 409. An earlier attempt may have
+    /// taken effect.
+    #[error("a primary has forgotten this write's id, or has seen a later one of its writer")]
+    #[non_exhaustive]
+    Fenced {
+        /// The writer's next call should have this sequence number, or a higher one.
+        next_sequence: u64,
+        /// Whether this attempt has written some of its keys.
+        is_partial: bool,
+    },
     /// The request was attempted, and failed.
     #[error(transparent)]
     Failed(#[from] GatewayError),
@@ -110,6 +120,7 @@ impl RequestError {
             | Self::TokenRefused
             | Self::Unsupported(_)
             | Self::CollectionChanged(_)
+            | Self::Fenced { .. }
             | Self::Failed(_) => return None,
         })
     }
@@ -131,7 +142,9 @@ impl RequestError {
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             Self::NoCollection(_) => StatusCode::NOT_FOUND,
             Self::UnusableCollection(_) | Self::InvalidPartition(_) => StatusCode::UNPROCESSABLE_ENTITY,
-            Self::CollectionChanged(_) | Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
+            Self::CollectionChanged(_) | Self::Fenced { .. } | Self::Failed(GatewayError::StaleEpoch(_)) => {
+                StatusCode::CONFLICT
+            }
             Self::Failed(GatewayError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed(GatewayError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
         }
@@ -152,6 +165,7 @@ impl RequestError {
             | Self::NoCollection(_)
             | Self::UnusableCollection(_)
             | Self::InvalidPartition(_)
+            | Self::Fenced { .. }
             | Self::CollectionChanged(_) => false,
             Self::Denied(denied) => denied.status().is_server_error(),
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
@@ -214,6 +228,10 @@ impl BatchError {
         let has_changed = |part: &Self| matches!(part.error, RequestError::CollectionChanged(_));
         if !has_changed(&self) && (has_changed(&other) || !other.unknown.is_empty()) {
             self.error = other.error;
+        } else if let RequestError::Fenced { next_sequence: own, .. } = &mut self.error
+            && let RequestError::Fenced { next_sequence, .. } = other.error
+        {
+            *own = next_sequence.max(*own);
         }
         self.not_written.extend(other.not_written);
         self.unknown.extend(other.unknown);

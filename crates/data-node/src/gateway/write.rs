@@ -17,9 +17,10 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use tokio::time::{Instant, timeout_at};
 
-use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
+use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target, markers};
 use crate::copies::Outcome;
 use crate::gateway::fence::Scope;
+use crate::gateway::give_ups::InFlight;
 use crate::gateway::request_error::{BatchError, GatewayError, RequestError};
 use crate::peers::peer_error::PeerError;
 use crate::peers::{Consistency, WriteCall, WriteOutcomes};
@@ -64,6 +65,8 @@ impl<S: ShardStore> Gateway<S> {
         epoch: Option<Epoch>,
     ) -> Result<Written, BatchError> {
         let attempts = Attempts::new(scope, &self.server_state);
+        let points = if scope.write_id.is_some() { last_of_each_key(points) } else { points };
+        let count = points.len();
         let refused = |error: RequestError| {
             BatchError::new(error, points.iter().map(|write| write.key.clone()).collect(), Vec::new())
         };
@@ -80,11 +83,16 @@ impl<S: ShardStore> Gateway<S> {
             let map = self.map(&attempts).await.map_err(refused)?;
             by_shard(&map, scope.view(&map).map_err(refused)?, points)
         };
-        self.write_shards(by_shard, epoch, attempts).await
+        self.write_shards(by_shard, epoch, attempts).await.map_err(|mut failed| {
+            if let RequestError::Fenced { is_partial, .. } = &mut failed.error {
+                *is_partial = failed.not_written.len() < count;
+            }
+            failed
+        })
     }
 
     /// The future is boxed because this is recursive: a shard's writes are routed again if the shard splits.
-    fn write_shards(
+    pub(super) fn write_shards(
         &self,
         by_shard: ByShard,
         epoch: Option<Epoch>,
@@ -160,7 +168,14 @@ impl<S: ShardStore> Gateway<S> {
     ) -> Result<Option<ByShard>, RequestError> {
         let Some(map) = self.router.cache().load() else { return Ok(None) };
         let collection = scope.view(&map)?;
-        Ok((map.cut_count(shard) != cut_count).then(|| by_shard(&map, collection, std::mem::take(pending))))
+        if map.cut_count(shard) == cut_count {
+            return Ok(None);
+        }
+        let writes = std::mem::take(pending);
+        if writes.iter().any(|write| write.marker_cuts.is_some()) {
+            return Ok(Some(markers::for_shards(&map, map.parts_of(shard, cut_count))));
+        }
+        Ok(Some(by_shard(&map, collection, writes)))
     }
 
     async fn write_shard(
@@ -222,12 +237,10 @@ impl<S: ShardStore> Gateway<S> {
             if !unknown.is_empty() {
                 break GatewayError::Unknown.into();
             }
-            if refused == Some(Outcome::Unavailable)
-                && let Some(why) = self.lasting_shortfall(shard, &attempts)
-            {
-                break GatewayError::Unavailable(why).into();
-            }
             if let Some(refused) = refused {
+                if let Some(error) = self.final_refusal(shard, &refused, &attempts) {
+                    break error;
+                }
                 attempts.hint = target.and_then(|target| target.after(&refused));
                 self.wait_for_map(&mut attempts).await;
             } else {
@@ -235,6 +248,27 @@ impl<S: ShardStore> Gateway<S> {
             }
         };
         Err(self.batch_error(shard, error, pending, unknown).await)
+    }
+
+    /// Returns the request's error if another attempt would be refused too.
+    fn final_refusal(
+        &self,
+        shard: ShardId,
+        refused: &Outcome<Position>,
+        attempts: &Attempts,
+    ) -> Option<RequestError> {
+        match *refused {
+            Outcome::Fenced { next_sequence } => {
+                Some(RequestError::Fenced { next_sequence, is_partial: false })
+            }
+            Outcome::Unavailable => {
+                Some(GatewayError::Unavailable(self.lasting_shortfall(shard, attempts)?).into())
+            }
+            Outcome::Done { .. }
+            | Outcome::StaleEpoch { .. }
+            | Outcome::NotPrimary { .. }
+            | Outcome::Unknown => None,
+        }
     }
 
     async fn batch_error(
@@ -268,15 +302,39 @@ impl<S: ShardStore> Gateway<S> {
         attempts: &Attempts,
         target: Option<&Target>,
     ) -> Result<Result<WriteOutcomes, Throttling>, RequestError> {
+        let Some(target) = target else { return Ok(Ok(vec![Outcome::Unavailable; writes.len()])) };
+        let in_flight =
+            self.give_ups.start(shard, target.epoch, attempts.map_epoch, self.lease.incarnation());
+        let result = self.send_writes(shard, writes, attempts, target, &in_flight).await;
+        if !matches!(&result, Ok(Ok(outcomes)) if outcomes.contains(&Outcome::Unknown)) {
+            in_flight.finish();
+        }
+        result
+    }
+
+    async fn send_writes(
+        &self,
+        shard: ShardId,
+        writes: &[ClientWrite],
+        attempts: &Attempts,
+        target: &Target,
+        in_flight: &InFlight<'_>,
+    ) -> Result<Result<WriteOutcomes, Throttling>, RequestError> {
         let none_done = || Ok(vec![Outcome::Unavailable; writes.len()]);
         let all_unknown = || Ok(vec![Outcome::Unknown; writes.len()]);
-        let Some(target) = target else { return Ok(none_done()) };
+        let epoch = in_flight.epoch;
+        let identify = |write: &ClientWrite| ClientWrite {
+            id: attempts.scope.write_id,
+            origin: Some(in_flight.origin),
+            ..write.clone()
+        };
+        let identified: Vec<ClientWrite> = writes.iter().map(identify).collect();
         let (timeout_ms, fence) = (attempts.left_ms() + SETTLE_MS, attempts.scope.fence());
         if target.at.node == self.node {
             if self.throttles(shard, writes) {
                 return Ok(Err(Throttling(self.node.clone())));
             }
-            let write = || self.submit(shard, Some(target.epoch), writes.to_vec());
+            let write = || self.submit(shard, Some(epoch), identified);
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             let written = timeout_at(until, self.collections().fenced(fence, write)).await;
             return written.map_or_else(|_| Ok(all_unknown()), |written| written.map(Ok));
@@ -284,13 +342,14 @@ impl<S: ShardStore> Gateway<S> {
         let (layout, fence) = (self.peers.layout_hash(), fence.cloned());
         let kind = self.collections().kind.clone();
         let authority = self.peers.authority_of(&attempts.scope.caller);
-        let call =
-            WriteCall { layout, kind, epoch: Some(target.epoch), writes: writes.to_vec(), fence, authority };
+        let call = WriteCall { layout, kind, epoch: Some(epoch), writes: identified, fence, authority };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
         let response = self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await;
         attempts.scope.check(response.as_ref())?;
         Ok(match response {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => Ok(outcomes),
+            // A primary of 0.1.17 fences no attempts, so it has no use for a marker.
+            Some(Ok(_)) if call.is_marker() => Ok(vec![Outcome::Done { epoch, body: Position::default() }]),
             Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
                 Err(Throttling(target.at.node.clone()))
             }
@@ -305,7 +364,7 @@ impl<S: ShardStore> Gateway<S> {
 }
 
 /// Writes by their shard and its number of cuts.
-type ByShard = BTreeMap<(ShardId, usize), Vec<ClientWrite>>;
+pub(super) type ByShard = BTreeMap<(ShardId, usize), Vec<ClientWrite>>;
 
 fn by_shard(map: &CompactMap, collection: CollectionView<'_>, writes: Vec<ClientWrite>) -> ByShard {
     let mut by_shard = ByShard::new();
@@ -314,6 +373,16 @@ fn by_shard(map: &CompactMap, collection: CollectionView<'_>, writes: Vec<Client
         by_shard.entry((shard, map.cut_count(shard))).or_default().push(write);
     }
     by_shard
+}
+
+/// Drops each write that a later one of its key replaces. Under one id, the later write would count as a repeat.
+fn last_of_each_key(writes: Vec<ClientWrite>) -> Vec<ClientWrite> {
+    if writes.is_sorted_by(|earlier, later| earlier.key < later.key) {
+        return writes;
+    }
+    let by_key: BTreeMap<Key, ClientWrite> =
+        writes.into_iter().map(|write| (write.key.clone(), write)).collect();
+    by_key.into_values().collect()
 }
 
 /// Leaves only the refused writes in `pending`, and returns the last refusal. Adds those that are done to `written`.
@@ -374,6 +443,13 @@ fn is_refusal(status: StatusCode) -> bool {
 mod tests {
     use super::*;
     use crate::replica::Value;
+
+    #[test]
+    fn last_write_of_a_key_replaces_the_earlier_ones() {
+        let write = |key: &str, value: &'static str| ClientWrite::new(key.into(), Some(value.into()));
+        let writes = vec![write("a", "old"), write("a", "new"), write("b", "only")];
+        assert_eq!(last_of_each_key(writes), [write("a", "new"), write("b", "only")]);
+    }
 
     /// A batch of large values must not exceed the receiver's body limit.
     #[test]

@@ -48,7 +48,7 @@ impl<S: ShardStore> DataNode<S> {
     }
 
     /// Resolves this handle's name again, after [`RequestError::CollectionChanged`]. Waits until the cached map has the change.
-    /// The new handle keeps this one's partition.
+    /// The new handle keeps this one's partition and write id.
     ///
     /// # Errors
     /// Those of [`DataNode::collection`] and [`DataNode::in_partition`], and [`GatewayError::Unavailable`] if the change

@@ -34,14 +34,15 @@ pub async fn write_missing<S: ShardStore>(
     rows: Vec<MissingRow>,
 ) -> Result<Vec<Key>, RequestError> {
     let begun = tokio::time::Instant::now();
+    let keys: Vec<Key> = rows.iter().map(|row| row.key.clone()).collect();
+    node.fence_earlier_attempts(Some(&keys)).await?;
     // No row has the default position, and on the wire it stands for `None`.
     let (unstamped, rows): (Vec<_>, Vec<_>) =
         rows.into_iter().partition(|row| row.lost_at == Some(Position::default()));
     let write = |MissingRow { key, value, lost_at }| ClientWrite {
-        key,
-        value: Some(value),
         if_stamp: lost_at,
         if_missing: true,
+        ..ClientWrite::new(key, Some(value))
     };
     let writes: Vec<ClientWrite> = rows.into_iter().map(write).collect();
     let written = node.inner.gateway.write(&node.scope, writes, None).await.map_err(|failed| failed.error)?;

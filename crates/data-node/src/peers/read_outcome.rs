@@ -76,7 +76,7 @@ impl<T> ReadOutcome<T> {
             }
             Outcome::StaleEpoch { epoch } => Self::StaleEpoch { epoch },
             Outcome::NotPrimary { epoch, primary } => Self::NotPrimary { epoch, primary },
-            Outcome::Unavailable => Self::Unavailable { damaged: damaged() },
+            Outcome::Unavailable | Outcome::Fenced { .. } => Self::Unavailable { damaged: damaged() },
             Outcome::Unknown => Self::Unknown,
         }
     }

@@ -2,13 +2,17 @@
 //!
 //! Released builds ignore unknown fields, so they would apply a write whose condition they don't know. A call with writes of
 //! missing rows therefore lacks the field `writes`, which they require. They respond with 400, and their relays pass that on.
+//!
+//! A marker travels as a call without writes, so a node of 0.1.17 does nothing, and returns no outcome.
 
 use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_protocol::write_id::WriteId;
 use serde::{Deserialize, Serialize};
 
 use super::LayoutHash;
 use super::name_fence::NameFence;
 use crate::replica::input::ClientWrite;
+use crate::replica::origins::Origin;
 use crate::security::authority::Authority;
 
 /// `POST /peer/v1/shards/{id}/writes`.
@@ -21,7 +25,7 @@ pub(crate) struct WriteCall {
     pub(crate) kind: Option<String>,
     /// The epoch that the writes were routed by.
     pub(crate) epoch: Option<Epoch>,
-    /// The writes, in order. Either all or none have `if_missing`. A primary before version 0.1.4 ignores `if_stamp`.
+    /// The writes, in order. All have the same `if_missing`, `id` and `origin`. A marker is the only write of its call.
     pub(crate) writes: Vec<ClientWrite>,
     /// The name that the client used. Absent for `default`, unless that was an alias.
     pub(crate) fence: Option<NameFence>,
@@ -43,9 +47,18 @@ struct WireCall {
     fence: Option<NameFence>,
     #[serde(skip_serializing_if = "Option::is_none")]
     authority: Option<Authority>,
+    id: Option<WriteId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    marker_cuts: Option<usize>,
 }
 
 impl WriteCall {
+    pub(crate) fn is_marker(&self) -> bool {
+        self.writes.first().is_some_and(|write| write.marker_cuts.is_some())
+    }
+
     pub(crate) fn is_for_missing_rows(&self) -> bool {
         self.writes.iter().any(|write| write.if_missing)
     }
@@ -54,11 +67,15 @@ impl WriteCall {
 impl From<WriteCall> for WireCall {
     fn from(call: WriteCall) -> Self {
         let is_for_missing_rows = call.is_for_missing_rows();
-        let WriteCall { layout, kind, epoch, writes, fence, authority } = call;
+        let WriteCall { layout, kind, epoch, mut writes, fence, authority } = call;
         debug_assert!(writes.iter().all(|write| write.if_missing == is_for_missing_rows));
+        let id = writes.first().and_then(|write| write.id);
+        let origin = writes.first().and_then(|write| write.origin);
+        let marker_cuts =
+            writes.pop_if(|write| write.marker_cuts.is_some()).and_then(|marker| marker.marker_cuts);
         let (writes, if_missing) =
             if is_for_missing_rows { (None, Some(writes)) } else { (Some(writes), None) };
-        Self { layout, kind, epoch, writes, if_missing, fence, authority }
+        Self { layout, kind, epoch, writes, if_missing, fence, authority, id, origin, marker_cuts }
     }
 }
 
@@ -66,8 +83,9 @@ impl TryFrom<WireCall> for WriteCall {
     type Error = &'static str;
 
     fn try_from(wire: WireCall) -> Result<Self, Self::Error> {
-        let WireCall { layout, kind, epoch, writes, if_missing, fence, authority } = wire;
-        let writes = match (writes, if_missing) {
+        let WireCall { layout, kind, epoch, writes, if_missing, fence, authority, id, origin, marker_cuts } =
+            wire;
+        let mut writes: Vec<ClientWrite> = match (writes, if_missing) {
             (Some(writes), None) => writes,
             (None, Some(writes)) => {
                 writes.into_iter().map(|write| ClientWrite { if_missing: true, ..write }).collect()
@@ -76,6 +94,11 @@ impl TryFrom<WireCall> for WriteCall {
                 return Err("the call must have either `writes` or `if_missing`");
             }
         };
+        writes.extend(marker_cuts.map(ClientWrite::marker));
+        for write in &mut writes {
+            write.id = id;
+            write.origin = origin;
+        }
         Ok(Self { layout, kind, epoch, writes, fence, authority })
     }
 }
@@ -100,5 +123,14 @@ mod tests {
             assert_eq!(released, (!if_missing).then_some(1), "{json}");
             assert_eq!(serde_json::from_str::<WriteCall>(&json).unwrap().writes, call.writes);
         }
+    }
+
+    #[test]
+    fn marker_is_a_call_without_writes() {
+        let writes = vec![ClientWrite { id: Some(WriteId::new(1, 2, 3)), ..ClientWrite::marker(4) }];
+        let call = WriteCall { layout: None, kind: None, epoch: None, writes, fence: None, authority: None };
+        let json = serde_json::to_value(&call).unwrap();
+        assert_eq!(json["writes"], serde_json::json!([]));
+        assert_eq!(serde_json::from_value::<WriteCall>(json).unwrap().writes, call.writes);
     }
 }

@@ -99,7 +99,7 @@ impl Replica {
     /// Starts reconciliation. The new epoch may not be durable yet. `before` is the previously adopted epoch.
     fn begin_to_lead(&mut self, before: Epoch) {
         let (Some(assignment), Some(copy)) = (&self.assignment, &self.copy) else { return };
-        let mut lead = Lead::new(assignment, before, copy.last(), &self.limits);
+        let mut lead = Lead::new(assignment, before, &copy.tail, &self.limits);
         lead.follow(assignment, &self.node, self.out.now_ms);
         self.lead = Some(lead);
         if !copy.full {

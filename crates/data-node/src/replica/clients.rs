@@ -1,7 +1,7 @@
 //! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy is ready
 //! to serve as primary. A read also waits until the other copies have confirmed the primary's epoch (`fencing.rs`). The wait ends
 //! early if the copy refuses the request, or if the request times out. A conditional write also waits for its key's stamp
-//! (`conditions.rs`).
+//! (`conditions.rs`). A repeated write waits like a read, and for the write that it repeats (`writers.rs`).
 
 use std::collections::BTreeSet;
 
@@ -15,6 +15,7 @@ use super::fencing::Reads;
 use super::input::{ClientWrite, Input, Operation};
 use super::limits::MAX_WRITE_BYTES;
 use super::output::Reply;
+use super::writers::Verdict;
 use super::{CallId, Key, OpId, Replica, Ticket};
 
 /// A queued request that has not started yet.
@@ -28,12 +29,19 @@ pub(super) struct Held {
     after: CallId,
     /// Set once the write's condition has failed. The reply waits for the writes up to this position.
     failed_after: Option<Position>,
+    /// Whether the write was in the log when it was last checked.
+    is_repeat: bool,
 }
 
 impl Held {
     /// Whether the request changes nothing: it is a read, or a write whose condition has failed.
     fn is_read(&self) -> bool {
         self.operation == Operation::Read || self.failed_after.is_some()
+    }
+
+    /// Whether the other copies must confirm the primary's epoch before the reply. For a new write, their replication does that.
+    fn needs_confirmation(&self) -> bool {
+        self.is_read() || self.is_repeat
     }
 }
 
@@ -85,6 +93,7 @@ impl Replica {
                     until_ms,
                     after: CallId(self.out.last_id),
                     failed_after: None,
+                    is_repeat: false,
                 });
                 return;
             }
@@ -195,13 +204,13 @@ impl Replica {
                     Refusal::Unavailable
                 }
                 Stance::Serve if !is_ahead && self.try_start(&mut held, &mut undecided) => {
-                    reads.any_started |= held.is_read();
+                    reads.any_started |= held.needs_confirmation();
                     continue;
                 }
                 _ if now_ms >= held.until_ms => Refusal::Unavailable,
                 _ => {
                     // The queue is in arrival order, so the confirmations for the last read cover all others.
-                    if matches!(stance, Stance::Serve) && !is_ahead && held.is_read() {
+                    if matches!(stance, Stance::Serve) && !is_ahead && held.needs_confirmation() {
                         reads.waiting = Some(held.after);
                     }
                     self.held.push_back(held);
@@ -222,19 +231,47 @@ impl Replica {
             Operation::Write(write) if held.failed_after.is_none() => write,
             Operation::Write(_) | Operation::Read => return self.try_read(held),
         };
+        let Some(lead) = &mut self.lead else { return false };
+        if write.origin.is_some_and(|origin| !lead.origins.admit(origin)) {
+            // A gateway that is still waiting sends the write again, with its current generation.
+            self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
+            return true;
+        }
+        // The id comes before the condition, which an earlier attempt's own write would make fail.
+        let verdict = write.id.map_or(Verdict::New, |id| lead.writers.check(id, &write.key));
+        held.is_repeat = matches!(verdict, Verdict::Repeat(_));
+        match verdict {
+            Verdict::New => {}
+            Verdict::Repeat(position) => return self.try_repeat(held, position),
+            Verdict::Fenced => {
+                let next_sequence = lead.writers.next_sequence();
+                self.out.reply(held.ticket, Reply::Refused(Refusal::Fenced { next_sequence }));
+                return true;
+            }
+        }
         match self.check_write(write, undecided) {
             Check::Undecided => return false,
             Check::Unreadable => self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable)),
             Check::Holds => {
                 let Some(lead) = &mut self.lead else { return false };
-                let until_ms = self.out.now_ms.saturating_add(self.limits.hold_ms);
-                lead.assign(held.ticket, write.key.clone(), write.value.clone(), until_ms);
+                lead.assign(held.ticket, write, self.out.now_ms, &self.limits);
             }
             Check::Fails(after) => {
                 held.failed_after = Some(after);
                 return self.try_read(held);
             }
         }
+        true
+    }
+
+    /// Acknowledges a repeated write, once its call's writes up to `position` are on all required copies. Until then it counts as a
+    /// write, so it is refused while the shard has too few in-sync copies.
+    fn try_repeat(&mut self, held: &Held, position: Position) -> bool {
+        let Some(lead) = self.lead.as_ref().filter(|_| self.is_confirmed(held.after)) else { return false };
+        if lead.is_in_flight(position) && !is_on(Mutant::RepeatBeforeAck) {
+            return false;
+        }
+        self.out.reply(held.ticket, Reply::Repeated { epoch: lead.epoch, position });
         true
     }
 
@@ -265,11 +302,12 @@ impl Replica {
         let Some(lead) = self.lead.as_ref().filter(|_| self.is_confirmed(held.after) || is_exempt) else {
             return false;
         };
-        let is_in_flight = |position| lead.pending.front().is_some_and(|oldest| oldest.position <= position);
         let reply = match held.failed_after {
             None => Reply::ReadAt { epoch: lead.epoch },
             // A failover could still discard the write that made the condition fail.
-            Some(after) if is_in_flight(after) && !is_on(Mutant::FailedConditionBeforeAck) => return false,
+            Some(after) if lead.is_in_flight(after) && !is_on(Mutant::FailedConditionBeforeAck) => {
+                return false;
+            }
             Some(_) => Reply::ConditionFailed { epoch: lead.epoch },
         };
         self.out.reply(held.ticket, reply);

@@ -339,7 +339,9 @@ fn released_reply(reply: output::Reply) -> Reply {
         output::Reply::Written { position } => Reply::Written { position },
         output::Reply::ReadAt { epoch } => Reply::ReadAt { epoch },
         output::Reply::Refused(refusal) => Reply::Refused(refusal),
-        output::Reply::ConditionFailed { .. } => unreachable!("a released operation has no condition"),
+        output::Reply::ConditionFailed { .. } | output::Reply::Repeated { .. } => {
+            unreachable!("a released operation has no condition and no id")
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use super::store::{StoreAction, StoreState};
-use super::tail::{TAIL_ENTRIES, Tail, TailEntry};
+use super::tail::{TAIL_ENTRIES, Tail};
 
 /// The stream of forwarded writes to a copy that is being filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,10 +67,9 @@ impl CopyState {
                 self.aligned = false;
                 self.stream = None;
             }
-            StoreAction::Append(writes) => {
-                for write in writes {
-                    let entry = TailEntry { position: write.position, key: write.key.clone() };
-                    self.tail.push(entry, TAIL_ENTRIES);
+            StoreAction::Append(entries) => {
+                for entry in entries {
+                    self.tail.push(entry.to_tail_entry(), TAIL_ENTRIES);
                 }
             }
             StoreAction::Align(alignment) => {
@@ -80,9 +79,9 @@ impl CopyState {
                 }
                 self.aligned = true;
             }
-            StoreAction::BeginFill { base } => {
+            StoreAction::BeginFill { base, writers } => {
                 self.full = false;
-                self.tail = Tail::after(*base);
+                self.tail = Tail::with_writers(*base, writers.clone());
             }
             StoreAction::EndFill => self.full = true,
             StoreAction::Create

@@ -242,7 +242,12 @@ impl Replica {
     /// Whether the operation writes a key that belongs to another shard. The shell checks reads.
     pub(super) fn has_moved(&self, operation: &Operation) -> bool {
         let Cutting { cuts, partitioning, .. } = &self.cutting;
-        matches!(operation, Operation::Write(write) if !is_routed_to(self.shard, cuts, *partitioning, &write.key))
+        let Operation::Write(write) = operation else { return false };
+        match write.marker_cuts {
+            // A marker stands for all keys that the sender believes this shard to have.
+            Some(cut_count) => cut_count != cuts.len(),
+            None => !is_routed_to(self.shard, cuts, *partitioning, &write.key),
+        }
     }
 
     /// Closes the copy once no write of the undivided shard is in flight, or the wait is over.

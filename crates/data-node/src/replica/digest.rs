@@ -21,7 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use twox_hash::XxHash64;
 
 use super::Key;
-use super::payload::{Alignment, Chunk, SameRun, Write};
+use super::payload::{Alignment, Chunk, LogEntry, SameRun, Write};
 
 /// A digest. JSON carries it as 16 hexadecimal digits, because many languages can't parse a 64-bit JSON number exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,7 +65,7 @@ impl Digest {
         fields.key(chunk.after.as_ref());
         fields.key(chunk.upto.as_ref());
         fields.position(chunk.at);
-        fields.writes(&chunk.writes);
+        fields.writes(chunk.writes.iter());
         for run in same {
             fields.number(u64::from(run.first));
             fields.number(u64::from(run.count));
@@ -73,11 +73,11 @@ impl Digest {
         fields.end()
     }
 
-    /// Returns the digest of a `forward` request.
-    pub fn of_forward(prev: Position, writes: &[Write]) -> Self {
+    /// Returns the digest of a `forward` request. It omits the ids, which have their own checksums.
+    pub fn of_forward(prev: Position, entries: &[LogEntry]) -> Self {
         let mut fields = Fields::default();
         fields.position(prev);
-        fields.writes(writes);
+        fields.writes(entries.iter().map(|entry| &entry.write));
         fields.end()
     }
 
@@ -92,7 +92,7 @@ impl Digest {
             fields.position(entry.position);
             fields.key(Some(&entry.key));
         }
-        fields.writes(&alignment.writes);
+        fields.writes(alignment.writes.iter());
         fields.end()
     }
 }
@@ -119,9 +119,9 @@ impl Fields {
         self.number(position.n);
     }
 
-    fn writes(&mut self, writes: &[Write]) {
+    fn writes<'a>(&mut self, writes: impl ExactSizeIterator<Item = &'a Write>) {
         self.number(writes.len() as u64);
-        writes.iter().for_each(|write| self.number(Digest::of_write(write).0));
+        writes.for_each(|write| self.number(Digest::of_write(write).0));
     }
 
     fn end(self) -> Digest {

@@ -107,7 +107,7 @@ mod tests {
     fn direct_encoding_equals_that_of_serde_json() {
         let values = [0, 1, 2, 3, 5_000].map(|length| Some((0..=255).cycle().take(length).collect()));
         let write = |value| Write { position: Position::default(), key: "\"".into(), value };
-        let writes = values.into_iter().chain([None]).map(write).collect();
+        let writes = values.into_iter().chain([None]).map(write).map(Into::into).collect();
         let message = Request::forward(Epoch(1), Position::default(), writes);
         let mut direct = Vec::new();
         to_json(&mut direct, &message).unwrap();

@@ -32,6 +32,11 @@ pub enum Refusal {
     },
     /// The primary could not serve in time. Nothing was done.
     Unavailable,
+    /// The write's id has been superseded or forgotten. This attempt did nothing.
+    Fenced {
+        /// A sequence number that the primary accepts for a new call.
+        next_sequence: u64,
+    },
     /// The write had started, and may or may not take effect.
     OutcomeUnknown,
 }

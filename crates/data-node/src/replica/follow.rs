@@ -14,7 +14,8 @@ use ruvector_cluster_protocol::ids::{Epoch, Position};
 use super::copy::{CopyState, Stream};
 use super::output::Output;
 use super::store::StoreAction;
-use super::wire::{Alignment, Answer, OwnRange, Request, Write};
+use super::wire::{Alignment, Answer, LogEntry, OwnRange, Request};
+use super::writers::WriterTable;
 use super::{Replica, Then, Ticket};
 
 impl Replica {
@@ -41,7 +42,7 @@ impl Replica {
         let answer = match request {
             Request::Adopt { marks, .. } => self.on_adopt(epoch, &marks),
             Request::Align { alignment, .. } => self.on_align(epoch, alignment),
-            Request::Open { base, .. } => self.on_open(epoch, base),
+            Request::Open { base, writers, .. } => self.on_open(epoch, base, writers),
             Request::Forward { prev, writes, .. } => self.on_forward(epoch, prev, writes),
             Request::Chunk { base, after, max_bytes, have, .. } => {
                 let until = have.as_ref().and_then(|have| have.upto.clone());
@@ -111,7 +112,7 @@ impl Replica {
         if copy.aligned && copy.last() == alignment.last { self.have(epoch) } else { self.gap() }
     }
 
-    fn on_open(&mut self, epoch: Epoch, base: Position) -> Answer {
+    fn on_open(&mut self, epoch: Epoch, base: Position, writers: WriterTable) -> Answer {
         let assignment = self.assignment.as_ref().filter(|assignment| assignment.epoch == epoch);
         if assignment.is_none_or(|assignment| assignment.in_sync.contains(&self.node)) || self.lead.is_some()
         {
@@ -132,15 +133,17 @@ impl Replica {
         copy.stream = Some(stream);
         self.on_primary_position(base);
         self.begin_fill(stream);
-        self.store(StoreAction::BeginFill { base }, Then::Nothing);
+        let writers = if is_on(Mutant::FillForgetsWriters) { WriterTable::default() } else { writers };
+        self.store(StoreAction::BeginFill { base, writers }, Then::Nothing);
         self.have(epoch)
     }
 
-    fn on_forward(&mut self, epoch: Epoch, prev: Position, mut writes: Vec<Write>) -> Answer {
+    fn on_forward(&mut self, epoch: Epoch, prev: Position, mut writes: Vec<LogEntry>) -> Answer {
         let Some(copy) = &mut self.copy else { return Answer::NoCopy };
         let last = copy.last();
         let streams = copy.full || copy.stream.is_some_and(|stream| stream.epoch == epoch);
-        let chained = (prev.n + 1..).zip(&writes).all(|(n, write)| write.position == Position { epoch, n });
+        let chained =
+            (prev.n + 1..).zip(&writes).all(|(n, entry)| entry.write.position == Position { epoch, n });
         // Within an epoch, a repeated batch may overlap the log. The epoch's first batch must continue it
         // exactly.
         let follows = if last.epoch == epoch { prev.n <= last.n } else { prev == last };
@@ -154,7 +157,7 @@ impl Replica {
         }
         copy.aligned |= copy.full;
         // The log has the overlap already (invariant 2 of the replica).
-        writes.retain(|write| write.position.n > last.n);
+        writes.retain(|entry| entry.write.position.n > last.n);
         if !writes.is_empty() {
             self.store(StoreAction::Append(writes), Then::Nothing);
         }

@@ -7,13 +7,16 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Assignment, WithoutQuorum};
+use ruvector_cluster_protocol::write_id::WriteId;
 use serde::{Deserialize, Serialize};
 
 use super::cutting::Inheritance;
 use super::event::ReportOutcome;
 use super::fencing::ConfirmationResult;
+use super::origins::Origin;
 use super::store::{StoreResult, StoreState};
 use super::wire::{Answer, Request, Write};
+use super::writers::MARKER_KEY;
 use super::{CallId, Key, OpId, ReportId, Ticket, Value};
 
 /// An input to a replica. The time is passed separately.
@@ -188,7 +191,7 @@ pub enum Operation {
 /// A client's write, which has no position yet.
 ///
 /// Between nodes it has the form of a [`Write`] whose position is `if_stamp`, or (0, 0) for none. The call that
-/// carries it says whether `if_missing` is set.
+/// carries it has the other fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "Write", into = "Write")]
 pub struct ClientWrite {
@@ -201,12 +204,24 @@ pub struct ClientWrite {
     /// Without `if_stamp`, the write applies only if the key is absent. With it, the row must also be lost. The primary's gateway
     /// checks that, since a replica doesn't know which rows are damaged.
     pub if_missing: bool,
+    /// The client's attempt, if it sent an id.
+    pub id: Option<WriteId>,
+    /// The gateway that it came through.
+    pub origin: Option<Origin>,
+    /// Set for a marker: the number of cuts that its shard must have.
+    pub marker_cuts: Option<usize>,
 }
 
 impl ClientWrite {
     /// Creates a write without a condition.
     pub fn new(key: Key, value: Option<Value>) -> Self {
-        Self { key, value, if_stamp: None, if_missing: false }
+        Self { key, value, if_stamp: None, if_missing: false, id: None, origin: None, marker_cuts: None }
+    }
+
+    /// Creates a marker for a shard with `cut_count` cuts. It changes no row. With an id, it fences the earlier attempts of its call
+    /// for all keys of that shard.
+    pub fn marker(cut_count: usize) -> Self {
+        Self { marker_cuts: Some(cut_count), ..Self::new(MARKER_KEY.clone(), None) }
     }
 
     pub(crate) fn is_conditional(&self) -> bool {
@@ -221,12 +236,7 @@ impl ClientWrite {
 
 impl From<Write> for ClientWrite {
     fn from(Write { position, key, value }: Write) -> Self {
-        Self {
-            key,
-            value,
-            if_stamp: (position != Position::default()).then_some(position),
-            if_missing: false,
-        }
+        Self { if_stamp: (position != Position::default()).then_some(position), ..Self::new(key, value) }
     }
 }
 

@@ -24,12 +24,15 @@ use super::assignment::CurrentAssignment;
 use super::conditions::Stamps;
 use super::copy::CopyState;
 use super::in_sync::InSync;
+use super::input::ClientWrite;
+use super::origins::Origins;
 use super::pace::Pace;
 use super::peer::{Peer, PeerState};
 use super::rollback::Yielding;
 use super::tail::Tail;
-use super::wire::{Request, Write};
-use super::{Key, Limits, Ticket, Value};
+use super::wire::{LogEntry, Request, Write};
+use super::writers::WriterTable;
+use super::{Key, Limits, Ticket};
 
 /// A write's timeout is extended by the bytes in flight, at this rate in bytes per millisecond.
 const TIMEOUT_BYTES_PER_MS: u64 = 1 << 10;
@@ -71,12 +74,15 @@ pub(super) struct Lead {
     /// The last position assigned to a write.
     pub(super) assigned: Position,
     /// Writes of this epoch, gapless up to `assigned`: those not yet stored locally, and older ones for slower copies.
-    buffer: VecDeque<Write>,
+    buffer: VecDeque<LogEntry>,
     buffer_bytes: usize,
     /// Unacknowledged writes, in ascending order.
     pub(super) pending: VecDeque<Pending>,
     pending_bytes: usize,
     pub(super) stamps: Stamps,
+    /// The writers of the log up to `assigned`.
+    pub(super) writers: WriterTable,
+    pub(super) origins: Origins,
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// The migration in `preparing` whose target was last reset.
     prepared: Option<MigrationId>,
@@ -86,12 +92,7 @@ pub(super) struct Lead {
 }
 
 impl Lead {
-    pub(super) fn new(
-        assignment: &CurrentAssignment,
-        before: Epoch,
-        local: Position,
-        limits: &Limits,
-    ) -> Self {
+    pub(super) fn new(assignment: &CurrentAssignment, before: Epoch, local: &Tail, limits: &Limits) -> Self {
         Self {
             epoch: assignment.epoch,
             adopted: false,
@@ -101,13 +102,15 @@ impl Lead {
             handing_since_ms: None,
             yielding: Yielding::default(),
             before,
-            base: local,
-            assigned: local,
+            base: local.last(),
+            assigned: local.last(),
             buffer: VecDeque::new(),
             buffer_bytes: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
             stamps: Stamps::default(),
+            writers: local.all_writers(limits.writers),
+            origins: Origins::default(),
             peers: BTreeMap::new(),
             prepared: None,
             in_sync: InSync::new(assignment),
@@ -187,18 +190,28 @@ impl Lead {
         self.pending.len() < limits.window && self.pending_bytes < limits.window_bytes
     }
 
-    /// Assigns the next position to a client's write. It times out at `until_ms`, or later if many bytes are in flight.
-    pub(super) fn assign(&mut self, ticket: Ticket, key: Key, value: Option<Value>, until_ms: u64) {
+    /// Whether any write up to `position` is still unacknowledged.
+    pub(super) fn is_in_flight(&self, position: Position) -> bool {
+        self.pending.front().is_some_and(|oldest| oldest.position <= position)
+    }
+
+    /// Assigns the next position to a client's write. Its timeout is longer if many bytes are in flight.
+    pub(super) fn assign(&mut self, ticket: Ticket, write: &ClientWrite, now_ms: u64, limits: &Limits) {
+        let ClientWrite { key, value, id, .. } = write.clone();
         let position = Position { epoch: self.epoch, n: self.assigned.n + 1 };
         let is_delete = value.is_none();
         let write = Write { position, key: key.clone(), value };
         self.stamps.forget(&key);
+        if let Some(id) = id {
+            self.writers.record(id, &key, position, limits.writers);
+        }
         let size_bytes = write.size_bytes();
         self.assigned = position;
         self.buffer_bytes += size_bytes;
         self.pending_bytes += size_bytes;
-        self.buffer.push_back(write);
-        let until_ms = until_ms.saturating_add(self.pending_bytes as u64 / TIMEOUT_BYTES_PER_MS);
+        self.buffer.push_back(LogEntry { write, id });
+        let timeout_ms = limits.hold_ms.saturating_add(self.pending_bytes as u64 / TIMEOUT_BYTES_PER_MS);
+        let until_ms = now_ms.saturating_add(timeout_ms);
         self.pending.push_back(Pending {
             position,
             key,
@@ -210,10 +223,10 @@ impl Lead {
     }
 
     /// Returns the writes after `stored` that every required copy has, to be stored locally.
-    pub(super) fn committed_after(&self, stored: Position, node: &NodeId) -> Vec<Write> {
+    pub(super) fn committed_after(&self, stored: Position, node: &NodeId) -> Vec<LogEntry> {
         let is_early = is_on(Mutant::AckBeforeReplicas) || is_on(Mutant::ReadableBeforeReplicas);
         let upto = if is_early { self.assigned.n } else { self.replicated_upto(node) };
-        let is_next = |write: &&Write| write.position.n > stored.n && write.position.n <= upto;
+        let is_next = |entry: &&LogEntry| entry.write.position.n > stored.n && entry.write.position.n <= upto;
         self.buffer.iter().filter(is_next).cloned().collect()
     }
 
@@ -240,7 +253,7 @@ impl Lead {
     pub(super) fn trim(&mut self, stored: Position, limits: &Limits) {
         let joined = self.peers.values().filter(|peer| peer.state != PeerState::Probe);
         let acked = joined.map(|peer| peer.acked.n).min().unwrap_or(u64::MAX);
-        while let Some(oldest) = self.buffer.front() {
+        while let Some(LogEntry { write: oldest, .. }) = self.buffer.front() {
             let many = self.buffer.len() > 2 * limits.window || self.buffer_bytes > 2 * limits.window_bytes;
             // The buffer is the only source for the local append, so unstored writes stay even over the
             // limit.
@@ -254,26 +267,26 @@ impl Lead {
 
     /// Whether the buffer has all writes after `position`.
     pub(super) fn reaches(&self, position: Position) -> bool {
-        let floor = self.buffer.front().map_or(self.assigned.n, |oldest| oldest.position.n - 1);
+        let floor = self.buffer.front().map_or(self.assigned.n, |oldest| oldest.write.position.n - 1);
         (floor..=self.assigned.n).contains(&position.n)
     }
 
     /// Returns the next writes after `position`: as many bytes as `pace` allows, exceeded by at most one write.
-    fn batch_after(&self, position: Position, pace: Pace, limits: &Limits) -> Vec<Write> {
+    fn batch_after(&self, position: Position, pace: Pace, limits: &Limits) -> Vec<LogEntry> {
         let mut bytes = 0;
-        let fits = |write: &&Write| {
+        let fits = |entry: &&LogEntry| {
             let fits = bytes < pace.bytes();
-            bytes += write.size_bytes() as u64;
+            bytes += entry.write.size_bytes() as u64;
             fits
         };
-        let next = self.buffer.partition_point(|write| write.position.n <= position.n);
+        let next = self.buffer.partition_point(|entry| entry.write.position.n <= position.n);
         self.buffer.range(next..).take(limits.batch).take_while(fits).cloned().collect()
     }
 
     /// Returns the bytes of buffered keys and values after `position`.
     fn bytes_after(&self, position: Position) -> u64 {
-        let next = self.buffer.partition_point(|write| write.position.n <= position.n);
-        self.buffer.range(next..).map(|write| write.size_bytes() as u64).sum()
+        let next = self.buffer.partition_point(|entry| entry.write.position.n <= position.n);
+        self.buffer.range(next..).map(|entry| entry.write.size_bytes() as u64).sum()
     }
 
     /// Returns the next request to `node`, if one is due. `local` is the local copy.
@@ -307,7 +320,8 @@ impl Lead {
                     return None;
                 }
                 let base = self.assigned;
-                (Some(Request::Open { epoch: self.epoch, base }), Some(PeerState::Opening(base)))
+                let open = Request::Open { epoch: self.epoch, base, writers: self.writers.clone() };
+                (Some(open), Some(PeerState::Opening(base)))
             }
             // The peer can't be aligned, and may be filled only after it has left the in-sync set.
             PeerState::Probe | PeerState::Opening(_) if peer.unfit && required => return None,

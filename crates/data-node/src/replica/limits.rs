@@ -20,6 +20,8 @@ pub struct Limits {
     pub chunk_bytes: u64,
     /// The maximum number of queued client requests; further requests are refused.
     pub held: usize,
+    /// The maximum number of writers that a primary remembers.
+    pub writers: usize,
     /// The longest time that a client request waits.
     pub hold_ms: u64,
     /// An in-sync copy that doesn't respond for this long is dropped (crates/data-node/PROTOCOL.md, "The in-sync set").
@@ -43,6 +45,7 @@ impl Default for Limits {
             batch_bytes: 1 << 20,
             chunk_bytes: 1 << 20,
             held: 1_024,
+            writers: super::writers::MAX_WRITERS,
             hold_ms: 10_000,
             silence_ms: 1_000,
             settle_ms: 10_000,

@@ -7,9 +7,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
-use super::payload::{Alignment, Chunk, Write};
+use super::payload::{Alignment, Chunk, LogEntry, Write};
 use super::store::{ReplicaStore, StoreError, StoreState};
-use super::tail::{TAIL_ENTRIES, Tail, TailEntry};
+use super::tail::{TAIL_ENTRIES, Tail};
+use super::writers::WriterTable;
 use super::{Key, Value};
 
 /// An in-memory store for one shard, which holds at most one copy.
@@ -71,18 +72,18 @@ impl ReplicaStore for MemoryStore {
         self.with(|copy| copy.state.adopted = copy.state.adopted.max(epoch))
     }
 
-    fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
-        self.with(|copy| copy.append(writes))
+    fn append_entries(&self, entries: &[LogEntry]) -> Result<(), StoreError> {
+        self.with(|copy| copy.append(entries))
     }
 
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
         self.with(|copy| copy.align(alignment))
     }
 
-    fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
+    fn begin_fill_with(&self, base: Position, writers: &WriterTable) -> Result<(), StoreError> {
         self.with(|copy| {
             copy.state.full = false;
-            copy.state.tail = Tail::after(base);
+            copy.state.tail = Tail::with_writers(base, writers.clone());
         })
     }
 
@@ -120,11 +121,11 @@ impl ReplicaStore for MemoryStore {
 }
 
 impl MemoryCopy {
-    fn append(&mut self, writes: &[Write]) {
-        for write in writes {
+    fn append(&mut self, entries: &[LogEntry]) {
+        for entry in entries {
+            let write = &entry.write;
             assert_eq!(write.position.n, self.state.tail.last().n + 1, "appended writes are gapless");
-            let entry = TailEntry { position: write.position, key: write.key.clone() };
-            self.state.tail.push(entry, TAIL_ENTRIES);
+            self.state.tail.push(entry.to_tail_entry(), TAIL_ENTRIES);
             self.set(write);
         }
     }
@@ -202,6 +203,7 @@ impl MemoryCopy {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::tail::TailEntry;
 
     fn write(epoch: u64, n: u64, key: &str, value: Option<&'static str>) -> Write {
         let value = value.map(Value::from_static_str);
@@ -307,7 +309,7 @@ mod tests {
         let alignment = Alignment {
             expect: at(1, 3),
             common: at(1, 1),
-            tail: vec![TailEntry { position: at(2, 2), key: "c".into() }],
+            tail: vec![TailEntry { position: at(2, 2), key: "c".into(), id: None }],
             writes: vec![write(1, 1, "a", Some("1")), write(0, 0, "b", None), write(2, 2, "c", Some("3"))],
             last: at(2, 2),
         };

@@ -78,6 +78,13 @@ pub enum Reply {
         /// Its epoch and number.
         position: Position,
     },
+    /// An earlier attempt has made this write, which is on disk on every in-sync copy.
+    Repeated {
+        /// The epoch of the primary that replies.
+        epoch: Epoch,
+        /// The position of the last write that the call has made in this shard.
+        position: Position,
+    },
     /// The key did not have the stamp that a conditional write expected. Nothing was done.
     ConditionFailed {
         /// The epoch under which the stamp was read.

@@ -1,9 +1,10 @@
 //! Defines the data that copies send to each other and pass to their storage. There are three kinds:
-//! - a single write;
+//! - a single write, which has the id of its attempt while it is an entry of the log;
 //! - an *alignment*, the changes that make a copy equal to the primary's copy;
 //! - a *chunk*, the content of a key range.
 
 use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::write_id::WriteId;
 use serde::{Deserialize, Serialize};
 
 use super::tail::TailEntry;
@@ -31,6 +32,30 @@ impl Write {
     /// Returns the size of key and value in bytes, for limits.
     pub fn size_bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, |value| value.len())
+    }
+}
+
+/// A write in the log. In JSON, it is a [`Write`] with one more field, which nodes of 0.1.17 ignore.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LogEntry {
+    /// The write.
+    #[serde(flatten)]
+    pub write: Write,
+    /// The attempt that it came from, if its client sent an id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<WriteId>,
+}
+
+impl LogEntry {
+    /// Returns what a tail retains of this entry.
+    pub(crate) fn to_tail_entry(&self) -> TailEntry {
+        TailEntry { position: self.write.position, key: self.write.key.clone(), id: self.id }
+    }
+}
+
+impl From<Write> for LogEntry {
+    fn from(write: Write) -> Self {
+        Self { write, id: None }
     }
 }
 

@@ -8,8 +8,9 @@
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
-use super::payload::{Alignment, Chunk, Write};
+use super::payload::{Alignment, Chunk, LogEntry, Write};
 use super::tail::Tail;
+use super::writers::WriterTable;
 use super::{Key, Value};
 
 /// The state of a copy when it is opened.
@@ -45,14 +46,16 @@ pub enum StoreAction {
     Create,
     /// [`ReplicaStore::adopt`].
     Adopt(Epoch),
-    /// [`ReplicaStore::append`].
-    Append(Vec<Write>),
+    /// [`ReplicaStore::append_entries`].
+    Append(Vec<LogEntry>),
     /// [`ReplicaStore::align`].
     Align(Alignment),
-    /// [`ReplicaStore::begin_fill`].
+    /// [`ReplicaStore::begin_fill_with`].
     BeginFill {
         /// Where the stream begins.
         base: Position,
+        /// The writers of the log up to `base`.
+        writers: WriterTable,
     },
     /// [`ReplicaStore::fill_range`].
     FillRange {
@@ -148,7 +151,15 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError`] when they can't be made durable.
-    fn append(&self, writes: &[Write]) -> Result<(), StoreError>;
+    fn append_entries(&self, entries: &[LogEntry]) -> Result<(), StoreError>;
+
+    /// Like [`ReplicaStore::append_entries`], for writes without ids.
+    ///
+    /// # Errors
+    /// [`StoreError`] when they can't be made durable.
+    fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
+        self.append_entries(&writes.iter().cloned().map(LogEntry::from).collect::<Vec<_>>())
+    }
 
     /// Applies each write of `alignment.writes`, regardless of the key's current stamp. Truncates the tail after `common`, then
     /// appends `tail`. The last position becomes `last`.
@@ -157,11 +168,19 @@ pub trait ReplicaStore: Send + Sync {
     /// [`StoreError`] when it can't be made durable.
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError>;
 
-    /// Marks the copy as not full, empties the tail and sets the last position to `base`. Keeps the content.
+    /// Marks the copy as not full, and replaces the tail by an empty one after `base` that has `writers`. Keeps the content.
     ///
     /// # Errors
     /// [`StoreError`] when it can't be made durable.
-    fn begin_fill(&self, base: Position) -> Result<(), StoreError>;
+    fn begin_fill_with(&self, base: Position, writers: &WriterTable) -> Result<(), StoreError>;
+
+    /// Like [`ReplicaStore::begin_fill_with`], for a log without writers.
+    ///
+    /// # Errors
+    /// [`StoreError`] when it can't be made durable.
+    fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
+        self.begin_fill_with(base, &WriterTable::default())
+    }
 
     /// Makes a key range equal to `chunk`, which includes deleting the keys that the chunk lacks. The last position and the tail
     /// don't change.
@@ -216,9 +235,9 @@ pub trait ReplicaStore: Send + Sync {
         match action {
             StoreAction::Create => self.create()?,
             StoreAction::Adopt(epoch) => self.adopt(*epoch)?,
-            StoreAction::Append(writes) => self.append(writes)?,
+            StoreAction::Append(entries) => self.append_entries(entries)?,
             StoreAction::Align(alignment) => self.align(alignment)?,
-            StoreAction::BeginFill { base } => self.begin_fill(*base)?,
+            StoreAction::BeginFill { base, writers } => self.begin_fill_with(*base, writers)?,
             StoreAction::FillRange { epoch, base, chunk } => self.fill_range(*epoch, *base, chunk)?,
             StoreAction::EndFill => self.end_fill()?,
             StoreAction::ReadKeys(keys) => return Ok(StoreResult::Writes(self.read_keys(keys)?)),

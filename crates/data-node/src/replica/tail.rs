@@ -8,9 +8,11 @@
 use std::collections::VecDeque;
 
 use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::write_id::WriteId;
 use serde::{Deserialize, Serialize};
 
 use super::Key;
+use super::writers::{MAX_WRITERS, WriterTable};
 
 /// The number of writes that a tail retains. Two in-sync copies differ by at most one window of unacknowledged writes on either
 /// side ([`Limits::window`](super::Limits)), so reconciliation needs only part of the tail.
@@ -23,6 +25,9 @@ pub struct TailEntry {
     pub position: Position,
     /// The key that was written.
     pub key: Key,
+    /// The attempt that it came from, if its client sent an id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<WriteId>,
 }
 
 /// The last writes of a copy, gapless.
@@ -32,12 +37,31 @@ pub struct Tail {
     pub floor: Position,
     /// The entries, with consecutive ascending numbers.
     pub entries: VecDeque<TailEntry>,
+    /// The writers of the log up to the floor. It excludes the entries, since those can still be truncated.
+    #[serde(default, skip_serializing_if = "WriterTable::is_empty")]
+    pub writers: WriterTable,
 }
 
 impl Tail {
-    /// Creates an empty tail after `floor`.
+    /// Creates an empty tail after `floor`, of a log that has no writers so far.
     pub fn after(floor: Position) -> Self {
-        Self { floor, entries: VecDeque::new() }
+        Self::with_writers(floor, WriterTable::default())
+    }
+
+    /// Creates an empty tail after `floor`, of a log that has these `writers` so far.
+    pub(crate) fn with_writers(floor: Position, writers: WriterTable) -> Self {
+        Self { floor, entries: VecDeque::new(), writers }
+    }
+
+    /// Returns the writers of the whole log.
+    pub(super) fn all_writers(&self, max_writers: usize) -> WriterTable {
+        let mut writers = self.writers.clone();
+        for entry in &self.entries {
+            if let Some(id) = entry.id {
+                writers.record(id, &entry.key, entry.position, max_writers);
+            }
+        }
+        writers
     }
 
     /// Returns the last position.
@@ -51,6 +75,9 @@ impl Tail {
         while self.entries.len() > keep {
             if let Some(forgotten) = self.entries.pop_front() {
                 self.floor = forgotten.position;
+                if let Some(id) = forgotten.id {
+                    self.writers.record(id, &forgotten.key, forgotten.position, MAX_WRITERS);
+                }
             }
         }
     }
@@ -110,7 +137,7 @@ mod tests {
     fn tail(floor: Position, positions: &[Position]) -> Tail {
         let mut tail = Tail::after(floor);
         for position in positions {
-            tail.push(TailEntry { position: *position, key: "k".into() }, 100);
+            tail.push(TailEntry { position: *position, key: "k".into(), id: None }, 100);
         }
         tail
     }
@@ -142,7 +169,7 @@ mod tests {
     fn dropping_old_entries_raises_the_floor() {
         let mut log = Tail::default();
         for n in 1..=5 {
-            log.push(TailEntry { position: at(1, n), key: "k".into() }, 3);
+            log.push(TailEntry { position: at(1, n), key: "k".into(), id: None }, 3);
         }
         assert_eq!((log.floor, log.last(), log.entries.len()), (at(1, 2), at(1, 5), 3));
         log.truncate_after(at(1, 3));

@@ -14,6 +14,7 @@ mod rollback;
 mod schedule;
 mod slow;
 mod world;
+mod write_ids;
 
 use ruvector_cluster_protocol::wire::{AssignedMigration, Assignment, MigrationKind, Phase};
 
@@ -245,7 +246,7 @@ fn possibly_admitted_member_is_required_until_version_rises() {
 fn an_in_sync_copy_is_never_emptied() {
     let mut world = opened(2, 2);
     let replica = world.nodes.get_mut(&node("n2")).unwrap().replica.as_mut().unwrap();
-    let request = Request::Open { epoch: Epoch(1), base: position(0, 0) };
+    let request = Request::Open { epoch: Epoch(1), base: position(0, 0), writers: Default::default() };
     let outputs =
         replica.handle(world.now_ms, Input::Request { ticket: Ticket(9), from: node("n1"), request });
     let answer = Answer::NotYet { epoch: Epoch(1) };
@@ -484,7 +485,7 @@ fn late_duplicate_alignment_changes_nothing() {
 fn messages_round_trip_as_json() {
     let write = wire::Write { position: position(1, 2), key: "k".into(), value: Some(Value::from("\u{0}v")) };
     let request =
-        Request::Forward { epoch: Epoch(1), prev: position(1, 1), writes: vec![write], digest: None };
+        Request::Forward { epoch: Epoch(1), prev: position(1, 1), writes: vec![write.into()], digest: None };
     let text = serde_json::to_string(&request).unwrap();
     let expected = r#"{"type":"forward","epoch":1,"prev":{"epoch":1,"n":1},"writes":[{"position":{"epoch":1,"n":2},"key":"k","value":"AHY="}]}"#;
     assert_eq!(text, expected);

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Key;
 use super::digest::Digest;
-pub use super::payload::{Alignment, Chunk, SameRun, Write};
+pub use super::payload::{Alignment, Chunk, LogEntry, SameRun, Write};
 use super::tail::TailEntry;
+use super::writers::WriterTable;
 
 /// Describes the entries that a copy being filled already has in the range that it requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -51,6 +52,9 @@ pub enum Request {
         epoch: Epoch,
         /// The last position that is not forwarded.
         base: Position,
+        /// The writers of the log up to `base`.
+        #[serde(default, skip_serializing_if = "WriterTable::is_empty")]
+        writers: WriterTable,
     },
     /// Sent by the primary to replicate consecutive writes. Without writes, it polls the copy's progress.
     Forward {
@@ -59,7 +63,7 @@ pub enum Request {
         /// The position before the first write.
         prev: Position,
         /// Ascending, gapless.
-        writes: Vec<Write>,
+        writes: Vec<LogEntry>,
         /// [`Digest::of_forward`]. Verified if present.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         digest: Option<Digest>,
@@ -92,18 +96,19 @@ impl Request {
         }
     }
 
-    /// Returns the bytes of keys and values in the request.
+    /// Returns the bytes of keys, values and writers in the request.
     pub(crate) fn size_bytes(&self) -> u64 {
-        let writes = match self {
-            Self::Align { alignment, .. } => &alignment.writes,
-            Self::Forward { writes, .. } => writes,
-            Self::Adopt { .. } | Self::Open { .. } | Self::Chunk { .. } => return 0,
+        let bytes: usize = match self {
+            Self::Align { alignment, .. } => alignment.writes.iter().map(Write::size_bytes).sum(),
+            Self::Forward { writes, .. } => writes.iter().map(|entry| entry.write.size_bytes()).sum(),
+            Self::Open { writers, .. } => writers.size_bytes(),
+            Self::Adopt { .. } | Self::Chunk { .. } => 0,
         };
-        writes.iter().map(|write| write.size_bytes() as u64).sum()
+        bytes as u64
     }
 
     /// Builds a `forward` with its digest.
-    pub(super) fn forward(epoch: Epoch, prev: Position, writes: Vec<Write>) -> Self {
+    pub(super) fn forward(epoch: Epoch, prev: Position, writes: Vec<LogEntry>) -> Self {
         let digest = Some(Digest::of_forward(prev, &writes));
         Self::Forward { epoch, prev, writes, digest }
     }

@@ -57,7 +57,8 @@ use crate::copies::{BlockingStore, CopySize, Failing, Idle, group_of};
 use crate::disk;
 use crate::replica::partitioning::{Partitioning, is_routed_to};
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
-use crate::replica::wire::{Alignment, Chunk, Write};
+use crate::replica::wire::{Alignment, Chunk, LogEntry, Write};
+use crate::replica::writers::WriterTable;
 use crate::replica::{Key, Value};
 use crate::storage::search_meter::SearchMeter;
 use crate::store::ShardStore;
@@ -171,7 +172,9 @@ impl<S: ShardStore> Kept<S> {
 
     /// Returns the last position, or `None` if there is no copy.
     pub fn last(&self) -> Option<Position> {
-        Some(self.copy().ok()?.state().tail.last())
+        let copy = self.copy().ok()?;
+        let last = unpoison(copy.content.read()).state.tail.last();
+        Some(last)
     }
 
     /// Searches the copy.
@@ -321,8 +324,8 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
         self.log(vec![Record::Adopt(epoch)])
     }
 
-    fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
-        self.log(vec![Record::Append(writes.to_vec())])
+    fn append_entries(&self, entries: &[LogEntry]) -> Result<(), StoreError> {
+        self.log(vec![Record::Append(entries.to_vec())])
     }
 
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
@@ -330,10 +333,10 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
         self.log(vec![Record::Align(alignment.clone())])
     }
 
-    fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
+    fn begin_fill_with(&self, base: Position, writers: &WriterTable) -> Result<(), StoreError> {
         self.make_space_for_fill();
         self.yield_to_primary(base)?;
-        self.log(vec![Record::BeginFill { base }])
+        self.log(vec![Record::BeginFill { base, writers: writers.clone() }])
     }
 
     fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
@@ -482,7 +485,7 @@ fn record_of(action: &StoreAction) -> Option<Record> {
         StoreAction::Adopt(epoch) => Some(Record::Adopt(epoch)),
         StoreAction::Append(writes) => Some(Record::Append(writes)),
         StoreAction::Align(alignment) => Some(Record::Align(alignment)),
-        StoreAction::BeginFill { base } => Some(Record::BeginFill { base }),
+        StoreAction::BeginFill { base, writers } => Some(Record::BeginFill { base, writers }),
         StoreAction::FillRange { epoch, base, chunk } => Some(Record::FillRange { epoch, base, chunk }),
         StoreAction::EndFill => Some(Record::EndFill),
         StoreAction::Create

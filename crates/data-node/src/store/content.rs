@@ -28,7 +28,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use crate::key_map::KeyMap;
 use crate::replica::store::StoreState;
-use crate::replica::tail::{TAIL_ENTRIES, Tail, TailEntry};
+use crate::replica::tail::{TAIL_ENTRIES, Tail};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
 
@@ -175,11 +175,10 @@ impl Content {
             Record::Base(_) | Record::Sum(_) => {}
             Record::Repair(writes) => self.repair(writes),
             Record::Adopt(epoch) => self.state.adopted = self.state.adopted.max(epoch),
-            Record::Append(writes) => {
-                for write in writes {
-                    let entry = TailEntry { position: write.position, key: write.key.clone() };
-                    self.state.tail.push(entry, TAIL_ENTRIES);
-                    self.put(write);
+            Record::Append(entries) => {
+                for entry in entries {
+                    self.state.tail.push(entry.to_tail_entry(), TAIL_ENTRIES);
+                    self.put(entry.write);
                 }
             }
             Record::Align(alignment) => {
@@ -191,9 +190,9 @@ impl Content {
                     self.state.tail.push(entry, TAIL_ENTRIES);
                 }
             }
-            Record::BeginFill { base } => {
+            Record::BeginFill { base, writers } => {
                 self.state.full = false;
-                self.state.tail = Tail::after(base);
+                self.state.tail = Tail::with_writers(base, writers);
             }
             Record::FillRange { epoch, base, chunk } => self.fill_range(epoch, base, chunk),
             Record::EndFill => {

@@ -180,7 +180,10 @@ impl Batch {
     }
 
     fn explain(&self, failed: BatchError) -> ApiError {
-        let is_tried = matches!(failed.error, RequestError::Failed(_) | RequestError::TokenRefused);
+        let is_tried = matches!(
+            failed.error,
+            RequestError::Failed(_) | RequestError::TokenRefused | RequestError::Fenced { .. }
+        );
         let error = ApiError::from(failed.error);
         if !is_tried {
             return error;

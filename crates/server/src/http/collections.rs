@@ -2,6 +2,7 @@
 //!
 //! The name is resolved once, and the handler stays within that collection. If the name moves meanwhile, the whole request is
 //! validated and run again in the new collection. So no result mixes collections, and a switch of an alias fails no request.
+//! The exception is a write whose id names a collection. It may be an attempt that has been delayed since before the switch.
 
 use std::time::Duration;
 
@@ -10,12 +11,13 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::node::{Caller, DataNode, RequestError, ShardStore};
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use serde::Deserialize;
 
 use super::problem::Repeat;
+use super::request::requested_write_id;
 use super::{ApiError, SHARD_EPOCH};
 use crate::raw::PIECES;
 
@@ -64,7 +66,13 @@ pub(super) async fn in_collection<S: ShardStore>(
 ) -> Result<Response, ApiError> {
     let Path(CollectionPath { collection: name }) = path?;
     let mut node = for_caller(&node, &head).collection(&name).await?;
+    let expected = requested_write_id(&head.headers)?.and_then(|(_, collection)| collection);
     for _ in 0..MAX_TARGETS {
+        if let Some(expected) = expected.filter(|expected| *expected != node.collection_id()) {
+            let mut response = ApiError::wrong_collection(expected, node.collection_id()).into_response();
+            response.headers_mut().insert(COLLECTION_ID, node.collection_id().0.into());
+            return Ok(response);
+        }
         head.extensions.insert(node.clone());
         let mut response =
             next.clone().run(Request::from_parts(head.clone(), Body::from(body.clone()))).await;

@@ -31,6 +31,15 @@ pub struct ApiError {
     epoch: Option<Epoch>,
     progress: Option<Box<Progress>>,
     repeat: Option<Repeat>,
+    correction: Option<Correction>,
+}
+
+/// What the client must change in its write's id.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(untagged)]
+enum Correction {
+    Sequence { next_sequence: u64 },
+    Collection { collection_id: CollectionId },
 }
 
 /// The items of a request that caused its refusal.
@@ -60,11 +69,23 @@ struct ExtendedProblem {
     refusal: Refusal,
     #[serde(flatten)]
     progress: Option<Box<Progress>>,
+    #[serde(flatten)]
+    correction: Option<Correction>,
 }
 
 impl ApiError {
     fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, code, detail, undone: None, items: None, epoch: None, progress: None, repeat: None }
+        Self {
+            status,
+            code,
+            detail,
+            undone: None,
+            items: None,
+            epoch: None,
+            progress: None,
+            repeat: None,
+            correction: None,
+        }
     }
 
     /// The request conflicts with the current state.
@@ -109,6 +130,16 @@ impl ApiError {
         Self {
             repeat: Some(Repeat::IfMoved),
             ..Self::new(StatusCode::CONFLICT, "collection_changed", detail)
+        }
+    }
+
+    /// A write's id names the collection `expected`, but its path refers to `actual`.
+    pub(super) fn wrong_collection(expected: CollectionId, actual: CollectionId) -> Self {
+        let detail =
+            format!("the write's id names collection @{expected}, but this path refers to @{actual}");
+        Self {
+            correction: Some(Correction::Collection { collection_id: actual }),
+            ..Self::new(StatusCode::CONFLICT, "wrong_collection", detail)
         }
     }
 
@@ -259,6 +290,7 @@ impl From<RequestError> for ApiError {
             StatusCode::CONFLICT if matches!(error, RequestError::CollectionChanged(_)) => {
                 "collection_changed"
             }
+            StatusCode::CONFLICT if matches!(error, RequestError::Fenced { .. }) => "write_fenced",
             StatusCode::CONFLICT => "stale_epoch",
             StatusCode::GATEWAY_TIMEOUT => "outcome_unknown",
             StatusCode::UNAUTHORIZED => "unauthenticated",
@@ -274,6 +306,10 @@ impl From<RequestError> for ApiError {
             RequestError::Failed(GatewayError::StaleEpoch(epoch)) => response.with_epoch(epoch),
             RequestError::CollectionChanged(_) => Self { repeat: Some(Repeat::Always), ..response },
             RequestError::InvalidPartition(_) => Self { repeat: Some(Repeat::IfMoved), ..response },
+            RequestError::Fenced { next_sequence, is_partial, .. } => {
+                let response = if is_partial { response } else { response.nothing_was("done") };
+                Self { correction: Some(Correction::Sequence { next_sequence }), ..response }
+            }
             _ => response,
         }
     }
@@ -303,8 +339,8 @@ impl IntoResponse for ApiError {
             leader_url: None,
             request_id: format!("{:016x}", random_id()),
         };
-        let mut response = (self.status, Json(ExtendedProblem { problem, refusal, progress: self.progress }))
-            .into_response();
+        let body = ExtendedProblem { problem, refusal, progress: self.progress, correction: self.correction };
+        let mut response = (self.status, Json(body)).into_response();
         if let Some(repeat) = self.repeat {
             response.extensions_mut().insert(repeat);
         }

@@ -6,7 +6,8 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::node::{DataNode, SearchOptions, ShardStore};
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch};
+use ruvector_cluster_protocol::write_id::{self, WriteId};
 use serde::{Deserialize, Serialize};
 
 use super::ApiError;
@@ -30,6 +31,29 @@ pub fn requested_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, ApiError> {
     let Some(value) = headers.get(SHARD_EPOCH) else { return Ok(None) };
     let epoch = value.to_str().ok().and_then(|text| text.parse().ok()).map(Epoch);
     epoch.map(Some).ok_or_else(|| ApiError::invalid(format!("the {SHARD_EPOCH} header must be a number")))
+}
+
+/// Returns the id of a write, and the collection that the write is limited to.
+pub(super) fn requested_write_id(
+    headers: &HeaderMap,
+) -> Result<Option<(WriteId, Option<CollectionId>)>, ApiError> {
+    let Some(value) = headers.get(write_id::HEADER) else { return Ok(None) };
+    value.to_str().ok().and_then(WriteId::from_header).map(Some).ok_or_else(|| {
+        let why = "the x-write-id header must be WRITER-SEQUENCE-ATTEMPT, such as 9f3c2a7be01d44c5-1799401645123456-1: 16 \
+                   hexadecimal digits, a number from 1 up to the Unix time in microseconds, and a number from 1";
+        ApiError::invalid(why.to_owned()).nothing_was("done")
+    })
+}
+
+/// Returns a handle whose writes have the request's id, if it has one.
+///
+/// # Errors
+/// 422 if the header is invalid.
+pub fn with_write_id<S: ShardStore>(node: DataNode<S>, headers: &HeaderMap) -> Result<DataNode<S>, ApiError> {
+    Ok(match requested_write_id(headers)? {
+        Some((id, _)) => node.with_write_id(id),
+        None => node,
+    })
 }
 
 /// Returns the options of a search with the request's `consistency`.

@@ -158,6 +158,7 @@ async fn delete_matching<S: Store>(
     filter: Option<&Filter>,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
+    shards.node.fence_earlier_attempts(None).await?;
     let (mut after, mut rechecks) = (None, 0);
     loop {
         let (page, last) = next_page(shards, after.clone(), filter).await?;

@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use ruvector_cluster_data_node::node::{DataNode, RequestError, SearchOptions};
 use ruvector_cluster_server::http::{
     ApiError, Operation, ResponseBudget, for_caller, in_partition, known_parameters, named_collection,
-    operation_of, requested_options,
+    operation_of, requested_options, with_write_id,
 };
 
 use super::classify;
@@ -54,7 +54,7 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
 
     async fn from_request_parts(head: &mut Parts, default: &Self) -> Result<Self, ApiError> {
         check_parameters(head)?;
-        let service = match named_collection::<S>(head) {
+        let mut service = match named_collection::<S>(head) {
             Some(node) => {
                 Self { options: S::options(node.store_options()), node, responses: default.responses.clone() }
             }
@@ -64,6 +64,7 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
                 responses: default.responses.clone(),
             },
         };
+        service.node = with_write_id(service.node, &head.headers)?;
         if service.options.is_named_only() {
             let operation = operation_of(head.uri.path()).unwrap_or_default();
             return Err(RequestError::NoCollection(format!(

@@ -126,6 +126,7 @@ impl<S: Store> Update<'_, S> {
     async fn by_ids(&mut self, mut ids: Vec<Key>) -> Result<Vec<Key>, ApiError> {
         let (mut distinct, mut missing) = (BTreeSet::new(), Vec::new());
         ids.retain(|id| distinct.insert(id.clone()));
+        self.fence_earlier_attempts(Some(&ids)).await?;
         for ids in ids.chunks(POINTS_AT_A_TIME) {
             let updated = self.change_points(ids.to_vec()).await?;
             missing.extend(ids.iter().filter(|id| !updated.contains(*id)).cloned());
@@ -144,6 +145,7 @@ impl<S: Store> Update<'_, S> {
             self.lost.extend(shards.undecided_lost(filter).await?);
         }
         self.filter = filter;
+        self.fence_earlier_attempts(None).await?;
         loop {
             let (page, last) = next_page(&mut shards, after, self.filter.as_ref()).await?;
             for points in page.chunks(POINTS_AT_A_TIME) {
@@ -153,6 +155,13 @@ impl<S: Store> Update<'_, S> {
             if after.is_none() {
                 return Ok(());
             }
+        }
+    }
+
+    async fn fence_earlier_attempts(&self, ids: Option<&[Key]>) -> Result<(), RequestError> {
+        match self.effect {
+            Effect::Real => self.service.node.fence_earlier_attempts(ids).await,
+            Effect::DryRun => Ok(()),
         }
     }
 

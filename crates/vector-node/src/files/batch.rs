@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_server::http::KeyName;
 use ruvector_cluster_server::refusal::Refusal;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::made_up_ids::MadeUp;
@@ -42,6 +42,28 @@ struct EncodedPoint<'a> {
     vector: EncodedVector<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata: Option<&'a RawValue>,
+}
+
+/// Returns a batch's `body` with only the points that have one of `ids`, and the number of the other points. Returns `None` if there
+/// are no others.
+pub(super) fn body_with_only(body: &[u8], ids: &[String]) -> Option<(Vec<u8>, usize)> {
+    #[derive(Serialize, Deserialize)]
+    struct Body {
+        points: Vec<Box<RawValue>>,
+    }
+    #[derive(Deserialize)]
+    struct Named {
+        id: String,
+    }
+    let ids: BTreeSet<&String> = ids.iter().collect();
+    let Body { mut points } = serde_json::from_slice(body).ok()?;
+    let count = points.len();
+    points.retain(|point| serde_json::from_str(point.get()).is_ok_and(|Named { id }| ids.contains(&id)));
+    let dropped = count - points.len();
+    if dropped == 0 {
+        return None;
+    }
+    Some((serde_json::to_vec(&Body { points }).ok()?, dropped))
 }
 
 /// The points of one request.

@@ -91,7 +91,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
 /// A batch that was sent, but is not yet counted as written.
 struct Request {
     batch: Batch,
-    response: AbortOnDropHandle<Result<Bytes, RequestError>>,
+    response: AbortOnDropHandle<Result<Option<usize>, RequestError>>,
 }
 
 /// Writes the points of a file.
@@ -192,15 +192,15 @@ impl Import {
 
     fn send(&self, batch: Batch) -> Request {
         let (client, body) = (self.client.clone(), batch.body());
-        let task = tokio::spawn(async move { client.post(&client.path("vectors"), body).await });
+        let task = tokio::spawn(write_batch(client, body));
         Request { batch, response: AbortOnDropHandle::new(task) }
     }
 
     /// Waits for the oldest request. It remains in `in_flight` if its outcome stays unknown, or if it is sent again. Cancel safe.
     async fn complete_oldest(&mut self) -> anyhow::Result<()> {
         let Some(Request { batch, response }) = self.in_flight.front_mut() else { return Ok(()) };
-        let body = match response.await? {
-            Ok(body) => body,
+        let confirmed = match response.await? {
+            Ok(confirmed) => confirmed,
             // The node validates a batch before it writes any point.
             Err(RequestError::Rejected { status, detail, refusal })
                 if matches!(status.as_u16(), 400 | 413 | 422) =>
@@ -213,7 +213,7 @@ impl Import {
         };
         let written = batch.locations.len();
         ensure!(
-            serde_json::from_slice(&body).ok() == Some(WriteResponse { written }),
+            confirmed == Some(written),
             "the server did not confirm the write: check that --url is the address of a data node"
         );
         self.written_through = batch.locations.last().copied();
@@ -250,6 +250,26 @@ impl Import {
             text += &format!(", and possibly up to {unknown} more");
         }
         text + "; it is safe to repeat the import"
+    }
+}
+
+/// Writes a batch. Returns how many points the server has confirmed, or `None` if the response is not that of a data node.
+async fn write_batch(client: Client, mut body: Vec<u8>) -> Result<Option<usize>, RequestError> {
+    let mut written_before = 0;
+    loop {
+        let sent = Bytes::from(body);
+        let not_done = match client.write(&client.path("vectors"), sent.clone()).await {
+            Ok(response) => {
+                let response = serde_json::from_slice::<WriteResponse>(&response).ok();
+                return Ok(response.map(|response| written_before + response.written));
+            }
+            Err(RequestError::PartlyFenced { not_done: Some(ids) }) => ids,
+            Err(error) => return Err(error),
+        };
+        // Each round has fewer points, so the loop ends.
+        let Some((rest, dropped)) = super::batch::body_with_only(&sent, &not_done) else { return Ok(None) };
+        body = rest;
+        written_before += dropped;
     }
 }
 

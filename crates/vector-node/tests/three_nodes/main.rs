@@ -15,6 +15,7 @@ mod model;
 mod raw;
 mod search;
 mod updates;
+mod write_ids;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -22,12 +22,8 @@ impl World {
     /// Sends a client's conditional write to a copy.
     pub(crate) fn write_if(&mut self, at: CopyId, key: Key, value: String, stamp: Position) {
         let value = Some(Value::from(value));
-        let write = ClientWrite {
-            key: key.name().into(),
-            value: value.clone(),
-            if_stamp: Some(stamp),
-            if_missing: false,
-        };
+        let write =
+            ClientWrite { if_stamp: Some(stamp), ..ClientWrite::new(key.name().into(), value.clone()) };
         self.call(at, key, value, Operation::Write(write));
     }
 

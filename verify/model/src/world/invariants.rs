@@ -18,6 +18,7 @@ impl World {
     pub(crate) fn check(&mut self) {
         let Some(shard) = self.control.metadata.shard(SHARD) else { return };
         self.ghost.opened |= shard.primary.is_some() && !shard.founding;
+        self.observe_effects();
         if self.ghost.opened && self.ghost.violation.is_none() {
             self.ghost.violation = self.check_all().err();
         }

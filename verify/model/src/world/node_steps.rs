@@ -9,7 +9,7 @@ use ruvector_cluster_data_node::replica::wire::Answer;
 use ruvector_cluster_data_node::replica::{OpId, Replica, ReportId, Ticket, Value};
 use ruvector_cluster_data_node::unstable::{self, ClientWrite, Input, Operation, Output, Reply};
 use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Revision};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position, Revision};
 use ruvector_cluster_protocol::wire::{FullAssignments, WithoutQuorum};
 
 use super::{Message, World};
@@ -165,7 +165,8 @@ impl World {
     }
 
     fn on_reply(&mut self, at: CopyId, ticket: Ticket, reply: &Reply) {
-        let Some(Waiter::Client { key, value, if_stamp, began }) = self[at].waiters.remove(&ticket) else {
+        let Some(Waiter::Client { key, value, if_stamp, began, attempt }) = self[at].waiters.remove(&ticket)
+        else {
             return;
         };
         match reply {
@@ -178,7 +179,18 @@ impl World {
                 if let Some(expected) = if_stamp {
                     self.check_condition_held(at, key, expected, *position);
                 }
+                if let Some(attempt) = attempt {
+                    self.attempt_succeeded(attempt, *position);
+                }
                 self.check_served(at, key, position.epoch, began);
+            }
+            Reply::Repeated { epoch, position } => {
+                let Some(attempt) = attempt else { unreachable!("{at:?} invents an id") };
+                self.check_enough_copies(key, *position);
+                // The call began before this attempt, so its write may precede what has been observed since.
+                self.ghost.wrote(key, Position::default(), Seen { position: *position, value });
+                self.attempt_succeeded(attempt, *position);
+                self.check_served(at, key, *epoch, began);
             }
             Reply::ConditionFailed { epoch } => {
                 let Some(expected) = if_stamp else { unreachable!("{at:?} invents a condition") };
@@ -238,7 +250,7 @@ impl World {
     }
 
     /// Returns what has been observed, for a request that now arrives at the node.
-    fn began(&self, at: CopyId, key: Key) -> Began {
+    pub(super) fn began(&self, at: CopyId, key: Key) -> Began {
         let epoch = self.nodes[at.node].is_fenced.then(|| self.ghost.newest_epoch(key));
         Began { position: self.ghost.keys[key.0].seen.position, epoch }
     }
@@ -266,7 +278,7 @@ impl World {
             Operation::Write(write) => write.if_stamp,
             Operation::Read => None,
         };
-        let ticket = self[at].wait(Waiter::Client { key, value, if_stamp, began });
+        let ticket = self[at].wait(Waiter::Client { key, value, if_stamp, began, attempt: None });
         self.step(at, Input::Client { ticket, epoch: None, operation });
     }
 

@@ -5,14 +5,17 @@
 //! timeout. Some requests go to a random node, some omit the epoch, and some follow the hint in a rejection. A map that lacks a
 //! cut sends keys to the wrong half, which must reject them.
 //!
-//! A request is never retried. A rejected write is recorded as not done, one without a reply as unknown, and the next write has a
-//! new value.
+//! Most requests are never retried. A rejected write is recorded as not done, one without a reply as unknown, and the next write has
+//! a new value. The module `late` has the others.
+
+mod late;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ruvector_cluster_protocol::chance::seeded;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
@@ -23,7 +26,7 @@ use tokio::time::Instant;
 
 use super::failures::Failures;
 use super::keys::PlacedKey;
-use super::message::{Act, Message, Reply, decode, encode};
+use super::message::{Act, Message, Reply, Sender, decode, encode};
 use super::record::{Found, Recorded, Recorder, WriteOutcome};
 use crate::host::Host;
 use crate::net::{CallError, Net, Repeatable};
@@ -43,6 +46,8 @@ pub struct Mix {
     pub puts_per_mille: u32,
     /// How many of the puts of shared keys are conditional.
     pub conditional_per_mille: u32,
+    /// How many of the puts have attempts that may arrive late.
+    pub late_per_mille: u32,
     /// Deletes of the client's own keys.
     pub deletes_per_mille: u32,
     /// How many operations are followed by a stale read at a random node.
@@ -60,6 +65,7 @@ impl Default for Mix {
         Self {
             puts_per_mille: 500,
             conditional_per_mille: 250,
+            late_per_mille: 0,
             deletes_per_mille: 50,
             stale_reads_per_mille: 150,
             misrouted_per_mille: 50,
@@ -212,6 +218,7 @@ struct Client {
     written: u64,
     /// The stamp in the last reply for each key.
     stamps: BTreeMap<PlacedKey, Position>,
+    late: late::LateWrites,
 }
 
 /// The node to send a request to, and the shard and epoch to send.
@@ -226,6 +233,19 @@ struct Target {
 impl Target {
     fn new(at: &NodeAddr, shard: ShardId) -> Self {
         Self { node: at.node.clone(), addr: at.addr.clone(), shard, epoch: None }
+    }
+
+    fn message(&self, key: &PlacedKey, act: Act, sender: Sender) -> Bytes {
+        let Self { node, shard, epoch, .. } = self.clone();
+        encode(&Message::Client {
+            to: node,
+            shard,
+            epoch,
+            key: key.key.to_string(),
+            act,
+            sender,
+            timeout_ms: TIMEOUT_MS,
+        })
     }
 }
 
@@ -247,6 +267,7 @@ impl Client {
             hint: None,
             written: 0,
             stamps: BTreeMap::new(),
+            late: late::LateWrites::default(),
         }
     }
 
@@ -275,7 +296,11 @@ impl Client {
         if draw < puts {
             let value = self.next_value();
             let if_stamp = self.choose_condition(&key).await;
-            self.write(&key, Some(value), if_stamp).await;
+            if mix.late_per_mille > 0 && self.rng.per_mille(mix.late_per_mille) {
+                self.put_with_late_attempts(&key, value, if_stamp).await;
+            } else {
+                self.write(&key, Some(value), if_stamp).await;
+            }
         } else if draw < puts + u64::from(mix.deletes_per_mille) {
             self.write(&key, None, None).await;
         } else {
@@ -362,16 +387,19 @@ impl Client {
         true
     }
 
-    /// Sends one request, and remembers the stamp in its reply. A timeout counts as a broken connection.
     async fn request(&mut self, key: &PlacedKey, act: Act, target: &Target) -> Result<Reply, CallError> {
-        let message = encode(&Message::Client {
-            to: target.node.clone(),
-            shard: target.shard,
-            epoch: target.epoch,
-            key: key.key.to_string(),
-            act,
-            timeout_ms: TIMEOUT_MS,
-        });
+        self.request_from(key, act, target, Sender::default()).await
+    }
+
+    /// Sends one request, and remembers the stamp in its reply. A timeout counts as a broken connection.
+    async fn request_from(
+        &mut self,
+        key: &PlacedKey,
+        act: Act,
+        target: &Target,
+        sender: Sender,
+    ) -> Result<Reply, CallError> {
+        let message = target.message(key, act, sender);
         let pending = self.parts.net.ask_data(&self.host, &target.addr, Repeatable::No, message);
         let response = tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), pending).await;
         let reply =

@@ -118,7 +118,7 @@ mod tests {
 
     fn record(call: u64, if_stamp: Option<u64>, act: Recorded) -> Record {
         let key = PlacedKey { shard: ShardId(0), key: "k".into(), owner: None };
-        Record { client: 1, call, returned: call + 1, key, if_stamp: if_stamp.map(at), act }
+        Record { client: 1, call, returned: call + 1, key, if_stamp: if_stamp.map(at), writer: None, act }
     }
 
     fn write(call: u64, if_stamp: Option<u64>, outcome: WriteOutcome) -> Record {

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use ruvector_cluster_data_node::copies::{Addressee, ConfirmCall, Outcome};
 use ruvector_cluster_data_node::replica::fencing::Confirmation;
 use ruvector_cluster_data_node::replica::wire::{Answer, Request};
+use ruvector_cluster_data_node::unstable::Origin;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::write_id::WriteId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +50,8 @@ pub enum Message {
         key: String,
         /// The operation.
         act: Act,
+        /// What identifies a write.
+        sender: Sender,
         /// The client's timeout, after which it disconnects.
         timeout_ms: u64,
     },
@@ -64,6 +68,15 @@ pub enum Message {
         /// The operation.
         act: Act,
     },
+}
+
+/// What lets a primary recognize a repeated or late write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sender {
+    /// The client's attempt.
+    pub id: Option<WriteId>,
+    /// The gateway.
+    pub origin: Option<Origin>,
 }
 
 /// The name by which a gateway has found a collection.
@@ -86,6 +99,8 @@ pub enum Act {
     PutIf(String, Position),
     /// Deletes the key.
     Delete,
+    /// Logs a marker, if the shard has this number of cuts.
+    Mark(usize),
     /// Returns the value.
     Get,
     /// Returns the value at any in-sync copy.
@@ -105,6 +120,15 @@ pub enum Reply {
     Alive,
     /// To a put or a delete.
     Written(Position),
+    /// To a write that an attempt in an earlier epoch has made.
+    Repeated {
+        /// The epoch of the primary that replies.
+        epoch: Epoch,
+        /// The write's position.
+        position: Position,
+    },
+    /// To a marker.
+    Marked,
     /// To a conditional put that was skipped under this epoch.
     ConditionFailed(Epoch),
     /// To a get.
@@ -137,7 +161,7 @@ impl Reply {
                 let primary = primary.map(|primary| (primary.node, primary.addr));
                 Self::Refused { epoch: Some(epoch), primary }
             }
-            Outcome::Unavailable => Self::Refused { epoch: None, primary: None },
+            Outcome::Unavailable | Outcome::Fenced { .. } => Self::Refused { epoch: None, primary: None },
             Outcome::Unknown => Self::Unknown,
         }
     }

@@ -36,6 +36,8 @@ pub struct Record {
     pub key: PlacedKey,
     /// The stamp that a conditional write expects.
     pub if_stamp: Option<Position>,
+    /// The writer or gateway whose later writes fence this one, once it is given up.
+    pub writer: Option<u64>,
     /// The operation and its outcome.
     pub act: Recorded,
 }
@@ -119,7 +121,7 @@ impl Recorder {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the event number for a call.
+    /// Returns the event number for a call, or for a return.
     pub(crate) fn call(&self) -> u64 {
         self.events.next()
     }
@@ -134,13 +136,18 @@ impl Recorder {
         act: Recorded,
     ) {
         let returned = self.events.next();
-        self.all().push(Record { client, call, returned, key: key.clone(), if_stamp, act });
+        self.add(Record { client, call, returned, key: key.clone(), if_stamp, writer: None, act });
+    }
+
+    /// Records an operation that has just returned.
+    pub(crate) fn add(&self, record: Record) {
+        self.all().push(record);
     }
 
     /// Records the return of a successful stale read that was called at event `call`.
     pub(crate) fn stale_read_returned(&self, client: u32, call: u64, key: &PlacedKey, found: Found) {
         let (returned, act) = (self.events.next(), Recorded::Read(Some(found)));
-        let record = Record { client, call, returned, key: key.clone(), if_stamp: None, act };
+        let record = Record { client, call, returned, key: key.clone(), if_stamp: None, writer: None, act };
         self.stale_reads.lock().unwrap_or_else(PoisonError::into_inner).push(record);
     }
 
@@ -229,7 +236,7 @@ mod tests {
 
     fn record(call: u64, returned: u64, act: Recorded) -> Record {
         let key = PlacedKey { shard: ShardId(0), key: "own1-0".into(), owner: Some(1) };
-        Record { client: 1, call, returned, key, if_stamp: None, act }
+        Record { client: 1, call, returned, key, if_stamp: None, writer: None, act }
     }
 
     fn write(call: u64, value: Option<&str>, outcome: WriteOutcome) -> Record {

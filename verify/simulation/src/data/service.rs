@@ -20,7 +20,7 @@ use ruvector_cluster_protocol::wire::NodeAddr;
 
 use super::collections::Collections;
 use super::failures::Failures;
-use super::message::{Act, Message, Reply, decode, encode};
+use super::message::{Act, Message, Reply, Sender, decode, encode};
 use super::store::{DataDisk, DiskCopy, OpenDisk};
 use crate::host::Host;
 use crate::net::{DataService, Net, Repeatable};
@@ -77,8 +77,8 @@ impl Service {
                 Transport::Minimal => Reply::Unsupported,
             },
             Message::Probe { .. } => Reply::Alive,
-            Message::Client { shard, epoch, key, act, timeout_ms, .. } => {
-                let acting = self.act_and_record(shard, epoch, &key, act);
+            Message::Client { shard, epoch, key, act, sender, timeout_ms, .. } => {
+                let acting = self.act_and_record(shard, epoch, &key, act, sender);
                 // Cancel the request when the client would have disconnected.
                 let acted = tokio::time::timeout(Duration::from_millis(timeout_ms), acting).await;
                 acted.unwrap_or(Reply::Unknown)
@@ -87,19 +87,30 @@ impl Service {
                 Reply::Refused { epoch: None, primary: None }
             }
             Message::Named { name, shard, key, act, .. } => {
-                let acted =
-                    tokio::time::timeout(CALL_TIMEOUT, self.act_and_record(shard, None, &key, act)).await;
+                let acted = tokio::time::timeout(
+                    CALL_TIMEOUT,
+                    self.act_and_record(shard, None, &key, act, Sender::default()),
+                )
+                .await;
                 // The request may have waited for a promotion, which came with a newer record.
                 acted.ok().filter(|_| self.collections.admits(&name)).unwrap_or(Reply::Unknown)
             }
         }
     }
 
-    async fn act_and_record(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act) -> Reply {
+    async fn act_and_record(
+        &self,
+        shard: ShardId,
+        epoch: Option<Epoch>,
+        key: &str,
+        act: Act,
+        sender: Sender,
+    ) -> Reply {
         let (is_stale, arrival) = (act == Act::GetStale, self.served.arrival());
         let (had_lease, until_ms) = (self.lease.runs(), self.lease.until_ms());
-        let reply = self.act(shard, epoch, key, act).await;
+        let reply = self.act(shard, epoch, key, act, sender).await;
         let (Reply::Written(Position { epoch, .. })
+        | Reply::Repeated { epoch, .. }
         | Reply::ConditionFailed(epoch)
         | Reply::Read { epoch, .. }) = &reply
         else {
@@ -117,20 +128,27 @@ impl Service {
         reply
     }
 
-    async fn act(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act) -> Reply {
+    async fn act(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act, sender: Sender) -> Reply {
         let read = |copy: Arc<DiskCopy>| async move { copy.read(&key.into()).await };
-        let (value, if_stamp) = match act {
+        let put = |value: String| ClientWrite::new(key.into(), Some(Value::from(value)));
+        let write = match act {
             Act::Get => return read_reply(self.shards.read_with(shard, epoch, read).await),
             Act::GetStale => return read_reply(self.shards.read_stale_with(shard, read).await),
-            Act::Put(value) => (Some(Value::from(value)), None),
-            Act::PutIf(value, stamp) => (Some(Value::from(value)), Some(stamp)),
-            Act::Delete => (None, None),
+            Act::Put(value) => put(value),
+            Act::PutIf(value, stamp) => ClientWrite { if_stamp: Some(stamp), ..put(value) },
+            Act::Delete => ClientWrite::new(key.into(), None),
+            Act::Mark(cut_count) => ClientWrite::marker(cut_count),
         };
-        let write = ClientWrite { key: key.into(), value, if_stamp, if_missing: false };
+        let is_marker = write.marker_cuts.is_some();
+        let write = ClientWrite { id: sender.id, origin: sender.origin, ..write };
         let outcome = submit_writes(&self.shards, shard, epoch, vec![write]).await.pop();
         Reply::of(outcome.expect("a write has an outcome"), |epoch, position| {
-            if position == Position::default() {
+            if is_marker {
+                Reply::Marked
+            } else if position == Position::default() {
                 Reply::ConditionFailed(epoch)
+            } else if position.epoch < epoch {
+                Reply::Repeated { epoch, position }
             } else {
                 Reply::Written(position)
             }

@@ -373,7 +373,7 @@ mod tests {
     fn append(n: u64) -> StoreAction {
         let position = Position { epoch: Epoch(1), n };
         let value = Some(format!("{n}").into());
-        StoreAction::Append(vec![Write { position, key: format!("k{n}").as_str().into(), value }])
+        StoreAction::Append(vec![Write { position, key: format!("k{n}").as_str().into(), value }.into()])
     }
 
     fn at(disk: &DataDisk) -> Option<u64> {

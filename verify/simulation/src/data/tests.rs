@@ -81,6 +81,7 @@ async fn paused_primary_serves_nothing_under_the_old_epoch() {
                 epoch: Some(epoch),
                 key: key.clone(),
                 act,
+                sender: Default::default(),
                 timeout_ms: 120_000,
             };
             let (net, host, addr) =

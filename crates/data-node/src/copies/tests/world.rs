@@ -24,7 +24,8 @@ use crate::copies::{
 use crate::replica::fencing::Confirmation;
 use crate::replica::memory::{MemoryCopy, MemoryStore};
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
-use crate::replica::wire::{Alignment, Answer, Chunk, Request, Write};
+use crate::replica::wire::{Alignment, Answer, Chunk, LogEntry, Request, Write};
+use crate::replica::writers::WriterTable;
 use crate::replica::{Key, Value};
 
 pub(super) const SHARD: ShardId = ShardId(0);
@@ -76,14 +77,14 @@ impl ReplicaStore for TestStore {
     fn adopt(&self, epoch: Epoch) -> Result<(), StoreError> {
         self.memory.adopt(epoch)
     }
-    fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
-        self.memory.append(writes)
+    fn append_entries(&self, entries: &[LogEntry]) -> Result<(), StoreError> {
+        self.memory.append_entries(entries)
     }
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
         self.memory.align(alignment)
     }
-    fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
-        self.memory.begin_fill(base)
+    fn begin_fill_with(&self, base: Position, writers: &WriterTable) -> Result<(), StoreError> {
+        self.memory.begin_fill_with(base, writers)
     }
     fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
         self.memory.fill_range(epoch, base, chunk)

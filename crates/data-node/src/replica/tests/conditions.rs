@@ -13,12 +13,7 @@ fn with_key() -> (World, NodeId) {
 }
 
 fn write_if(world: &mut World, key: &str, value: Option<&'static str>, stamp: Position) -> Ticket {
-    let write = ClientWrite {
-        key: key.into(),
-        value: value.map(Value::from),
-        if_stamp: Some(stamp),
-        if_missing: false,
-    };
+    let write = ClientWrite { if_stamp: Some(stamp), ..ClientWrite::new(key.into(), value.map(Value::from)) };
     world.client(&world.coordinator.primary.clone(), key, Operation::Write(write))
 }
 

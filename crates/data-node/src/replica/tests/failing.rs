@@ -56,7 +56,7 @@ fn failing_copy_responds_compatibly_and_delays_repeats() {
     let forward = |ticket| Input::Request {
         ticket: Ticket(ticket),
         from: node("n1"),
-        request: Request::forward(Epoch(1), position(1, 1), vec![write(2)]),
+        request: Request::forward(Epoch(1), position(1, 1), vec![write(2).into()]),
     };
     let unsure = |ticket| {
         let answer = Answer::Have { epoch: Epoch(1), last: position(1, 1), full: false };

@@ -127,7 +127,7 @@ impl Filling {
         let n = self.start.n + self.log.len() as u64;
         let base = self.log.last().map_or(self.start, |write| write.position);
         self.forwarded = n;
-        self.ask(Request::Open { epoch: EPOCH, base });
+        self.ask(Request::Open { epoch: EPOCH, base, writers: Default::default() });
     }
 
     /// The primary accepts a write.
@@ -146,7 +146,7 @@ impl Filling {
         let prev = Position { n: self.forwarded, ..write.position };
         let prev = if self.forwarded == self.start.n { self.start } else { prev };
         self.forwarded += 1;
-        self.ask(Request::forward(EPOCH, prev, vec![write]));
+        self.ask(Request::forward(EPOCH, prev, vec![write.into()]));
     }
 
     fn apply_at_source(&mut self) {
@@ -615,7 +615,7 @@ fn corrupt_forward_is_resent_until_copy_is_dropped() {
                 if let Message::Request { to, request: Request::Forward { writes, .. }, .. } = &mut message
                     && *to == node("n3")
                 {
-                    writes.iter_mut().for_each(|write| write.value = Some(Value::from("other")));
+                    writes.iter_mut().for_each(|entry| entry.write.value = Some(Value::from("other")));
                 }
                 world.deliver(message);
             }

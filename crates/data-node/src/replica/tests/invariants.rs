@@ -47,7 +47,7 @@ fn faulty_steps_violate_their_invariants() {
         (10, |replica| lead(replica).peers.clear()),
         (11, |replica| {
             let write = wire::Write { position: position(1, 2), key: "b".into(), value: None };
-            replica.store(StoreAction::Append(vec![write]), Then::Nothing);
+            replica.store(StoreAction::Append(vec![write.into()]), Then::Nothing);
         }),
         (12, |replica| replica.begin_fill(copy::Stream { epoch: Epoch(1), base: position(1, 1) })),
     ];

@@ -47,7 +47,7 @@ impl Learner {
     }
 
     pub(super) fn open(&mut self) -> CallId {
-        self.ask(Request::Open { epoch: Epoch(1), base: position(0, 0) });
+        self.ask(Request::Open { epoch: Epoch(1), base: position(0, 0), writers: Default::default() });
         let asked = self.assign(Phase::Copying);
         let call = asked.iter().find_map(|output| match output {
             Output::Send { call, .. } => Some(*call),
@@ -59,7 +59,7 @@ impl Learner {
     pub(super) fn forward(&mut self, n: u64, key: &str) -> Vec<Output> {
         let prev = if n == 1 { position(0, 0) } else { position(1, n - 1) };
         let write = wire::Write { position: position(1, n), key: key.into(), value: Some(Value::from("v")) };
-        self.ask(Request::forward(Epoch(1), prev, vec![write]))
+        self.ask(Request::forward(Epoch(1), prev, vec![write.into()]))
     }
 
     /// Delivers the source's response with these writes.

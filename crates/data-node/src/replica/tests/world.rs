@@ -206,7 +206,7 @@ impl World {
                     }
                 }
             }
-            Reply::ConditionFailed { epoch } => self.answered(name, *epoch),
+            Reply::ConditionFailed { epoch } | Reply::Repeated { epoch, .. } => self.answered(name, *epoch),
             Reply::Refused(_) => {}
         }
         self.replies.push((name.clone(), ticket, reply));

@@ -388,9 +388,8 @@ impl<S: ShardStore> Copy<S> {
 
     fn check_gapless(&self, records: &[Record]) -> Result<(), StoreError> {
         let mut last = unpoison(self.content.read()).state.tail.last().n;
-        for record in records {
-            let Record::Append(writes) = record else { continue };
-            for write in writes {
+        for record in records.iter().filter(|record| matches!(record, Record::Append(_))) {
+            for write in record.writes() {
                 if write.position.n != last + 1 {
                     return Err(StoreError::Damaged(format!(
                         "gap in the log: write {} does not follow write {last}",

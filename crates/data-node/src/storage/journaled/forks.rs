@@ -197,8 +197,8 @@ impl<S: ShardStore> Kept<S> {
     pub(super) fn prepare_forks(&self, mut last: Position, records: &[Record]) -> io::Result<()> {
         let mut state = unpoison(self.forks.lock());
         for record in records {
-            if let Record::Append(writes) = record
-                && let Some(write) = writes.last()
+            if let Record::Append(entries) = record
+                && let Some(write) = entries.last().map(|entry| &entry.write)
             {
                 state.append(last, write.position);
                 last = write.position;

@@ -19,6 +19,8 @@ use std::path::Path;
 
 use plain::{Gate, Plain, REFUSED};
 
+use ruvector_cluster_protocol::write_id::WriteId;
+
 use super::*;
 use crate::replica::memory::MemoryStore;
 use crate::replica::partitioning::CutRule;
@@ -127,7 +129,10 @@ fn fill_ends_with_its_rows_in_the_database() {
     let base = at(1, 1_100);
     let writes = (1..=1_100).map(|n| write(1, n, &format!("{n:04}"), Some(n))).collect();
     let chunk = Chunk { after: None, upto: None, at: base, writes, total_bytes: None };
-    let fill = [StoreAction::BeginFill { base }, StoreAction::FillRange { epoch: Epoch(1), base, chunk }];
+    let fill = [
+        StoreAction::BeginFill { base, writers: Default::default() },
+        StoreAction::FillRange { epoch: Epoch(1), base, chunk },
+    ];
     assert_eq!(store.carry_out_all(&fill), [StoreResult::Done, StoreResult::Done]);
     assert_eq!(store.try_search(&()).unwrap().fresh.len(), 1_100);
 
@@ -331,10 +336,10 @@ fn a_batch_of_actions_has_a_result_for_each_and_refuses_gaps() {
     let actions = [
         StoreAction::Create,
         StoreAction::Adopt(Epoch(3)),
-        StoreAction::Append(vec![write(3, 1, "a", Some(1))]),
-        StoreAction::Append(vec![write(3, 2, "b", Some(2))]),
+        StoreAction::Append(vec![write(3, 1, "a", Some(1)).into()]),
+        StoreAction::Append(vec![write(3, 2, "b", Some(2)).into()]),
         StoreAction::ReadKeys(vec!["a".into(), "none".into()]),
-        StoreAction::Append(vec![write(3, 9, "c", Some(2))]),
+        StoreAction::Append(vec![write(3, 9, "c", Some(2)).into()]),
     ];
     let results = store.carry_out_all(&actions);
     assert_eq!(results.len(), 6);
@@ -369,7 +374,12 @@ fn drawn(
                     write(*epoch, last.n + i, &format!("k{:02}", random(15)), x)
                 })
                 .collect();
-            StoreAction::Append(writes)
+            // The ids must survive whatever the writes survive.
+            let entry = |write: Write| LogEntry {
+                id: Some(WriteId::new(write.position.n % 5, write.position.n, 1)),
+                write,
+            };
+            StoreAction::Append(writes.into_iter().map(entry).collect())
         }
         6 => {
             *epoch += 1;
@@ -377,7 +387,7 @@ fn drawn(
         }
         7 => {
             *base = last;
-            StoreAction::BeginFill { base: last }
+            StoreAction::BeginFill { base: last, writers: state.tail.writers.clone() }
         }
         8 if !state.full => {
             let mut keys: Vec<u64> = (0..random(6)).map(|_| random(15)).collect();
@@ -485,7 +495,7 @@ fn failed_journal_replacement_blocks_writes() {
     std::fs::create_dir_all(journal.join("in-the-way")).unwrap();
     assert!(store.close().is_err());
     // The open journal is unlinked, so anything appended to it would be lost.
-    let action = StoreAction::Append(vec![write(1, 2, "b", Some(1))]);
+    let action = StoreAction::Append(vec![write(1, 2, "b", Some(1)).into()]);
     assert_eq!(store.carry_out_all(std::slice::from_ref(&action)), []);
     assert!(store.failing().is_some());
     std::fs::remove_dir_all(&journal).unwrap();

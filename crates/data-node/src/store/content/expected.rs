@@ -18,19 +18,20 @@ pub(super) fn term(key: &str, position: Position) -> u64 {
 
 impl Record {
     /// Returns the writes that the record carries.
-    pub(crate) fn writes(&self) -> &[Write] {
-        match self {
-            Self::Append(writes)
-            | Self::Repair(writes)
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &Write> {
+        let appended = if let Self::Append(entries) = self { entries.as_slice() } else { &[] };
+        let others: &[Write] = match self {
+            Self::Repair(writes)
             | Self::Base(Base { fresh: writes, .. })
             | Self::Align(Alignment { writes, .. })
             | Self::FillRange { chunk: Chunk { writes, .. }, .. } => writes,
-            Self::Adopt(_) | Self::BeginFill { .. } | Self::EndFill | Self::Sum(_) => &[],
-        }
+            Self::Append(_) | Self::Adopt(_) | Self::BeginFill { .. } | Self::EndFill | Self::Sum(_) => &[],
+        };
+        appended.iter().map(|entry| &entry.write).chain(others)
     }
 
     fn may_remove_keys(&self) -> bool {
-        matches!(self, Self::FillRange { .. }) || self.writes().iter().any(|write| write.value.is_none())
+        matches!(self, Self::FillRange { .. }) || self.writes().any(|write| write.value.is_none())
     }
 }
 

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Alignment, Chunk, Cuts, Epoch, Key, Manifest, Position, Tail, Write};
+use crate::replica::wire::LogEntry;
+use crate::replica::writers::WriterTable;
 
 /// A journal record: one change to a copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -12,10 +14,12 @@ pub(crate) enum Record {
     /// further ones, which hold only [`Base::stored_rows`].
     Base(Base),
     Adopt(Epoch),
-    Append(Vec<Write>),
+    Append(Vec<LogEntry>),
     Align(Alignment),
     BeginFill {
         base: Position,
+        #[serde(default, skip_serializing_if = "WriterTable::is_empty")]
+        writers: WriterTable,
     },
     FillRange {
         epoch: Epoch,

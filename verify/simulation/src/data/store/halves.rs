@@ -173,7 +173,8 @@ mod tests {
         for crash_ms in 0..10 {
             let disk = DataDisk::new(SharedRng::new(1));
             disk.set_sync_us((4_000, 4_000));
-            let (life, writes) = (disk.open(), [("vector-74", 1), ("vector-297", 2)].map(write).to_vec());
+            let (life, writes) =
+                (disk.open(), [("vector-74", 1), ("vector-297", 2)].map(write).map(Into::into).to_vec());
             disk.begin(
                 life,
                 cut.from,

@@ -143,7 +143,7 @@ fn expected_rows(
 /// Applies the changes of `record` that are newer than the rows. The records before and after it may be
 /// missing.
 fn apply_newer(content: &mut Content, record: &Record) {
-    let mut writes = record.writes().to_vec();
+    let mut writes: Vec<Write> = record.writes().cloned().collect();
     if let Record::Base(base) = record {
         let delete = |key: &Key| Write { position: base.tail.last(), key: key.clone(), value: None };
         writes.extend(base.pending_deletes.iter().map(delete));

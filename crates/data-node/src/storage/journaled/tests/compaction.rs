@@ -180,7 +180,10 @@ fn write_after_failed_replacement_uses_new_journal() {
     let late = [write(1, 2, "b", Some(2))];
     assert!(store.append(&late).is_err());
     std::fs::remove_dir(&journal).unwrap();
-    assert_eq!(store.carry_out_all(&[StoreAction::Append(late.to_vec())]), [StoreResult::Done]);
+    assert_eq!(
+        store.carry_out_all(&[StoreAction::Append(late.iter().cloned().map(Into::into).collect())]),
+        [StoreResult::Done]
+    );
     let held = everything(&store);
     drop(store);
     assert_eq!(everything(&open(dir.path())), held);

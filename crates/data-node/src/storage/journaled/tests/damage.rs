@@ -257,7 +257,7 @@ fn write_after_the_journal_was_cut_or_deleted_survives_a_kill() {
         let dir = tempfile::tempdir().unwrap();
         let store = flushed(dir.path());
         harm(&file(dir.path(), "journal"));
-        let append = StoreAction::Append(vec![write(1, 5, "d", Some(5))]);
+        let append = StoreAction::Append(vec![write(1, 5, "d", Some(5)).into()]);
         assert_eq!(store.carry_out_all(&[append]), [StoreResult::Done]);
         assert!(everything(&open(dir.path())) == everything(&store));
     }

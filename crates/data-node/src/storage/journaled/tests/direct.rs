@@ -102,7 +102,7 @@ proptest! {
             source[*key as usize] = write;
         }
         let live = |writes: &[Write]| writes.iter().filter(|write| write.value.is_some()).cloned().collect::<Vec<_>>();
-        let mut appends = stream.map(|write| StoreAction::Append(vec![write]));
+        let mut appends = stream.map(|write| StoreAction::Append(vec![write.into()]));
         let (mut actions, bounds) = (Vec::new(), [None, Some("1"), Some("3"), None]);
         for (nth, rows) in source.chunks(2).enumerate() {
             actions.extend(appends.by_ref().take(forwarded_before[nth]));

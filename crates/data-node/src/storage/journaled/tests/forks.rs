@@ -89,7 +89,7 @@ fn primary_that_yields_leaves_no_fork() {
     assert_eq!(ahead.forks_in(Epoch(3)), []);
     assert!(ahead.repairs.shared.displaced.list().is_empty());
 
-    let tail = vec![TailEntry { position: at(1, 2), key: "b".into() }];
+    let tail = vec![TailEntry { position: at(1, 2), key: "b".into(), id: None }];
     let writes = vec![write(1, 2, "b", Some(2))];
     let alignment = Alignment { expect: at(1, 1), common: at(1, 1), tail, writes, last: at(1, 2) };
     yielding.observe_primary(
@@ -107,14 +107,22 @@ fn copy_stays_as_it_is_while_its_rows_cannot_be_saved() {
     let partial = dir.path().join("7.damaged/displaced-1-3.partial");
     std::fs::create_dir_all(dir.path().join("7.damaged/displaced-1-3.jsonl/file")).unwrap();
     let base = at(2, 9);
-    replica.observe_primary(&Request::Open { epoch: Epoch(2), base }, vec![FORK]);
+    replica
+        .observe_primary(&Request::Open { epoch: Epoch(2), base, writers: Default::default() }, vec![FORK]);
     let before = everything(&replica);
-    assert_eq!(replica.carry_out_all(&[StoreAction::BeginFill { base }]), [], "the shell retries");
+    assert_eq!(
+        replica.carry_out_all(&[StoreAction::BeginFill { base, writers: Default::default() }]),
+        [],
+        "the shell retries"
+    );
     assert!(replica.failing().is_some() && !partial.exists());
     assert_eq!(everything(&replica), before);
 
     std::fs::remove_dir_all(dir.path().join("7.damaged")).unwrap();
-    assert_eq!(replica.carry_out_all(&[StoreAction::BeginFill { base }]), [StoreResult::Done]);
+    assert_eq!(
+        replica.carry_out_all(&[StoreAction::BeginFill { base, writers: Default::default() }]),
+        [StoreResult::Done]
+    );
     assert_eq!(replica.repairs.shared.displaced.list()[0].1.rows, 2);
 }
 

@@ -52,7 +52,7 @@ impl Drop for SmallDisk {
 
 fn large(n: u64) -> StoreAction {
     let value = Some(Value::from(vec![7; 1 << 20]));
-    StoreAction::Append(vec![Write { position: at(1, n), key: format!("k{n}").into(), value }])
+    StoreAction::Append(vec![Write { position: at(1, n), key: format!("k{n}").into(), value }.into()])
 }
 
 fn cause(store: &Kept<Plain>) -> Option<CopyFault> {

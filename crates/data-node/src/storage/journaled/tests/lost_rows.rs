@@ -62,7 +62,7 @@ fn released_journal_reveals_a_database_that_fell_back() {
         let dir = tempfile::tempdir().unwrap();
         let mut tail = flushed(dir.path()).state().unwrap().unwrap().tail;
         if has_overwrite {
-            tail.push(crate::replica::tail::TailEntry { position: at(1, 4), key: "a".into() }, 9);
+            tail.push(crate::replica::tail::TailEntry { position: at(1, 4), key: "a".into(), id: None }, 9);
         }
         let database = damage::file(dir.path(), "database").file_name().unwrap().to_string_lossy().into();
         let base = Base { database, full: true, tail, stored_rows: 3, ..Base::default() };
@@ -75,6 +75,6 @@ fn released_journal_reveals_a_database_that_fell_back() {
 #[test]
 fn delete_by_an_older_build_voids_the_bound() {
     let base = Base { stored_rows: 3, ..Base::default() };
-    assert_eq!(base.min_rows(&[Record::Append(vec![write(1, 4, "a", Some(1))])]), 3);
-    assert_eq!(base.min_rows(&[Record::Append(vec![write(1, 4, "a", None)])]), 0);
+    assert_eq!(base.min_rows(&[Record::Append(vec![write(1, 4, "a", Some(1)).into()])]), 3);
+    assert_eq!(base.min_rows(&[Record::Append(vec![write(1, 4, "a", None).into()])]), 0);
 }

@@ -253,7 +253,7 @@ fn directory_that_an_operator_has_just_moved_into_place() {
 #[test]
 fn failed_syncs() {
     let machine = Machine::with_rows(&["a"]);
-    let append = [StoreAction::Append(vec![write(1, 2, "b", Some(2))])];
+    let append = [StoreAction::Append(vec![write(1, 2, "b", Some(2)).into()])];
     machine.step(|m| {
         m.disk.inject(Fault::failing("", &[CallKind::Sync]));
         assert_eq!(m.lower.carry_out_all(&append), []);
