@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ruvector_cluster_local::process::Process;
-use ruvector_cluster_protocol::wire::{PatchSettingsRequest, RebalancePolicy};
+use ruvector_cluster_protocol::wire::{MinInSync, PatchSettingsRequest, RebalancePolicy, RuntimeSettings};
 use serde_json::{Value, json};
 
 use crate::support::http::Api;
@@ -236,7 +236,13 @@ async fn settings_of_a_new_cluster() -> Value {
     let _running = Process::start_without_log(command).unwrap();
     let api = Api::new(&ports.addr());
     wait_for("dev to be ready", DEADLINE, async || api.get("/readyz").await?.ok::<Value>()).await;
-    wait_for("the settings", DEADLINE, async || api.get("/v1/settings").await?.ok::<Value>()).await
+    let mut settings =
+        wait_for("the settings", DEADLINE, async || api.get("/v1/settings").await?.ok::<Value>()).await;
+    // The page shows what a request would set.
+    let RuntimeSettings { min_in_sync, min_in_sync_mode, .. } =
+        serde_json::from_value(settings.clone()).unwrap();
+    settings["min_in_sync"] = json!(MinInSync::from_fields(min_in_sync.unwrap(), min_in_sync_mode));
+    settings
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -94,12 +94,7 @@ impl Message {
             ),
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::TimeoutSettled { timeout_ms, except_nodes } => {
-                let mut text = format!("the failure timeout of {timeout_ms} ms is in force");
-                if *except_nodes > 0 {
-                    text +=
-                        &format!("; data nodes with a longer one until they register again: {except_nodes}");
-                }
-                ("failure_timeout_lowered", text)
+                ("failure_timeout_lowered", timeout_settled(*timeout_ms, *except_nodes))
             }
             Self::VerificationStarted { id } => ("verification_started", format!("verification {id}")),
             Self::VerificationDone { id, copies, verified, repaired, left } => {
@@ -125,6 +120,14 @@ impl Message {
             Self::Collection(message) => message.render(),
         }
     }
+}
+
+fn timeout_settled(timeout_ms: u64, except_nodes: usize) -> String {
+    let mut text = format!("the failure timeout of {timeout_ms} ms is in force");
+    if except_nodes > 0 {
+        text += &format!("; data nodes with a longer one until they register again: {except_nodes}");
+    }
+    text
 }
 
 /// Why a command is rejected. Return it with `Err(reason.into())`.
