@@ -432,7 +432,7 @@ fn hand_over(
     if !is_fit {
         // A move waits for the primary to report, because the primary may be unresponsive too.
         let take_back = Step::TakeBack { error: "the target is down or no longer in sync".to_owned() };
-        return Some(take_back).filter(|_| row.kind == MigrationKind::Promote || is_heard());
+        return (row.kind == MigrationKind::Promote || is_heard()).then_some(take_back);
     }
     // The target would open the shard without what the flush has yet to write.
     if leader_view.report(primary).serving.as_ref().is_some_and(|serving| serving.is_flushing(shard.id)) {

@@ -80,7 +80,7 @@ struct ServedRead {
 /// Reads `keys` concurrently at one node, until it is stopped.
 async fn read_on(api: Api, keys: Vec<(String, usize)>, responses: Arc<Mutex<Vec<ServedRead>>>) {
     let mut reads = JoinSet::new();
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         let (id, shard) = keys[turn % keys.len()].clone();
         let (api, responses) = (api.clone(), Arc::clone(&responses));
         reads.spawn(async move {

@@ -146,7 +146,7 @@ impl Client {
     }
 
     async fn send_heartbeats(self) {
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             tokio::time::sleep(INTERVAL).await;
             let request = {
                 let state = self.state.lock().unwrap();
@@ -179,7 +179,7 @@ impl Client {
     }
 
     async fn carry_out(self) {
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             tokio::time::sleep(INTERVAL / 4).await;
             if self.state.lock().unwrap().is_silent {
                 continue;

@@ -63,7 +63,7 @@ impl Watcher {
 }
 
 async fn follow(apis: Vec<Api>, seen: Arc<Mutex<Seen>>) {
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         let from = {
             let seen = seen.lock().unwrap();
             seen.start.as_ref().map(|_| seen.revision)

@@ -154,7 +154,7 @@ fn warm(keys: &[String]) {
 fn route_ns(cache: &MapCache, keys: &[String], rounds: usize) -> (f64, f64) {
     let mut means = Vec::new();
     for _ in 0..rounds {
-        for batch in keys.chunks_exact(BATCH) {
+        for batch in keys.as_chunks::<BATCH>().0 {
             warm(batch);
             let begun = Instant::now();
             for key in batch {
@@ -170,7 +170,7 @@ fn route_ns(cache: &MapCache, keys: &[String], rounds: usize) -> (f64, f64) {
 
 fn hash_ns(keys: &[String], shards: u32) -> f64 {
     let mut means = Vec::new();
-    for batch in keys.chunks_exact(BATCH) {
+    for batch in keys.as_chunks::<BATCH>().0 {
         warm(batch);
         let begun = Instant::now();
         for key in batch {

@@ -125,7 +125,7 @@ pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Issue> {
     let advice = "Features that need the new version wait. First upgrade all control nodes and data nodes, and see that they run \
                   well. Only then finish the upgrade, which is final";
     let finding = Issue::new(Code::UpgradePending, Healthy, detail).remedy(advice, Remedy::FinishUpgrade);
-    Some(finding).filter(|_| !state.has_version_of_bootstrap())
+    (!state.has_version_of_bootstrap()).then_some(finding)
 }
 
 /// Makes the replacement of an unresponsive voter the remedy, if a learner can take its place. `is_spare` says which learners

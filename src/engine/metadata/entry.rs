@@ -120,7 +120,7 @@ impl Serialize for LogEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { version, actor, key, op } = self;
         let command = op.as_command();
-        let extension = Some(op).filter(|_| command.is_none());
+        let extension = command.is_none().then_some(op);
         Encoded { version: *version, actor, key: key.as_ref(), command, extension }.serialize(serializer)
     }
 }

@@ -98,8 +98,7 @@ impl<'a> Orders<'a> {
 
 impl Buckets {
     fn of(problem: &Problem, joined_ms: &[u64]) -> Self {
-        let weight =
-            |node: NodeIndex| Some(problem.nodes[node].capacity).filter(|_| is_usable(problem, node));
+        let weight = |node: NodeIndex| is_usable(problem, node).then_some(problem.nodes[node].capacity);
         let mut nodes: Vec<_> = (0..problem.nodes.len()).map(|node| (node, weight(node))).collect();
         nodes.sort_by_key(|(node, _)| (joined_ms.get(*node), *node));
         let heaviest = problem.nodes.iter().map(|node| node.capacity).max().unwrap_or(0);

@@ -98,7 +98,7 @@ async fn main() {
     assert!(router.newer_than(None, WAIT_MS).await, "{:?}", router.freshness());
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let mut application = Application { control, router, http, prefix, stored: BTreeMap::new() };
-    for round in 0.. {
+    for round in 0..=u32::MAX {
         let key = format!("{}{}", application.prefix, round % KEYS);
         application.use_keys(round).await;
         application.search(&key).await;

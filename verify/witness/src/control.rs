@@ -94,7 +94,7 @@ pub enum Update {
 
 /// Passes each event after revision `from` to `on_update`, forever. With revision 0, it starts with a snapshot.
 pub async fn follow_watch(control: ControlClient, mut from: Revision, mut on_update: impl FnMut(Update)) {
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         // If the control node died, the next one resumes the stream where it broke off.
         read_stream(&control, turn, &mut from, &mut on_update).await.ok();
         tokio::time::sleep(RESUME_AFTER).await;

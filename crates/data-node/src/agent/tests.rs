@@ -244,7 +244,7 @@ async fn rig_with(failing: u64, deadline_ms: u64, count: u64) -> Rig {
     let registration =
         serde_json::from_str(r#"{"addr":"h:1","store_id":"s"}"#).expect("the required fields are there");
     let config = AgentConfig::new(NodeId::new("d1").unwrap(), registration);
-    *host.reporter.lock().unwrap() = Some(reporter.clone()).filter(|_| failing > 0);
+    *host.reporter.lock().unwrap() = (failing > 0).then_some(reporter.clone());
     let options = ControlOptions {
         deadline_ms,
         ..ControlOptions::new(nodes.iter().map(|node| node.addr.to_string()).collect())

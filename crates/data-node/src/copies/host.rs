@@ -152,7 +152,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             // Mark the shard as assigned, so that its task is notified if the first assignments no longer include it.
             unpoison(&self.assigned).insert(checkpoint.shard);
             let is_set_back = age.as_ref().is_some_and(|age| age.is_set_back(checkpoint.shard, remembered));
-            let position = Some(checkpoint.position).filter(|_| !is_set_back);
+            let position = (!is_set_back).then_some(checkpoint.position);
             round.add(checkpoint.shard, handle, |done| TaskInput::Checkpoint(position, done));
         }
         if let Err(ended) = round.send().await {

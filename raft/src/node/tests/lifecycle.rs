@@ -24,7 +24,7 @@ async fn assert_leader_crash_loses_nothing(mut cluster: Cluster) {
         let writer = tokio::spawn({
             let acknowledged = acknowledged.clone();
             async move {
-                for n in 0_u64.. {
+                for n in 0_u64..=u64::MAX {
                     let command = Bytes::from(format!("r{round}-{n}={n}"));
                     let mut at = 0;
                     while nodes[at % nodes.len()].propose(command.clone()).await.is_err() {

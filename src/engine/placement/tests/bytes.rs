@@ -227,7 +227,7 @@ proptest! {
         }
         let of = |part: fn(&(u64, u64, u32, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
         let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), least: 1_000, light: 50_000 };
-        let loads = Some(&loads).filter(|_| !is_idle);
+        let loads = (!is_idle).then_some(&loads);
         let bytes = |problem: &Problem| unevenness(problem, &goal(loads));
         for round in 0.. {
             prop_assert!(round < 64, "it does not come to rest");

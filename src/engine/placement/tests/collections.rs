@@ -187,11 +187,8 @@ fn load_and_bytes_are_exchanged_between_collections() {
                 .for_each(|(shard, amount)| shard.size = on_disk(amount << 20));
         }
         let loads = Loads { reads: vec![0; 24], writes: amounts, least: 1_000, light: 50_000 };
-        let goal = Goal {
-            counts_upto: 1_000,
-            may_unbalance_counts: false,
-            ..goal(Some(&loads).filter(|_| !is_bytes))
-        };
+        let goal =
+            Goal { counts_upto: 1_000, may_unbalance_counts: false, ..goal((!is_bytes).then_some(&loads)) };
         let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
         carry_out(&mut problem, &solution);
         assert_balanced(&problem);

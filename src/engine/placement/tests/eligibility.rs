@@ -161,8 +161,8 @@ fn each_blocking_rule_has_its_own_variant() {
     problem.shards[0].idle.clear();
     problem.nodes[2].usage = NodeUse::Maintenance;
     assert_eq!(found(&problem, 3), Eligibility::Crowded(Crowd::Rack));
-    for node in 0..3 {
-        problem.nodes[node].usage = NodeUse::Maintenance;
+    for node in &mut problem.nodes[..3] {
+        node.usage = NodeUse::Maintenance;
     }
     assert_eq!(found(&problem, 5), Eligibility::NoSource);
     // Put each copy's rack in its own zone, with enough racks per zone.

@@ -189,9 +189,9 @@ fn reads_are_spread_by_hand_overs_alone() {
 fn hot_shard_stays_while_other_shards_move_off_its_node() {
     let mut problem = settled(24, vec![node(1_000, 0); 6]);
     let mut loads = zipf(24, (0, 0), |_| 0);
-    for shard in 0..24 {
+    for (shard, writes) in loads.writes.iter_mut().enumerate() {
         // Some neighbours are worth their moves.
-        loads.writes[shard] = if shard % 2 == 0 { 100_000 } else { 300_000 };
+        *writes = if shard % 2 == 0 { 100_000 } else { 300_000 };
     }
     loads.writes[7] = 700_000;
     let holders: Vec<usize> = problem.shards[7].copies.iter().map(|copy| copy.node).collect();

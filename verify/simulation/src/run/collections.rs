@@ -88,7 +88,7 @@ impl Run {
 /// Runs until the future is dropped.
 async fn rebuild_repeatedly(cluster: Arc<Cluster>, history: AliasHistory) {
     let (rng, mut target) = (cluster.world.rng.fork(), None);
-    for number in 1_u32.. {
+    for number in 1_u32..=u32::MAX {
         let new = create(&cluster, &format!("v{number}")).await;
         switch(&cluster, target, new).await;
         if let Some(old) = target.replace(new) {

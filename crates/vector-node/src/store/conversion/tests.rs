@@ -150,7 +150,7 @@ fn zeroed_page_loses_only_its_rows_which_are_named_and_the_file_is_kept() {
 #[test]
 fn damaged_key_with_a_valid_checksum_costs_one_row() {
     let old = Old::new(3);
-    for first in [b'{', b'a'] {
+    for first in *b"{a" {
         let damage = |page: &mut [u8], _| {
             let at = page.windows(6).position(|window| window == b"key002").unwrap();
             page[at] = first;
