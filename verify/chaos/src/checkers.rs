@@ -2,7 +2,7 @@
 
 use ruvector_cluster_check::history::{MetadataAct, MetadataOp, WriteOutcome};
 use ruvector_cluster_check::wgl::Bounds;
-use ruvector_cluster_check::{Violation, consensus, data, linearizable, watch, wgl};
+use ruvector_cluster_check::{Violation, consensus, data, given_up, linearizable, watch, wgl};
 use ruvector_cluster_protocol::ids::Revision;
 
 use ruvector_cluster_witness::recorder::History;
@@ -17,6 +17,7 @@ pub(crate) fn check_all(history: &History) -> Vec<Violation> {
     found.extend(linearizable::check(&history.metadata));
     found.extend(linearizable::check_read_back(&history.metadata));
     found.extend(wgl::check_metadata(&history.metadata, BOUNDS));
+    found.extend(given_up::check(&history.data));
     found.extend(wgl::check_data(&history.data, BOUNDS));
     found.extend(data::check_read_back(&history.data));
     let generation = history.watches.iter().map(|record| record.generation).max().unwrap_or(0);

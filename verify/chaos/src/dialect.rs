@@ -5,7 +5,6 @@
 
 use anyhow::Result;
 use ruvector_cluster_protocol::ids::Epoch;
-use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::vectors::{Failure, Response, VectorClient};
 use serde_json::{Value, json};
 
@@ -104,6 +103,11 @@ impl DataClient {
         Ok(Self { http: VectorClient::new(crate::secure::credentials())?, dialect })
     }
 
+    /// Returns a client for one attempt of a write with an identity.
+    pub(crate) fn for_attempt(&self, write_id: String) -> Self {
+        Self { http: self.http.for_attempt(write_id), dialect: self.dialect }
+    }
+
     pub(crate) async fn write(&self, addr: &str, points: &[Value]) -> Result<Option<Epoch>, Failure> {
         self.change(addr, self.dialect.write(points), ("written", points.len())).await
     }
@@ -158,10 +162,6 @@ impl DataClient {
         (field, count): (&str, usize),
     ) -> Result<Option<Epoch>, Failure> {
         let Response { body, epoch, .. } = self.post(addr, post).await?;
-        if body[field] == count {
-            Ok(epoch)
-        } else {
-            Err(Failure { reason: format!("unexpected response: {body}"), outcome: WriteResult::Unknown })
-        }
+        if body[field] == count { Ok(epoch) } else { Err(Failure::unexpected(&body)) }
     }
 }

@@ -10,23 +10,26 @@
 //! served. But a request that starts after a newer epoch has served must not be served under an older epoch. The halves of
 //! a split have their own epochs, so this check only compares keys that are certainly in one shard.
 
+mod writes;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ruvector_cluster_check::data::OLD_EPOCH;
-use ruvector_cluster_check::history::{DELETED, DataAct, Event};
+use ruvector_cluster_check::history::{DataAct, DataOp, Event, Span};
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
-use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::requests::Kind;
-use ruvector_cluster_witness::vectors::{read_result, write_act};
+use ruvector_cluster_witness::vectors::read_result;
 use ruvector_cluster_witness::workload::{Pace, Workload};
+use ruvector_cluster_witness::writer::Writer;
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::dialect::{DataClient, Dialect};
 use crate::keys::{Depths, KEYS, keys_of};
+use crate::vectors::Reachable;
 use ruvector_cluster_witness::recorder::Recorder;
 
 /// Components of a vector.
@@ -61,11 +64,21 @@ impl Operation {
     }
 }
 
+/// One operation of a client.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    process: u32,
+    operation: Operation,
+    addr: &'a str,
+    /// The key's number.
+    key: usize,
+}
+
 /// The shared state of one round's clients. Each client has a clone.
 #[derive(Clone)]
 pub(crate) struct Points {
     client: DataClient,
-    addrs: Arc<Vec<String>>,
+    nodes: Arc<Reachable>,
     keys: Arc<Vec<(String, ShardId)>>,
     value: Arc<AtomicU32>,
     /// The highest epoch in any response so far, by key.
@@ -79,7 +92,7 @@ impl Points {
     /// Creates the shared state without starting any client.
     pub(crate) fn new(
         client: DataClient,
-        addrs: Vec<String>,
+        nodes: Reachable,
         depths: Depths,
         round: u32,
         recorder: &Recorder,
@@ -87,7 +100,7 @@ impl Points {
     ) -> Self {
         Self {
             client,
-            addrs: Arc::new(addrs),
+            nodes: Arc::new(nodes),
             keys: Arc::new(keys_of(round)),
             value: Arc::default(),
             epochs: Arc::new((0..KEYS).map(|_| AtomicU64::new(0)).collect()),
@@ -97,35 +110,53 @@ impl Points {
         }
     }
 
-    /// Adds the clients to `workload`.
+    /// Adds the clients to `workload`. Every second one gives its writes identities.
     pub(crate) fn start(&self, rng: &SharedRng, workload: &mut Workload) {
         for process in 1..=CLIENTS {
             let (client, rng) = (self.clone(), rng.fork());
+            let mut writer = process.is_multiple_of(2).then(|| Writer::new(rng.bits()));
             workload.spawn(Pace::RandomPause(rng.clone(), 0, PAUSE_MS), async move |mut turns| {
                 while turns.next().await.is_some() {
-                    let addr = rng.pick(&client.addrs).cloned().unwrap_or_default();
+                    let addr = rng.pick(&client.nodes.addrs).cloned().unwrap_or_default();
                     let key = rng.between(0, KEYS as u64 - 1) as usize;
                     let kind = if rng.per_mille(500) { Kind::Write } else { Kind::Read };
                     // A request may fail during a fault. The history records its outcome.
-                    client.send(process, kind, &addr, key).await.ok();
+                    let sent = client.send_as(process, writer.as_mut(), kind, &addr, key).await;
+                    if sent.is_err() && kind == Kind::Write {
+                        // An application writes the key again. The failed write must not undo that.
+                        client.send_as(process, writer.as_mut(), kind, &addr, key).await.ok();
+                    }
                 }
                 Ok(())
             });
         }
     }
 
-    /// Writes a key if `kind` is a write, and otherwise reads it. Records the result.
+    /// Writes a key if `kind` is a write, and otherwise reads it. Sends one request without an identity, and records the result.
     ///
     /// # Errors
     /// Why the request failed.
     pub(crate) async fn send(&self, process: u32, kind: Kind, addr: &str, key: usize) -> Result<(), String> {
+        self.send_as(process, None, kind, addr, key).await
+    }
+
+    /// Like [`Self::send`], but a `writer` chooses its own nodes for a write, and retries it.
+    async fn send_as(
+        &self,
+        process: u32,
+        writer: Option<&mut Writer>,
+        kind: Kind,
+        addr: &str,
+        key: usize,
+    ) -> Result<(), String> {
         let (name, shard) = &self.keys[key];
         let before: Vec<u64> = self.epochs.iter().map(|epoch| epoch.load(Ordering::SeqCst)).collect();
         let operation = self.pick_operation(kind);
-        let epoch = if kind == Kind::Write {
-            self.write(process, operation, addr, key).await?
-        } else {
-            self.read(process, operation, addr, key).await?
+        let request = Request { process, operation, addr, key };
+        let epoch = match (kind, writer) {
+            (Kind::Write, Some(writer)) => self.write_with_retries(request, writer).await?,
+            (Kind::Write, None) => self.write_once(request).await?,
+            _ => self.read(request).await?,
         };
         let Some(Epoch(epoch)) = epoch else { return Ok(()) };
         self.epochs[key].fetch_max(epoch, Ordering::SeqCst);
@@ -149,53 +180,29 @@ impl Points {
         }
     }
 
-    fn record(&self, process: u32, operation: Operation, call: Event, key: usize, act: DataAct) {
-        let (name, shard) = &self.keys[key];
-        self.recorder.data_as(operation.name(), process, call, *shard, name, act);
+    fn record(&self, request: Request<'_>, call: Event, writer: Option<u64>, act: DataAct) {
+        let (key, shard) = self.keys[request.key].clone();
+        let span = Span::new(call, self.recorder.event());
+        let op = DataOp { process: request.process, span, shard, key, writer, act };
+        self.recorder.data_as(request.operation.name(), op);
     }
 
-    async fn write(
-        &self,
-        process: u32,
-        operation: Operation,
-        addr: &str,
-        key: usize,
-    ) -> Result<Option<Epoch>, String> {
-        let (id, call) = (&self.keys[key].0, self.recorder.event());
-        let (value, written) = if operation == Operation::Delete {
-            (DELETED.to_owned(), self.client.delete(addr, id).await)
+    async fn read(&self, request: Request<'_>) -> Result<Option<Epoch>, String> {
+        let (id, call) = (&self.keys[request.key].0, self.recorder.event());
+        let read = if request.operation == Operation::Query {
+            self.client.query(request.addr, id).await
         } else {
-            let value = self.value.fetch_add(1, Ordering::Relaxed) + 1;
-            let point = json!({ "id": id, "vector": vector_of(value) });
-            (value.to_string(), self.client.write(addr, &[point]).await)
-        };
-        let outcome = written.as_ref().map_or_else(|failure| failure.outcome, |_| WriteResult::Acknowledged);
-        self.record(process, operation, call, key, write_act(value, outcome, None));
-        written.map_err(|failure| failure.reason)
-    }
-
-    async fn read(
-        &self,
-        process: u32,
-        operation: Operation,
-        addr: &str,
-        key: usize,
-    ) -> Result<Option<Epoch>, String> {
-        let (id, call) = (&self.keys[key].0, self.recorder.event());
-        let read = if operation == Operation::Query {
-            self.client.query(addr, id).await
-        } else {
-            self.client.get(addr, id).await
+            self.client.get(request.addr, id).await
         };
         let result = read.as_ref().ok().map(|(vector, _)| read_result(vector.as_ref().map(value_of), None));
-        self.record(process, operation, call, key, DataAct::Read(result));
+        self.record(request, call, None, DataAct::Read(result));
         read.map(|(_, epoch)| epoch)
     }
 
     /// Reads every key at every data node. All nodes must be running.
     pub(crate) async fn read_back(&self) {
         let started = Instant::now();
-        for addr in self.addrs.iter() {
+        for addr in &self.nodes.addrs {
             for key in 0..KEYS {
                 while self.send(0, Kind::Read, addr, key).await.is_err() {
                     if started.elapsed() > TIMEOUT {
@@ -227,6 +234,8 @@ fn value_of(vector: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -18,7 +18,7 @@ use crate::keys::Depths;
 use crate::monitor::{self, MonitorStats};
 use crate::points::Points;
 use crate::rebuilds::Rebuilds;
-use crate::vectors::VectorNodes;
+use crate::vectors::{Reachable, VectorNodes};
 use crate::{checkers, data, indexes};
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_witness::recorder::Recorder;
@@ -52,8 +52,8 @@ pub(crate) struct Rounds {
     last_client: u32,
     pub(crate) stats: MonitorStats,
     watches: Vec<Arc<Mutex<WatchRecord>>>,
-    /// The addresses of the data nodes, if they run as processes.
-    vectors: Option<Vec<String>>,
+    /// The data nodes, if they run as processes.
+    vectors: Option<Reachable>,
     data_client: DataClient,
     /// The number of rounds that have started.
     started: u32,
@@ -124,7 +124,7 @@ impl Rounds {
             last_client: 0,
             stats,
             watches,
-            vectors,
+            vectors: cluster.vectors.as_ref().map(VectorNodes::reachable),
             data_client,
             started: 0,
             points: None,
@@ -155,10 +155,10 @@ impl Rounds {
         }
         self.started += 1;
         self.rebuilds.iter().for_each(|rebuilds| rebuilds.start(&mut self.workload));
-        if let Some(addrs) = &self.vectors {
+        if let Some(nodes) = &self.vectors {
             let points = Points::new(
                 self.data_client.clone(),
-                addrs.clone(),
+                nodes.clone(),
                 self.depths.clone(),
                 self.started,
                 &self.registers.recorder,

@@ -30,6 +30,17 @@ struct VectorNode {
     process: NodeProcess,
 }
 
+/// How clients reach the data nodes.
+#[derive(Clone)]
+pub(crate) struct Reachable {
+    /// The nodes' own addresses.
+    pub(crate) addrs: Vec<String>,
+    /// The addresses for writes with an identity: those of the proxies that hold writes, if there are any.
+    pub(crate) for_writers: Vec<String>,
+    /// Whether all nodes fence late writes. Those of 0.1.17 don't.
+    pub(crate) is_fenced: bool,
+}
+
 /// All data node processes. Dropping this kills them.
 pub(crate) struct VectorNodes {
     nodes: Vec<VectorNode>,
@@ -152,6 +163,11 @@ impl VectorNodes {
     /// Returns the nodes' addresses.
     pub(crate) fn addrs(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.ports.addr()).collect()
+    }
+
+    pub(crate) fn reachable(&self) -> Reachable {
+        let for_writers = self.addrs();
+        Reachable { addrs: self.addrs(), for_writers, is_fenced: self.of_other_build().is_empty() }
     }
 
     /// Returns the nodes' names, in the order of [`Self::addrs`].

@@ -8,6 +8,7 @@
 //! 5. A read returns only a value that was written, at the position of that write.
 //! 6. Once a response under an epoch has returned, no later call is served under a lower epoch.
 //! 7. Only one node serves as primary in each epoch of a shard.
+//! 8. A write that was given up takes effect before its writer's next one, or never. See [`given_up`].
 //!
 //! No rule depends on leases: a replaced primary may still respond to a call that began before its successor's first response.
 //! Stale reads are not part of these histories. [`check_stale_reads`] checks them.
@@ -23,10 +24,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 
-use super::Violation;
 use super::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Event};
 use super::key_set::KeySet;
 use super::zones::Register;
+use super::{Violation, given_up};
 
 /// Rule 1.
 pub const POSITIONS: &str = "positions are unique and increase with the epoch";
@@ -58,7 +59,7 @@ pub fn check(ops: &[DataOp]) -> Vec<Violation> {
 /// Returns every violation of the module's rules. `cuts` has the final cuts of every shard that has any.
 #[must_use]
 pub fn check_with_cuts(ops: &[DataOp], cuts: &BTreeMap<ShardId, Cuts>) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut found = given_up::check(ops);
     for mut shard in shards(ops, cuts) {
         shard.note_writes(&mut found);
         shard.note_reads(&mut found);

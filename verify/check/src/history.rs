@@ -9,7 +9,9 @@
 //! 2. A process has at most one operation in flight.
 //! 3. An outcome is [`WriteOutcome::Refused`] only if the cluster rejected the write with a response that a retry would also get.
 //!    It is [`WriteOutcome::NotDone`] only if the request certainly had no effect. Otherwise it is unknown.
-//! 4. A data write is sent only once: a retry is a new write with a new value. A delete is a write of [`DELETED`].
+//! 4. A data write is one call with all its attempts, as an application sees it. An acknowledged one has one effect within its span,
+//!    and one that is not done has none. A record for each attempt would hide a late one, since its outcome is unknown.
+//! 5. A data delete is a write of [`DELETED`].
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use serde::{Deserialize, Serialize};
@@ -124,6 +126,9 @@ pub struct DataOp {
     pub shard: ShardId,
     /// The key.
     pub key: String,
+    /// For a write, the client or the forwarding node whose later writes fence it once it is given up (`given_up.rs`). `None`
+    /// if nothing does.
+    pub writer: Option<u64>,
     /// The operation and its outcome.
     pub act: DataAct,
 }

@@ -7,6 +7,7 @@
 //! - [`linearizable`] checks metadata operations using revisions, which order all writes.
 //! - [`wgl`] checks metadata and data operations without revisions, by searching for a linearization.
 //! - [`data`] checks data operations using epochs and positions, and key by key.
+//! - [`given_up`] checks that a data write with an unknown outcome doesn't overtake its writer's later ones.
 //! - [`watch`] compares the changes that watches delivered with the committed ones.
 //! - [`consensus`] checks observations of the control nodes against Raft's safety properties.
 //! - [`racks`] checks that planned changes keep copies spread over racks and zones.
@@ -17,6 +18,7 @@ use std::fmt;
 
 pub mod consensus;
 pub mod data;
+pub mod given_up;
 pub mod history;
 pub mod key_set;
 pub mod linearizable;

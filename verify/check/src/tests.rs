@@ -2,6 +2,7 @@
 
 mod consensus;
 mod data;
+mod given_up;
 mod linearizable;
 mod racks;
 mod registers;

@@ -6,7 +6,8 @@
 //! separately (Herlihy and Wing, 1990).
 //!
 //! A write with an unknown outcome never returns: it may take effect at any point after its call, or never. Such a write is
-//! omitted if no read saw it, since any valid order stays valid without it. Failed and stale reads are ignored.
+//! omitted if no read saw it, since any valid order stays valid without it. If a data write has a successor (`given_up.rs`), it
+//! can't follow that one. Failed and stale reads are ignored.
 //!
 //! Caveat: the search is exponential in the worst case, so it is bounded. Exceeding a bound counts as a violation, since the
 //! register was not verified.
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use ruvector_cluster_protocol::ids::ShardId;
 
 use super::Violation;
+use super::given_up::successors;
 use super::history::{
     Consistency, DELETED, DataAct, DataOp, DataWriteOutcome, Event, MetadataAct, MetadataOp,
 };
@@ -50,7 +52,8 @@ pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
     let all = writes(ops, &mut Vec::new());
     let mut registers: BTreeMap<&str, Vec<Op<'_>>> = BTreeMap::new();
     for write in all.iter().filter(|write| write.effect != Effect::Never) {
-        let op = Op { call: write.call, returned: write.returned, act: Act::Write(Some(write.value)) };
+        let act = Act::Write(Some(write.value));
+        let op = Op { call: write.call, returned: write.returned, act, successor: None };
         registers.entry(write.key).or_default().push(op);
     }
     for op in ops {
@@ -59,7 +62,7 @@ pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
             continue;
         };
         let act = Act::Read(answer.value.as_deref());
-        let read = Op { call: op.span.call, returned: op.span.returned, act };
+        let read = Op { call: op.span.call, returned: op.span.returned, act, successor: None };
         registers.entry(&op.key).or_default().push(read);
     }
     registers.into_iter().filter_map(|(key, ops)| verdict(key, ops, bounds)).collect()
@@ -69,6 +72,7 @@ pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
 #[must_use]
 pub fn check_data(ops: &[DataOp], bounds: Bounds) -> Vec<Violation> {
     let mut registers: BTreeMap<(ShardId, &str), Vec<Op<'_>>> = BTreeMap::new();
+    let successors = successors(ops);
     for op in ops {
         let (act, returned) = match &op.act {
             DataAct::Write { value, outcome: DataWriteOutcome::Acknowledged { .. } } => {
@@ -80,7 +84,9 @@ pub fn check_data(ops: &[DataOp], bounds: Bounds) -> Vec<Violation> {
             DataAct::Read(Some(read)) => (Act::Read(read.value.as_deref()), op.span.returned),
             DataAct::Write { outcome: DataWriteOutcome::NotDone, .. } | DataAct::Read(None) => continue,
         };
-        registers.entry((op.shard, &op.key)).or_default().push(Op { call: op.span.call, returned, act });
+        let successor = successors.get(&op.span.call).map(|successor| successor.call);
+        let register = registers.entry((op.shard, &op.key)).or_default();
+        register.push(Op { call: op.span.call, returned, act, successor });
     }
     let verdicts = registers
         .into_iter()
@@ -95,6 +101,8 @@ struct Op<'a> {
     call: Event,
     returned: Event,
     act: Act<'a>,
+    /// The call of a write that this one can't follow.
+    successor: Option<Event>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,6 +242,11 @@ impl<'a> Search<'a> {
 
     /// Returns the register's value after the operation, or `None` if the operation can't come next.
     fn after(&self, op: usize) -> Option<Option<&'a str>> {
+        if let Some(successor) = self.ops[op].successor
+            && self.done.contains(self.ops.partition_point(|other| other.call < successor))
+        {
+            return None;
+        }
         match self.ops[op].act {
             Act::Write(value) => Some(value),
             Act::Read(value) => (value == self.value).then_some(self.value),
@@ -298,6 +311,10 @@ struct Done {
 impl Done {
     fn new(ops: usize) -> Self {
         Self { words: vec![0; ops.div_ceil(64)], full: 0, used: 0 }
+    }
+
+    fn contains(&self, op: usize) -> bool {
+        self.words[op / 64] & (1 << (op % 64)) != 0
     }
 
     fn flip(&mut self, op: usize) {

@@ -8,6 +8,7 @@
 //! | [`ledger`] | tracks which versions of each key were acknowledged |
 //! | [`recorder`], [`trace`] | record a history for the checkers in `verify/check/`, and a readable log beside it |
 //! | [`client`], [`vectors`] | send single requests to any node, and to `vector-node` |
+//! | [`writer`] | gives the attempts of a data write one identity and one outcome |
 //! | [`control`], [`poll`] | operate a cluster, and wait for it |
 //! | [`api`], [`registers`], [`watcher`] | the clients of control nodes whose history is checked |
 //!
@@ -32,6 +33,7 @@ pub mod trace;
 pub mod vectors;
 pub mod watcher;
 pub mod workload;
+pub mod writer;
 
 use std::hash::Hasher;
 

@@ -122,20 +122,12 @@ impl Recorder {
     /// Records a completed operation on a point. `call` is the event that was taken before its request was sent.
     pub fn data(&self, process: u32, call: Event, shard: ShardId, key: &str, act: DataAct) {
         let kind = if matches!(act, DataAct::Read(_)) { "vector read" } else { "vector write" };
-        self.data_as(kind, process, call, shard, key, act);
+        let span = Span::new(call, self.event());
+        self.data_as(kind, DataOp { process, span, shard, key: key.to_owned(), writer: None, act });
     }
 
-    /// Like [`Self::data`], but counts the operation as `kind`.
-    pub fn data_as(
-        &self,
-        kind: &'static str,
-        process: u32,
-        call: Event,
-        shard: ShardId,
-        key: &str,
-        act: DataAct,
-    ) {
-        let op = DataOp { process, span: Span::new(call, self.event()), shard, key: key.to_owned(), act };
+    /// Records a completed operation on a point, and counts it as `kind`.
+    pub fn data_as(&self, kind: &'static str, op: DataOp) {
         let mut history = self.history();
         *history.counts.entry((kind, outcome_of_data(&op.act))).or_default() += 1;
         history.data.push(op);

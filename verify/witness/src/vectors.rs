@@ -36,6 +36,20 @@ pub struct Failure {
     pub reason: String,
     /// [`WriteResult::Rejected`] if a write of one point certainly had no effect, otherwise [`WriteResult::Unknown`].
     pub outcome: WriteResult,
+    /// The body of the error response, or null if there was none.
+    pub problem: Value,
+}
+
+impl Failure {
+    /// Describes a response that has a success status, but not the expected body.
+    #[must_use]
+    pub fn unexpected(body: &Value) -> Self {
+        Self {
+            reason: format!("unexpected response: {body}"),
+            outcome: WriteResult::Unknown,
+            problem: Value::Null,
+        }
+    }
 }
 
 /// The body of a response to a read.
@@ -72,6 +86,8 @@ pub struct VectorClient {
     http: HttpClient,
     /// What precedes the routes of `write`, `read` and `search`.
     prefix: String,
+    /// The `X-Write-Id` of all requests.
+    write_id: Option<String>,
 }
 
 impl VectorClient {
@@ -81,13 +97,19 @@ impl VectorClient {
     /// If the HTTP client can't be set up.
     pub fn new(credentials: Option<&Credentials>) -> reqwest::Result<Self> {
         let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
-        Ok(Self { http: HttpClient::new(tls, REQUEST_TIMEOUT)?, prefix: "/v1".to_owned() })
+        Ok(Self { http: HttpClient::new(tls, REQUEST_TIMEOUT)?, prefix: "/v1".to_owned(), write_id: None })
     }
 
     /// Returns a client that writes, reads and searches the collection `name` instead of `default`.
     #[must_use]
     pub fn in_collection(&self, name: &str) -> Self {
-        Self { http: self.http.clone(), prefix: format!("/v1/collections/{name}") }
+        Self { prefix: format!("/v1/collections/{name}"), ..self.clone() }
+    }
+
+    /// Returns a client for one attempt of a [`Writer`](crate::writer::Writer).
+    #[must_use]
+    pub fn for_attempt(&self, write_id: String) -> Self {
+        Self { write_id: Some(write_id), ..self.clone() }
     }
 
     /// Writes points through the node at `addr`. Returns the epoch in the acknowledgement.
@@ -97,11 +119,7 @@ impl VectorClient {
     pub async fn write(&self, addr: &str, points: &[Value]) -> Result<Option<Epoch>, Failure> {
         let Response { body, epoch, .. } =
             self.post(addr, &format!("{}/vectors", self.prefix), &json!({ "points": points })).await?;
-        if body["written"] == points.len() {
-            Ok(epoch)
-        } else {
-            Err(Failure { reason: format!("unexpected response: {body}"), outcome: WriteResult::Unknown })
-        }
+        if body["written"] == points.len() { Ok(epoch) } else { Err(Failure::unexpected(&body)) }
     }
 
     /// Reads a point through the node at `addr`.
@@ -171,16 +189,20 @@ impl VectorClient {
 
     fn request(&self, addr: &str, path: &str, body: Option<&Value>) -> RequestBuilder {
         let url = format!("http://{addr}{path}");
-        match body {
+        let request = match body {
             Some(body) => self.http.plain.post(url).json(body),
             None => self.http.plain.get(url),
+        };
+        match &self.write_id {
+            Some(write_id) => request.header("x-write-id", write_id),
+            None => request,
         }
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
         let (status, headers, body) = self.http.send(request).await.map_err(|error| {
             let outcome = if error.may_be_delivered() { WriteResult::Unknown } else { WriteResult::Rejected };
-            Failure { reason: with_causes(&error), outcome }
+            Failure { reason: with_causes(&error), outcome, problem: Value::Null }
         })?;
         let is_not_found = status == StatusCode::NOT_FOUND;
         if !status.is_success() && !is_not_found {
@@ -190,7 +212,8 @@ impl VectorClient {
             } else {
                 WriteResult::Unknown
             };
-            return Err(Failure { reason: format!("{status} {}", String::from_utf8_lossy(&body)), outcome });
+            let reason = format!("{status} {}", String::from_utf8_lossy(&body));
+            return Err(Failure { reason, outcome, problem: parse_body(&body) });
         }
         let epoch = headers.get("x-shard-epoch").and_then(|value| value.to_str().ok()?.parse().ok());
         Ok(Response { is_not_found, epoch: epoch.map(Epoch), body: parse_body(&body) })

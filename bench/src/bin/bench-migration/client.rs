@@ -106,7 +106,7 @@ impl DataClient {
                 });
                 (WriteResult::Acknowledged, epoch)
             }
-            Err(Failure { reason, outcome }) => {
+            Err(Failure { reason, outcome, .. }) => {
                 self.log.record_failure(FailedAttempt::new(
                     Kind::Write,
                     addr,

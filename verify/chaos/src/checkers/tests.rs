@@ -98,6 +98,7 @@ fn delete_is_checked_like_a_write() {
             span: Span::new(call, call + 1),
             shard: ShardId(0),
             key: "k".into(),
+            writer: None,
             act,
         };
         let mut history = valid_history();

@@ -21,7 +21,14 @@ fn primary(epoch: u64) -> NodeId {
 }
 
 fn op(call: u64, returned: u64, key: &str, act: DataAct) -> DataOp {
-    DataOp { process: 1, span: Span::new(call, returned), shard: ShardId(0), key: String::from(key), act }
+    DataOp {
+        process: 1,
+        span: Span::new(call, returned),
+        shard: ShardId(0),
+        key: String::from(key),
+        writer: None,
+        act,
+    }
 }
 
 fn write(call: u64, returned: u64, key: &str, value: &str, outcome: DataWriteOutcome) -> DataOp {

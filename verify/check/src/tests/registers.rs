@@ -250,7 +250,14 @@ fn as_data(ops: &[MetadataOp]) -> Vec<DataOp> {
                 position: None,
             })),
         };
-        DataOp { process: op.process, span: op.span, shard: ShardId(0), key: op.key.clone(), act }
+        DataOp {
+            process: op.process,
+            span: op.span,
+            shard: ShardId(0),
+            key: op.key.clone(),
+            writer: None,
+            act,
+        }
     };
     ops.iter().map(of).collect()
 }
