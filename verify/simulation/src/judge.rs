@@ -80,7 +80,7 @@ fn data_op(record: &Record) -> Option<DataOp> {
         span: Span::new(record.call, record.returned),
         shard: record.key.shard,
         key: record.key.key.to_string(),
-        writer: None,
+        writer: record.writer,
         act,
     })
 }
