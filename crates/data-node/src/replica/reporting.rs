@@ -181,12 +181,17 @@ impl Replica {
         }
         let minimum = self.minimum();
         let due_seal = self.due_seal();
+        let is_failing = self.store_is_failing();
         let (Some(lead), Some(assignment), Some(copy)) = (&mut self.lead, &self.assignment, &self.copy)
         else {
             return;
         };
         let now_ms = self.out.now_ms;
         let desired = lead.desired(assignment, &self.node, copy.last(), minimum, now_ms, &self.limits);
+        // Falling below the minimum starts an epoch that a failing store can't persist, as when all disks are full. Reads would stop.
+        if is_failing && desired.len() < assignment.min_in_sync as usize {
+            return;
+        }
         let has_stopped = lead.handed || lead.yielding.to.is_some();
         let seal = due_seal.filter(|_| desired == *lead.in_sync.set() && lead.in_sync.may_propose(now_ms));
         if !lead.adopted || has_stopped || !(seal.is_some() || lead.in_sync.wants(&desired, now_ms)) {

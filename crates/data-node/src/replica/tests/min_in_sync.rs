@@ -29,3 +29,18 @@ fn writes_stop_below_the_minimum_and_reads_go_on() {
     world.run(1_500);
     assert_eq!(put(&mut world, "on two again"), written(1, 3));
 }
+
+#[test]
+fn primary_keeps_its_minimum_and_serves_reads_while_all_stores_fail() {
+    let mut world = opened(3, 3);
+    let n1 = node("n1");
+    world.coordinator.min_in_sync = Some(2);
+    world.coordinator.revision += 1;
+    assert_eq!(put(&mut world, "k"), written(1, 1));
+    world.put(&n1, "in flight", "v");
+    world.names().iter().for_each(|name| world.fail_store(name));
+    world.run(2_000);
+    assert!(world.coordinator.in_sync.len() >= 2, "{:?}", world.coordinator.in_sync);
+    let read = world.read(&n1, "k");
+    assert!(matches!(world.reply(read), Some(Reply::ReadAt { .. })));
+}
