@@ -47,6 +47,10 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
     if !row.lost {
         return format!("Start {in_sync}: shard {shard} then recovers automatically");
     }
+    let stopped = some(row.complete_copies().iter().filter(|node| !state.is_alive(node)));
+    if !stopped.is_empty() {
+        return format!("Start {stopped}: shard {shard} then recovers automatically");
+    }
     let intact = format!("If the up-to-date disk of {in_sync} still exists, restart the node with it");
     let is_unreported = |node: &&NodeId| !state.is_alive(node) || !leader_view.nodes.contains_key(*node);
     let unreported: Vec<&NodeId> = row.copies().filter(is_unreported).collect();
