@@ -75,16 +75,7 @@ impl<S: ShardStore> Inner<S> {
                 let shard = ShardId(shard.parse().map_err(|_| unknown())?);
                 let (integrity, indexes) = (&self.for_agent.integrity, &self.for_agent.indexes);
                 match what {
-                    "messages" => {
-                        let Message { from, to, layout, placeholders, forks, request } = read(body)?;
-                        check_sender(sender, &from)?;
-                        self.check_layout(Some(shard), layout)?;
-                        if let Some(store) = self.copies.store(shard) {
-                            store.inner().observe_primary(&request, forks);
-                        }
-                        let answer = self.copies.message_for(to, shard, from, request).await;
-                        to_json(&integrity.screen(shard, answer, placeholders))
-                    }
+                    "messages" => self.handle_message(sender, shard, read(body)?).await,
                     "rows" => to_json(&integrity.answer_rows(shard, read(body)?).await),
                     "missing" => to_json(&integrity.answer_missing(shard, &read(body)?)),
                     "supply" => to_json(&integrity.answer_supply(shard, read(body)?).await),
@@ -116,6 +107,22 @@ impl<S: ShardStore> Inner<S> {
             }
             _ => Err(unknown()),
         }
+    }
+
+    async fn handle_message(
+        &self,
+        sender: Option<&Identity>,
+        shard: ShardId,
+        message: Message,
+    ) -> Result<Vec<u8>, BadRequest> {
+        let Message { from, to, layout, placeholders, forks, request } = message;
+        check_sender(sender, &from)?;
+        self.check_layout(Some(shard), layout)?;
+        if let Some(store) = self.copies.store(shard) {
+            store.inner().observe_primary(&request, forks);
+        }
+        let answer = self.copies.message_for(to, shard, from, request).await;
+        to_json(&self.for_agent.integrity.screen(shard, answer, placeholders))
     }
 }
 

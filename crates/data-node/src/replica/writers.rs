@@ -39,7 +39,7 @@ const MAX_KEYS_OF_CALL: usize = 16_384;
 
 /// The key of a *marker*: a log entry that only records an attempt, and so fences the earlier attempts of its call. To a store,
 /// it is the delete of an absent key. The key is longer than the 512 bytes that the data nodes accept from clients.
-pub(super) static MARKER_KEY: LazyLock<Key> = LazyLock::new(|| format!("{:~<513}", "~write marker").into());
+pub(crate) static MARKER_KEY: LazyLock<Key> = LazyLock::new(|| format!("{:~<513}", "~write marker").into());
 
 /// The latest calls of a shard's writers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -19,6 +19,7 @@ use crate::disk::{self, File, Mode};
 use crate::replica::digest::Digest;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
+use crate::replica::writers::MARKER_KEY;
 use crate::replica::{Key, Limits};
 use crate::store::ShardStore;
 
@@ -281,5 +282,6 @@ fn keys_beyond<S: ShardStore>(copy: &Copy<S>, fork: Fork) -> Vec<Key> {
             break;
         }
     }
+    keys.remove(&*MARKER_KEY);
     keys.into_iter().collect()
 }
