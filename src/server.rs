@@ -27,7 +27,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
 use ruvector_cluster_raft::unstable::{NodeOptions, SwapPolicy, announce_stop, loaded_state, start_node};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
-use ruvector_cluster_security::{Audience, Gate};
+use ruvector_cluster_security::Gate;
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
@@ -137,21 +137,18 @@ pub(crate) async fn start_queued(
     let bootstrapping =
         bootstrap::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
     let logging = event_log::run(node.clone(), state.clone(), metrics.clone(), ending.clone());
+    let following = members::follow(parts.gate.clone(), config.seeds.clone(), node.clone(), state.clone());
     let mut tasks = vec![
         (node.spawn(logging), "event log"),
         (node.spawn(coordinating), "coordinator"),
         (node.spawn(bootstrapping), "bootstrap"),
         (node.spawn(upgrade::run(node.clone(), state.clone(), ending.clone())), "upgrade"),
         (node.spawn(clock_watch::run(node.clone(), log_clock, ending.clone())), "log clock"),
+        (node.spawn(ending.clone().run_until_cancelled_owned(following).map(drop)), "members"),
     ];
     if let Some(security) = &security {
         let enforcing = enforcement::begin(security.clone(), marker, node.clone(), state.clone());
         tasks.push((node.spawn(ending.clone().run_until_cancelled_owned(enforcing).map(drop)), "security"));
-    }
-    if config.audience == Audience::Private {
-        let following =
-            members::follow(parts.gate.clone(), config.seeds.clone(), node.clone(), state.clone());
-        tasks.push((node.spawn(ending.clone().run_until_cancelled_owned(following).map(drop)), "members"));
     }
     let credentials = security.as_ref().map(|security| security.credentials().clone());
     let gossip = parts.gossip.map(|reach| gossip::start(config, &node, reach, parts.gate, credentials));

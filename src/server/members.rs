@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::resolve::addresses_of;
 use ruvector_cluster_raft::Node;
-use ruvector_cluster_security::Gate;
+use ruvector_cluster_security::{Audience, Gate};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -17,13 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unchanged host names are resolved again.
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 
-/// Never returns.
+/// Returns at once if the gate's audience doesn't depend on the members, and otherwise never.
 pub(super) async fn follow(
     gate: Gate,
     seeds: Vec<String>,
     node: Node,
     state: watch::Receiver<Arc<Metadata>>,
 ) {
+    if gate.audience() != Audience::Private {
+        return;
+    }
     let mut resolved = BTreeSet::new();
     let mut resolved_at = Instant::now();
     loop {

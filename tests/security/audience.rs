@@ -7,6 +7,8 @@ use std::process::Command;
 
 use ruvector_cluster::{Cluster, ClusterConfig};
 use ruvector_cluster_local::skip;
+use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach};
+use ruvector_cluster_security::{Audience, Gate};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -133,10 +135,38 @@ async fn data_node_beside_a_loopback_control_node_refuses_the_network() {
     }
     assert_eq!(send(PRIVATE, 7100, "/livez", None).await.unwrap(), 200);
     data.wait_for_log("--insecure-listen").await;
+    // The stranger starts first, so it has had as many rounds as the local member needs.
+    let stranger = gossip_with_data_node("stranger", PRIVATE);
+    let local = gossip_with_data_node("local", LOOPBACK);
+    wait_for_sighting(&local).await;
+    assert!(!sees_data_node(&stranger));
 
     data.stop(DEADLINE).await;
     let _data = machine.data(&program("vector-node"), LOOPBACK, "--insecure-listen");
     wait_for_status(PUBLIC, 7100, "/v1/vectors/a", None, 200).await;
+    wait_for_sighting(&stranger).await;
+}
+
+/// Starts a member of the gossip at `host`, whose seed is the data node.
+fn gossip_with_data_node(name: &str, host: &str) -> Gossip {
+    let addr = format!("{host}:9000");
+    Gossip::start(GossipConfig {
+        me: Me::Data { node: name.parse().unwrap(), addr: addr.clone(), store_id: name.to_owned() },
+        listen: addr.parse().unwrap(),
+        advertise: addr,
+        seeds: vec![format!("{host}:7100")],
+        reach: Reach::new(|to| to.port() == 7100),
+        gate: Gate::new(Audience::Anyone),
+    })
+}
+
+fn sees_data_node(gossip: &Gossip) -> bool {
+    gossip.sightings().borrow().data.iter().any(|seen| seen.node.as_str() == "d1")
+}
+
+async fn wait_for_sighting(gossip: &Gossip) {
+    let poll = async || if sees_data_node(gossip) { Ok(()) } else { Err("no sighting") };
+    wait_for("the data node's gossip", DEADLINE, poll).await;
 }
 
 #[tokio::test]
