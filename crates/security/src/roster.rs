@@ -59,7 +59,7 @@ pub struct Roster {
 #[error("{detail}")]
 pub struct Denied {
     /// The caller, as far as it is known.
-    pub(crate) who: Option<Identity>,
+    pub(crate) who: Option<Box<Identity>>,
     cause: Cause,
     detail: String,
 }
@@ -143,7 +143,7 @@ impl Roster {
             Some((scoped, name)) if matches!(need, Need::Reader | Need::Writer) && !scoped.covers(name) => {
                 let (token, collections) = (&scoped.token.name, scoped.collections.join(", "));
                 let detail = format!("token {token} is limited to these collections: {collections}");
-                Err(Denied { who: Some(identity), cause: Cause::Forbidden, detail })
+                Err(Denied { who: Some(Box::new(identity)), cause: Cause::Forbidden, detail })
             }
             Some(_) | None => Ok(identity),
         }
@@ -178,7 +178,7 @@ impl Roster {
             Identity::Token(name, role) => format!("token {name} has the role {role}"),
             other => format!("the certificate belongs to {other}"),
         };
-        Err(with_remedy(Denied { who: Some(identity), cause: Cause::Forbidden, detail }))
+        Err(with_remedy(Denied { who: Some(Box::new(identity)), cause: Cause::Forbidden, detail }))
     }
 
     /// Authenticates the caller that presented `proof`.
@@ -205,7 +205,7 @@ impl Roster {
                     "the certificate of {who} is for a key that is not recorded in the roster; the node may have been removed \
                      or rekeyed"
                 );
-                Err(Denied { who: Some(who.clone()), cause: Cause::NotListed, detail })
+                Err(Denied { who: Some(Box::new(who.clone())), cause: Cause::NotListed, detail })
             }
             (None, Some(Ok(who))) => Ok(who.clone()),
         }
@@ -225,7 +225,7 @@ impl Roster {
                 let detail = format!(
                     "token {name} expired at {end}, and this node's clock says {now}: replace the token, or set the clock if it is wrong"
                 );
-                Err(Denied { who: Some(who), cause: Cause::Unauthenticated, detail })
+                Err(Denied { who: Some(Box::new(who)), cause: Cause::Unauthenticated, detail })
             }
         }
     }

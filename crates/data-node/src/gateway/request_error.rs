@@ -214,7 +214,7 @@ pub struct BatchError {
     /// The keys whose write may have taken effect, or still may.
     pub unknown: Vec<Key>,
     /// Why the outcome is unknown, if that is because a shard fell below `min_in_sync`.
-    pub why_unknown: Option<String>,
+    pub why_unknown: Option<Box<str>>,
 }
 
 impl BatchError {

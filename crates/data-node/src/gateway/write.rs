@@ -281,7 +281,7 @@ impl<S: ShardStore> Gateway<S> {
         let is_unknown = error == GatewayError::Unknown.into();
         let why_unknown = if is_unknown { self.recent_shortfall(shard).await } else { None };
         let not_written = not_written.into_iter().map(|write| write.key).collect();
-        BatchError { why_unknown, ..BatchError::new(error, not_written, unknown) }
+        BatchError { why_unknown: why_unknown.map(Box::from), ..BatchError::new(error, not_written, unknown) }
     }
 
     fn timed_out(&self, scope: &Scope, shard: ShardId, throttling: Option<Throttling>) -> GatewayError {

@@ -105,7 +105,7 @@ impl Content {
 
     /// Applies a journal's base record, once the stored rows have been added.
     pub(crate) fn start(&mut self, base: Base) {
-        self.state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
+        self.state = StoreState { adopted: base.adopted, full: base.full, tail: *base.tail };
         self.cuts = base.cuts;
         self.superseded = self.superseded.max(base.superseded.unwrap_or_default());
         if base.unchecked {
@@ -133,7 +133,7 @@ impl Content {
             adopted: self.state.adopted,
             full: self.state.full,
             peak_rows: self.peak_rows,
-            tail: self.state.tail.clone(),
+            tail: Box::new(self.state.tail.clone()),
             tombstones: dead.map(|(key, entry)| (key.clone(), entry.position)).collect(),
             fresh: self.fresh(usize::MAX).into_iter().map(write).collect(),
             pending_deletes: self.pending_deletes(usize::MAX),

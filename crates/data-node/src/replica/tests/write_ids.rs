@@ -84,7 +84,7 @@ fn repeat_is_recognized_after_a_fill_a_restart_and_a_failover() {
     world.crash(&n1, 0);
     world.run(10_000);
     assert_eq!(world.serving(), [n2]);
-    let (epoch, before) = (world.coordinator.epoch.0, value(&world));
+    let (epoch, before) = (world.coordinator.epoch, value(&world));
     assert_eq!(reply_to(&mut world, attempt(2)), repeated(epoch, position(1, 1)));
     assert_eq!(value(&world), before);
 }

@@ -40,7 +40,7 @@ pub(crate) struct Base {
     pub(crate) database: String,
     pub(crate) adopted: Epoch,
     pub(crate) full: bool,
-    pub(crate) tail: Tail,
+    pub(crate) tail: Box<Tail>,
     /// Deleted keys, kept while the copy is being filled.
     pub(crate) tombstones: Vec<(Key, Position)>,
     /// Rows that are not yet flushed to the database.

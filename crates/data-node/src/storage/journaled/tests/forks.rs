@@ -136,7 +136,9 @@ pub(super) fn displaced_rows_are_durable_before_the_copy_changes() {
     };
     let machine = Machine::with_rows(&["a", "b"]);
     let base = at(2, 9);
-    machine.lower.observe_primary(&Request::Open { epoch: Epoch(2), base }, vec![FORK]);
+    machine
+        .lower
+        .observe_primary(&Request::Open { epoch: Epoch(2), base, writers: Default::default() }, vec![FORK]);
     machine.disk.record();
     machine.lower.begin_fill(base).unwrap();
     for image in machine.disk.take_history() {

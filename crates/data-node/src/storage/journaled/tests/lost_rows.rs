@@ -65,7 +65,7 @@ fn released_journal_reveals_a_database_that_fell_back() {
             tail.push(crate::replica::tail::TailEntry { position: at(1, 4), key: "a".into(), id: None }, 9);
         }
         let database = damage::file(dir.path(), "database").file_name().unwrap().to_string_lossy().into();
-        let base = Base { database, full: true, tail, stored_rows: 3, ..Base::default() };
+        let base = Base { database, full: true, tail: Box::new(tail), stored_rows: 3, ..Base::default() };
         journal::Journal::replace(&dir.path().join("7/journal"), &[[Record::Base(base)]]).unwrap();
         assert_eq!(open(dir.path()).state().unwrap().unwrap().full, !has_overwrite);
     }
