@@ -201,6 +201,7 @@ class Import(SharedCluster):
         self.assertEqual(self.imported("--bad-rows", str(bad)), [Point(3, (1, 3)), Point(6, (1, 6))])
         self.assertRegex(self.output, "warning: left out 5 bad rows: see .*\nimported 2 points")
         self.assertEqual(sorted(json.loads(line)["row"] for line in bad.read_text().splitlines()), [0, 1, 2, 4, 5])
+        self.assertEqual(bad.stat().st_mode & 0o777, 0o600)
         self.save(vector=[[1.0]])
         self.assertRegex(self.command("--bad-rows", str(self.path))[1], "error: --bad-rows would overwrite")
         self.assertRegex(self.command("--bad-rows", str(bad))[1], "error: all rows are bad")

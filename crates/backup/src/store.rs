@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A file is written whole. A reader sees its old or its new content, and the new one is durable once the write returns.
+//! - In a directory, only the owner can read a new file or enter a new directory.
 //! - No name leads out of the target, since names come from manifests.
 //! - No error, log line or `Debug` output has a key or a token.
 //! - Only `--instance-credentials` permits requests to a server other than S3 or its proxy.
@@ -28,9 +29,6 @@ use directory::Directory;
 use s3::Bucket;
 pub(crate) use target::Target;
 
-/// The mode of a new file before the umask applies, as with shell redirection.
-const SHARED_MODE: u32 = 0o666;
-const PRIVATE_MODE: u32 = 0o600;
 /// S3's limit for one upload. A larger file is not ours, and must not be read into memory.
 const MAX_READ_BYTES: u64 = 5 << 30;
 
@@ -135,18 +133,9 @@ impl Store {
 
     /// Creates or replaces a file, and creates the directories between the target and it.
     pub(crate) async fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
-        self.put_with_mode(name, content, SHARED_MODE).await
-    }
-
-    /// Like [`Self::put`], but in a directory only the owner may read the file.
-    pub(crate) async fn put_private(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
-        self.put_with_mode(name, content, PRIVATE_MODE).await
-    }
-
-    async fn put_with_mode(&self, name: &str, content: Bytes, mode: u32) -> Result<(), StoreError> {
         let path = self.path_of(name)?;
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.run(move |it| it.put(&path, &content, mode)).await,
+            Backend::Directory(directory) => directory.run(move |it| it.put(&path, &content)).await,
             Backend::Bucket(bucket) => bucket.put(&path, content).await,
         };
         result.map_err(|cause| self.child(name).error("write", cause))

@@ -24,8 +24,10 @@
 //!   membership and the timestamp there. The field is unrelated to the position of a vector write.
 
 use std::collections::BTreeMap;
+use std::fs::DirBuilder;
 use std::hash::Hasher;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use bytes::{BufMut, Bytes};
@@ -150,6 +152,9 @@ impl Meta {
 impl Tree {
     /// Opens or creates the database. sled may panic or hang if its files are damaged.
     pub(super) fn open(dir: &Path) -> Result<Self, RowsError> {
+        // sled's files follow the umask, and a node can't restrict a data directory that it doesn't own.
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.map_err(|e| failed_io(dir, e))?;
         let config =
             ::sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).mode(::sled::Mode::HighThroughput);
         let db = config.open().map_err(|e| failed_sled(dir, e))?;

@@ -104,7 +104,7 @@ impl List {
     pub(super) fn temporary(work_dir: Option<&Path>, origin: Origin) -> Self {
         let directory = work_dir.map_or_else(default_work_dir, Path::to_owned);
         // An error only matters, and is reported, once the list needs a file.
-        fs::create_dir_all(&directory).ok();
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok();
         let keys = Box::new(tempfile::spooled_tempfile_in(SPOOLED_BYTES, &directory));
         Self {
             directory,

@@ -26,7 +26,7 @@ pub(super) async fn save(cluster: &Cluster, store: &Store, folder: &mut Folder) 
     let Some(mut bytes) = fetch(&cluster.control, cluster.wait_limit).await else { return Ok(()) };
     let name = folder.path(SNAPSHOT);
     if store.is_directory() {
-        store.put_private(&name, bytes.clone()).await?;
+        store.put(&name, bytes.clone()).await?;
     } else if !store.create(&name, bytes.clone()).await? {
         // A concurrent run may be about to record the checksum of this one.
         let Some(existing) = read_existing(store, &name).await? else { return Ok(()) };

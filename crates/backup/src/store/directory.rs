@@ -5,19 +5,19 @@
 //! next writer finds those of a killed command without walking the tree.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use tempfile::TempPath;
+use tempfile::{NamedTempFile, TempPath};
 
-use super::{BoxError, Listing, SHARED_MODE, check_length};
+use super::{BoxError, Listing, check_length};
 
 pub(super) const TEMPORARY_PREFIX: &str = ".ruvector-backup-";
 
@@ -60,12 +60,12 @@ impl Directory {
         Ok(handle)
     }
 
-    pub(super) fn put(&self, path: &str, content: &[u8], mode: u32) -> io::Result<()> {
-        self.write(path, content, mode, |temporary, path| Ok(temporary.persist(path)?))
+    pub(super) fn put(&self, path: &str, content: &[u8]) -> io::Result<()> {
+        self.write(path, content, |temporary, path| Ok(temporary.persist(path)?))
     }
 
     pub(super) fn create(&self, path: &str, content: &[u8]) -> io::Result<bool> {
-        self.write(path, content, SHARED_MODE, |temporary, path| {
+        self.write(path, content, |temporary, path| {
             let Err(refused) = temporary.persist_noclobber(path) else { return Ok(true) };
             if refused.error.kind() == ErrorKind::AlreadyExists || path.try_exists()? {
                 return Ok(false);
@@ -81,13 +81,10 @@ impl Directory {
         &self,
         path: &str,
         content: &[u8],
-        mode: u32,
         rename: impl FnOnce(TempPath, &Path) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut temporary = tempfile::Builder::new()
-            .prefix(TEMPORARY_PREFIX)
-            .permissions(Permissions::from_mode(mode))
-            .tempfile_in(&self.root)?;
+        // A temporary file has the mode 0600.
+        let mut temporary = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, &self.root)?;
         temporary.as_file_mut().write_all(content)?;
         temporary.as_file().sync_all()?;
         let path = self.root.join(path);
@@ -154,14 +151,14 @@ impl Directory {
     }
 }
 
-/// Creates a directory and its missing ancestors, and syncs the name of each.
+/// Creates a private directory and its missing ancestors, and syncs the name of each.
 fn create_durably(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     let absolute = std::path::absolute(path)?;
     let missing: Vec<&Path> = absolute.ancestors().take_while(|path| !path.exists()).collect();
-    fs::create_dir_all(&absolute)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&absolute)?;
     missing.into_iter().filter_map(Path::parent).try_for_each(sync)
 }
 

@@ -99,14 +99,17 @@ async fn lock_excludes_other_writers_and_removes_temporary_files() {
 }
 
 #[tokio::test]
-async fn mode_follows_the_umask_unless_the_file_is_private() {
+async fn new_files_and_directories_are_private_and_an_existing_directory_keeps_its_mode() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::directory(dir.path());
-    store.put("rows", Bytes::new()).await.unwrap();
-    store.put_private("snapshot", Bytes::new()).await.unwrap();
-    fs::write(dir.path().join("usual"), "").unwrap();
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let store = Store::directory(&dir.path().join("new/target"));
+    store.lock().await.unwrap();
+    store.put("1/rows", Bytes::new()).await.unwrap();
+    store.create("plan", Bytes::new()).await.unwrap();
+    Store::directory(dir.path()).lock().await.unwrap();
     let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode("rows"), mode("snapshot")), (mode("usual"), 0o600));
+    assert_eq!([".", "new", "new/target", "new/target/1"].map(mode), [0o755, 0o700, 0o700, 0o700]);
+    assert_eq!(["new/target/1/rows", "new/target/plan"].map(mode), [0o600; 2]);
 }
 
 #[tokio::test]

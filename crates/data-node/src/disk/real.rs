@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::panic::Location;
 use std::path::Path;
 
@@ -19,7 +19,8 @@ fn convert(metadata: fs::Metadata) -> Metadata {
 impl Backend for RealDisk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Box<dyn Handle>> {
         let mut options = File::options();
-        options.read(true).write(mode != Mode::Read);
+        // A node can't restrict a data directory that it doesn't own, so each file is private too.
+        options.read(true).write(mode != Mode::Read).mode(0o600);
         options.create(matches!(mode, Mode::Create | Mode::Truncate)).truncate(mode == Mode::Truncate);
         Ok(Box::new(options.open(path)?))
     }
@@ -41,7 +42,7 @@ impl Backend for RealDisk {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::create_dir_all(dir)
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -104,4 +105,18 @@ impl Handle for File {
 
     #[cfg(not(target_os = "linux"))]
     fn evict(&self, _offset: u64, _bytes: u64) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_files_and_directories_are_private() {
+        let dir = tempfile::tempdir().unwrap();
+        RealDisk.create_dir(&dir.path().join("shards/1")).unwrap();
+        RealDisk.open(&dir.path().join("shards/1/rows"), Mode::Create).unwrap();
+        let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().mode() & 0o777;
+        assert_eq!(["shards", "shards/1", "shards/1/rows"].map(mode), [0o700, 0o700, 0o600]);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -29,14 +29,14 @@ struct Log {
 }
 
 impl BadRows {
-    /// Creates or empties the file, unless it is the import's `input`.
+    /// Creates or empties the file, unless it is the import's `input`. Only its owner can read a new file.
     pub(super) fn create(path: &Path, input: &File) -> anyhow::Result<Self> {
         let input = input.metadata()?;
         let is_input =
             fs::metadata(path).is_ok_and(|file| (file.dev(), file.ino()) == (input.dev(), input.ino()));
         ensure!(!is_input, UsageError("--bad-rows names the file to import: choose another name".to_owned()));
-        let file =
-            File::create(path).with_context(|| format!("--bad-rows: cannot create {}", path.display()))?;
+        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+        let file = opened.with_context(|| format!("--bad-rows: cannot create {}", path.display()))?;
         Ok(Self(Arc::new(Mutex::new(Log { path: path.to_owned(), file, count: 0, first: None }))))
     }
 
@@ -91,5 +91,25 @@ pub(super) fn describe(error: &anyhow::Error) -> String {
     match error.downcast_ref::<RefusedPoint>() {
         Some(refused) => format!("{error} {refused}"),
         None => format!("{error:#}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn new_file_is_private_and_an_existing_one_keeps_its_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("bad.jsonl");
+        let mode_after_creation = || {
+            BadRows::create(&path, &tempfile::tempfile().unwrap()).unwrap();
+            fs::metadata(&path).unwrap().mode() & 0o777
+        };
+        assert_eq!(mode_after_creation(), 0o600);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        assert_eq!(mode_after_creation(), 0o640);
     }
 }

@@ -1,17 +1,15 @@
-//! Writes the file of an export, or the manifest of a backup. A regular file is replaced atomically, so a failed export never damages an earlier one.
+//! Writes the file of an export. A regular file is replaced atomically, so a failed export never damages an earlier one. Only its
+//! owner can read a new file, and a replaced one keeps its mode.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use tempfile::TempPath;
+use tempfile::{NamedTempFile, TempPath};
 
-/// The mode of a new file before the umask applies, as with shell redirection.
-const NEW_FILE_MODE: u32 = 0o666;
 /// Starts the name of each temporary file. A process that is killed leaves its file behind.
 const TEMPORARY_PREFIX: &str = ".vector-node-export-";
 
@@ -41,13 +39,10 @@ impl Output {
         };
         // Otherwise the error for a missing directory would name the temporary file.
         fs::metadata(directory_of(&target))?;
-        let temporary = tempfile::Builder::new()
-            .prefix(TEMPORARY_PREFIX)
-            .permissions(permissions.clone().unwrap_or_else(|| Permissions::from_mode(NEW_FILE_MODE)))
-            .tempfile_in(directory_of(&target))?;
+        // A temporary file has the mode 0600.
+        let temporary = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, directory_of(&target))?;
         let (file, temporary) = temporary.into_parts();
         if let Some(permissions) = permissions {
-            // The umask may have removed some of them.
             file.set_permissions(permissions)?;
         }
         Ok(Self { file, rename: Some((temporary, target)), compression })
@@ -76,7 +71,18 @@ fn directory_of(absolute: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+
+    #[test]
+    fn new_export_is_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("points.jsonl");
+        Output::create(&path).unwrap().commit().unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
 
     #[test]
     fn only_commit_replaces_the_file_and_it_keeps_link_and_mode() {

@@ -28,7 +28,8 @@ class BadRows:
                 # Without its argument, the option takes the first of the files to import.
                 if path.lower().endswith(".parquet") or (os.path.exists(path) and any(os.path.samefile(path, one) for one in dataset.paths)):
                     raise ConfigError(f"{BAD_ROWS} would overwrite {path} with JSON Lines: give another name, such as bad.jsonl")
-                self._file = open(path, "w", encoding="utf-8")
+                # The errors quote values, so only its owner can read a new file.
+                self._file = open(path, "w", encoding="utf-8", opener=lambda name, flags: os.open(name, flags, 0o600))
 
     def add(self, position: int, bad: Bad) -> None:
         why = bad.why if bad.column is None else f"column {bad.column!r}: {bad.why}"
