@@ -130,6 +130,14 @@ impl Verb {
     }
 }
 
+fn surplus_warning(target: &Target, count: u64) -> String {
+    let set = target.aimed("ruvector-cluster settings set replication_factor=N");
+    format!(
+        "Resuming deletes the intact copies above the replication factor ({count} in total). If you raised the factor after the \
+         backup, raise it again first:\n  {set}"
+    )
+}
+
 impl Resume {
     fn request(&self) -> Value {
         let mut request = json!({ "without": self.without, "accept_data_loss": self.accept_data_loss });
@@ -187,14 +195,10 @@ impl Resume {
                 "Warning: --without does not exclude nodes that have reconnected, or are unknown: {not_absent}."
             ));
         }
-        if let Some(count) = before.surplus_copies {
-            let set = target.aimed("ruvector-cluster settings set replication_factor=N");
-            note(&format!(
-                "Resuming drops the copies above the replication factor ({count} in total). If you raised the factor after the \
-                 backup, raise it again:\n  {set}"
-            ));
-        }
         if self.dry_run && before.resumed.suspended {
+            if let Some(count) = before.surplus_copies {
+                note(&surplus_warning(target, count));
+            }
             return target.output.print(&json, &self.view(target, &json, &before)?);
         }
         if self.dry_run {
@@ -202,7 +206,7 @@ impl Resume {
             return target.output.print(&json, &View::text(&text));
         }
         if before.resumed.suspended {
-            self.confirm(&before)?;
+            self.confirm(target, &before)?;
         } else {
             note("Warning: the cluster is not suspended, so there is nothing to resume.");
         }
@@ -226,12 +230,18 @@ impl Resume {
     }
 
     /// Asks for consent before data is discarded.
-    fn confirm(&self, before: &Progress) -> Result<(), Failure> {
+    fn confirm(&self, target: &Target, before: &Progress) -> Result<(), Failure> {
         let ResumeResponse { missing, unheld_total, .. } = &before.resumed;
         if !self.wait && (self.accept_data_loss || !self.without.is_empty()) {
             let absent = list(self.without.iter().chain(missing.iter().filter(|_| self.accept_data_loss)));
             let warning = must_stop::warning(&before.must_stop);
             self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}.{warning}"))?;
+        }
+        // A resume that is refused deletes nothing.
+        if let Some(count) = before.surplus_copies
+            && self.obstacle(target, before).is_none()
+        {
+            self.consent.confirm(&surplus_warning(target, count))?;
         }
         Ok(())
     }

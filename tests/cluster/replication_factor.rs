@@ -2,10 +2,12 @@
 
 use ruvector_cluster_protocol::wire::{ClusterView, MapShard, ShardMap};
 use serde_json::{Value, json};
+use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::restored::{back_up, lose_and_restore};
 use crate::support::data::DIMENSIONS;
+use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 const SHARDS: u32 = 8;
@@ -74,7 +76,7 @@ async fn the_factor_rises_and_falls_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_reports_the_copies_that_the_backups_factor_would_drop() {
+async fn resume_deletes_the_copies_above_the_backups_factor_only_with_consent() {
     let mut cluster =
         ControlCluster::start_with(Options::default().shards(SHARDS).flags(&["--replication-factor", "1"]))
             .await;
@@ -91,4 +93,16 @@ async fn a_restore_reports_the_copies_that_the_backups_factor_would_drop() {
         (dry_run["surplus_copies"] == SHARDS).then_some(()).ok_or_else(|| dry_run.to_string())
     })
     .await;
+    let resume = async |more: &[&str]| {
+        let mut command = Command::new(program("ruvector-cluster"));
+        command.args(["cluster", "resume", "--url", &cluster.addrs()]).args(more).output().await.unwrap()
+    };
+    let refused = resume(&[]).await;
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(2) && text.contains("deletes the intact copies"), "{text}");
+    let dry_run: Value =
+        cluster.api(0).post_as("/v1/cluster/resume", &json!({"dry_run": true})).await.unwrap();
+    assert_eq!(dry_run["suspended"], true);
+    let resumed = resume(&["--yes"]).await;
+    assert!(resumed.status.success(), "{resumed:?}");
 }
