@@ -108,6 +108,7 @@ pub fn create_collection(name: &str, shards: u32, split_bytes: u64, required: Op
         settings: SettingsChange { splits, ..SettingsChange::default() },
         config: "{}".to_owned(),
         placement: Rules { require: require.collect(), ..Rules::default() },
+        restore: None,
     }))
 }
 

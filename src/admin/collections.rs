@@ -4,6 +4,7 @@ pub(super) mod catalog;
 mod create;
 mod options;
 mod removal;
+mod restores;
 pub(super) mod settlement;
 pub(super) mod warnings;
 
@@ -63,6 +64,8 @@ pub(super) enum Verb {
         #[command(flatten)]
         settlement: Settlement,
     },
+    /// Keep a collection as its interrupted restores have left it, so that it is backed up again
+    AbandonRestore(restores::Abandon),
 }
 
 #[derive(clap::Args)]
@@ -105,6 +108,7 @@ impl Verb {
             Self::Create(create) => create.run(target, &cluster).await,
             Self::Set(set) => set.run(target, &cluster).await,
             Self::Drop(removal) => removal.run(target, &cluster).await,
+            Self::AbandonRestore(abandon) => abandon.run(target, &cluster).await,
             Self::Undrop { id, name, settlement } => {
                 let mut request = UndropRequest::default();
                 request.name.clone_from(&name);
@@ -184,6 +188,7 @@ fn show(target: &Target, json: &Value) -> Result<(), Failure> {
             "It is partitioned: an id's partition is the text before its first `{separator}`."
         ));
     }
+    below.extend(collection.unfinished_restores.iter().map(restores::describe));
     let reasons = collection.health.iter().flat_map(|health| &health.reasons);
     below.extend(reasons.flat_map(|reason| super::finding::lines(target, reason)));
     if let Some(nodes) = collection.waiting_for.as_ref().filter(|nodes| !nodes.is_empty()) {

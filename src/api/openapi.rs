@@ -136,10 +136,11 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         for &name in names {
             let (schema, description) = query(route, name, generator).unwrap_or_default();
             let is_required = route.name == "map::changes" && name == "from";
-            // An empty value counts as absent.
+            // An empty value counts as absent, except where that would widen a deletion.
+            let may_be_empty = !is_required && route.name != "data_backups::end_restores";
             all.push(json!({
                 "name": name, "in": "query", "description": description, "schema": schema,
-                "required": is_required, "allowEmptyValue": !is_required,
+                "required": is_required, "allowEmptyValue": may_be_empty,
             }));
         }
     }
@@ -175,6 +176,7 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
 /// Returns the schema and description of a query parameter. A name has the same meaning on every route.
 fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(Value, &'static str)> {
     let one_of = |names: [&str; 2]| json!({ "type": "string", "enum": names });
+    let matching = |pattern: &str| json!({ "type": "string", "pattern": pattern });
     let (text, switch) = (json!({ "type": "string" }), json!({ "type": "boolean" }));
     let cursor = json!({ "type": "string", "pattern": match route.path {
         "/v1/events" => r"^[0-9]{1,19}\.[0-9]{1,9}(\.older)?$",
@@ -187,6 +189,8 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         "active" => (switch, "Only migrations that have not ended"),
         "splitting" => (switch, "Only shards with a split in progress"),
         "after" => (generator.subschema_for::<Time>().into(), "Only events at or after this time"),
+        "backup" => (matching("^[A-Za-z0-9._-]{1,64}$"), "Only the restores from this backup"),
+        "partition_hash" => (matching("^[0-9a-f]{16}$"), "Only the restores of this partition"),
         "before" => (generator.subschema_for::<Time>().into(), "Only events before this time"),
         "collection" if route.path == "/v1/health" => {
             (text, "Only this collection: a name, an alias or `@ID`")

@@ -24,8 +24,8 @@ use ruvector_cluster_protocol::wire::{
     ForcePrimaryRequest, Forecast, FullAssignments, FullHeartbeat, FullRegistration, FullShardMap,
     HotspotDetails, MaintenanceRequest, Member, MigrateRequest, MigrationDetails, NodeHistory,
     PartitionRoute, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
-    RebalanceRequest, Resources, RouteBatch, RouteDetails, RouteRequest, RuntimeSettings, ShardDetails,
-    SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
+    RebalanceRequest, Resources, RestoreRequest, RouteBatch, RouteDetails, RouteRequest, RuntimeSettings,
+    ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
     VerificationRequest, WatchResponse, WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
@@ -117,6 +117,10 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/collections/{id}/undrop",   Admin,    Leader(Write),        NOTHING, UndropRequest => Collection, collections::undrop;
     /// Records when a complete backup of a collection's data started
     POST   "/v1/collections/{id}/backups",  Reader,   Leader(Write),        NOTHING, BackupReport => BackupResponse, data_backups::record;
+    /// Records that a restore of a collection's data begins
+    POST   "/v1/collections/{id}/restores", Writer,   Leader(Write),        NOTHING, RestoreRequest => Collection, data_backups::begin_restore;
+    /// Ends the unfinished restores of a collection's data
+    DELETE "/v1/collections/{id}/restores", Writer,   Leader(Write),        Only(&["backup", "partition_hash"]), () => Collection, data_backups::end_restores;
     /// Creates, switches and removes aliases, atomically
     POST   "/v1/aliases",                   Admin,    Leader(Write),        NOTHING, AliasesRequest => AliasesResponse, collections::aliases;
 

@@ -213,3 +213,23 @@ async fn last_backup_only_advances_and_its_reports_are_limited() {
     }
     panic!("60 reports in a row were recorded");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_restore_is_shown_until_a_request_ends_it() {
+    let (_cluster, api) = start().await;
+    let docs = create(&api, "docs").await;
+    let path = "/v1/collections/docs/restores";
+    let restores = [json!({"backup": "a"}), json!({"backup": "b", "partition_hash": "00000000000000ff"})];
+    for restore in &restores {
+        call(&api, "POST", path, Some(restore.clone()), 200).await;
+    }
+    call(&api, "POST", path, Some(json!({"backup": "a; b"})), 422).await;
+    call(&api, "DELETE", &format!("{path}?backup="), None, 422).await;
+    call(&api, "DELETE", &format!("{path}?partition_hash="), None, 400).await;
+    let shown = call(&api, "GET", "/v1/collections/docs", None, 200).await.body;
+    assert_eq!((&shown["unfinished_restores"], &shown["revision"]), (&json!(restores), &docs["revision"]));
+
+    let ended = call(&api, "DELETE", &format!("{path}?partition_hash=00000000000000ff"), None, 200).await;
+    assert_eq!(ended.body["unfinished_restores"], json!([restores[0]]));
+    assert_eq!(call(&api, "DELETE", path, None, 200).await.body.get("unfinished_restores"), None);
+}

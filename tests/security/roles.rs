@@ -81,6 +81,8 @@ const CONTROL_NODE: &str = "
     DELETE /v1/collections/{id}           admin control
     POST   /v1/collections/{id}/undrop    admin control
     POST   /v1/collections/{id}/backups   reader writer operator admin control
+    POST   /v1/collections/{id}/restores  writer admin control
+    DELETE /v1/collections/{id}/restores  writer admin control
     POST   /v1/aliases                    admin control
     POST   /v1/cluster/resume             admin control
     POST   /v1/cluster/adopt              admin control

@@ -211,7 +211,7 @@ pub(crate) async fn aliases(State(app): State<Arc<App>>, write: Write<AliasesReq
 }
 
 /// Responds with the current state of the collection that a command has changed. `name` is how the request named it.
-async fn changed(
+pub(super) async fn changed(
     app: &App,
     status: StatusCode,
     name: &str,

@@ -1,21 +1,25 @@
-//! `POST /v1/collections/{id}/backups`: records a complete backup of a collection's data. `backup.rs` serves that of the metadata.
+//! Records the complete backups and the unfinished restores of a collection's data. `backup.rs` serves the backup of the metadata.
 
 use std::sync::{Arc, PoisonError};
 
 use axum::extract::{Path, State};
-use ruvector_cluster_protocol::wire::{BackupReport, BackupResponse};
+use http::StatusCode;
+use ruvector_cluster_protocol::wire::{BackupReport, BackupResponse, RestoreRequest};
 use ruvector_cluster_security::{Identity, Need, Proof};
 
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
-use crate::api::extract::Write;
-use crate::api::handlers::collections::resolve;
+use crate::api::extract::{NoBody, Write};
+use crate::api::handlers::collections::{changed, resolve};
+use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::admission::backups::plan_report;
-use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::admission::collections::data_restore;
+use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
 use crate::engine::metadata::{Op, view};
 
+/// `POST /v1/collections/{id}/backups`.
 pub(crate) async fn record(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
@@ -23,7 +27,7 @@ pub(crate) async fn record(
 ) -> HandlerResult {
     let state = app.linearizable_state().await?;
     let row = resolve(&state, &name)?;
-    check_scope(&app, &write.caller, &row)?;
+    check_scope(&app, &write.caller, &row, Need::Reader)?;
     let command = {
         let mut budget = app.backup_reports.lock().unwrap_or_else(PoisonError::into_inner);
         plan_report(&state, &mut budget, row.id, write.body.started_at.timestamp_millis(), app.now())?
@@ -39,8 +43,42 @@ pub(crate) async fn record(
     response::ok(state.revision(), &body)
 }
 
-/// A limited token must cover the collection's name or one of its aliases, since it could not have read the data otherwise.
-fn check_scope(app: &App, caller: &Caller, row: &CollectionRow) -> Result<(), HttpError> {
+/// `POST /v1/collections/{id}/restores`.
+pub(crate) async fn begin_restore(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    write: Write<RestoreRequest>,
+) -> HandlerResult {
+    let state = app.linearizable_state().await?;
+    let row = resolve(&state, &name)?;
+    check_scope(&app, &write.caller, &row, Need::Writer)?;
+    let command = CollectionCommand::BeginDataRestore { id: row.id, restore: data_restore(write.body) };
+    let outcome = app.propose_for(&write.caller, write.key, Op::Collection(command)).await?;
+    changed(&app, StatusCode::OK, &format!("@{}", row.id), outcome).await
+}
+
+/// `DELETE /v1/collections/{id}/restores`.
+pub(crate) async fn end_restores(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    params: Params,
+    write: Write<NoBody>,
+) -> HandlerResult {
+    // An empty value must not count as absent, which would end all restores.
+    let backup = params.text("backup").map(str::to_owned);
+    let partition = params.text("partition_hash").map(str::parse).transpose();
+    let partition = partition
+        .map_err(|_| HttpError::malformed("query parameter `partition_hash` is not 16 hex digits"))?;
+    let state = app.linearizable_state().await?;
+    let row = resolve(&state, &name)?;
+    check_scope(&app, &write.caller, &row, Need::Writer)?;
+    let command = CollectionCommand::EndDataRestores { id: row.id, backup, partition };
+    let outcome = app.propose_for(&write.caller, write.key, Op::Collection(command)).await?;
+    changed(&app, StatusCode::OK, &format!("@{}", row.id), outcome).await
+}
+
+/// A limited token must cover the collection's name or one of its aliases, since it has no access to the data otherwise.
+fn check_scope(app: &App, caller: &Caller, row: &CollectionRow, need: Need) -> Result<(), HttpError> {
     let (Some(security), Some(Identity::Token(token, _))) = (app.security.get(), &caller.identity) else {
         return Ok(());
     };
@@ -50,9 +88,8 @@ fn check_scope(app: &App, caller: &Caller, row: &CollectionRow) -> Result<(), Ht
     };
     let mut proof = Proof::default();
     (proof.is_tls, proof.token) = (true, Some(limited.token.sha256));
-    let may_read =
-        |name: &str| roster.judge_in(Some(name), &proof, Need::Reader, None, security.now_ms()).is_ok();
-    if !roster.enforced || row.names().any(|name| may_read(name)) {
+    let is_covered = |name: &str| roster.judge_in(Some(name), &proof, need, None, security.now_ms()).is_ok();
+    if !roster.enforced || row.names().any(|name| is_covered(name)) {
         return Ok(());
     }
     let detail = format!("token {token} is limited to these collections: {}", limited.collections.join(", "));

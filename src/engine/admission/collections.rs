@@ -1,14 +1,16 @@
 //! Turns the requests about collections into commands. `apply` checks their names and sizes.
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
-use ruvector_cluster_protocol::wire::{AliasChange, CreateCollectionRequest, PatchCollectionRequest};
+use ruvector_cluster_protocol::wire::{
+    AliasChange, CreateCollectionRequest, PatchCollectionRequest, RestoreRequest,
+};
 
 use super::Refusal;
 use super::settings::split_change;
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::metadata::Metadata;
 use crate::engine::metadata::collections::{
-    AliasEdit, CollectionCommand, CollectionRow, NewCollection, SettingsChange,
+    AliasEdit, CollectionCommand, CollectionRow, DataRestore, NewCollection, SettingsChange,
 };
 use crate::engine::metadata::view::collections::{MAX_CONFIG_DEPTH, config_text, is_readable, rules};
 
@@ -44,7 +46,12 @@ pub(crate) fn plan_creation(request: CreateCollectionRequest) -> Result<Collecti
         config: config_text(&request.config),
         placement: rules(&request.placement),
         name: request.name,
+        restore: request.restore.map(data_restore),
     }))
+}
+
+pub(crate) fn data_restore(request: RestoreRequest) -> DataRestore {
+    DataRestore { backup: request.backup, partition: request.partition_hash }
 }
 
 pub(crate) fn plan_update(

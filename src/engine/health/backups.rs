@@ -1,13 +1,17 @@
-//! Summarizes the backups of the collections' data, and says how to get lost rows back from them.
+//! Summarizes the backups of the collections' data, reports unfinished restores, and says how to get lost rows back from them.
 
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{CollectionState, DataBackups, Time};
+use ruvector_cluster_protocol::wire::{CollectionState, DataBackups, HealthStatus, Time};
 
-use super::collections::in_use;
+use super::Remedy;
+use super::code::Code;
+use super::collections::{argument, in_use};
+use super::issue::Issue;
 use crate::engine::metadata::collections::{CollectionRow, RECORDS_BACKUPS};
 use crate::engine::metadata::{Metadata, view};
+use crate::engine::text::some;
 
 /// The advice if the kind of the data nodes is unknown.
 pub(crate) const RESTORE_ADVICE: &str = "With a backup, run `vector-node restore TARGET --missing` or \
@@ -33,6 +37,30 @@ pub(crate) fn summary(state: &Metadata) -> Option<DataBackups> {
 /// Attached servers back up their own storage.
 fn records_backups(state: &Metadata) -> bool {
     state.command_version() >= RECORDS_BACKUPS && state.attached_storage().is_none()
+}
+
+/// Reports those of the collections whose data a restore has yet to complete.
+pub(super) fn unfinished_restores<'a>(
+    state: &Metadata,
+    rows: impl IntoIterator<Item = &'a CollectionRow>,
+) -> Option<Issue> {
+    let (mut first, mut texts) = (None, Vec::new());
+    for row in rows.into_iter().filter(|row| !row.is_dropped) {
+        let Some(restore) = state.unfinished_restores(row.id).first() else { continue };
+        texts.push(format!("{} (from the backup {})", row.name, restore.backup));
+        first.get_or_insert(row);
+    }
+    let first = argument(first?);
+    let detail = format!(
+        "collections that may lack rows, and are not backed up, until a restore ends: {}",
+        some(texts)
+    );
+    let advice = format!(
+        "If the command `restore` no longer runs, repeat it on any machine. To keep the first collection as it is instead, run \
+         `collections abandon-restore {first}`. To see its restores"
+    );
+    let finding = Issue::new(Code::RestoreUnfinished, HealthStatus::Degraded, detail);
+    Some(finding.remedy(&advice, Remedy::ShowCollection(first)))
 }
 
 /// Says how to restore the rows that `node` has lost of `shard`. Returns `None` if its kind has no such command.

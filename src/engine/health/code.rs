@@ -96,6 +96,7 @@ codes! {
     RebalancingPaused = "rebalancing_paused",
     Removed = "removed",
     RemovedNodesBack = "removed_nodes_back",
+    RestoreUnfinished = "restore_unfinished",
     RotationUnfinished = "rotation_unfinished",
     RowsDamaged = "rows_damaged",
     RowsDiffer = "rows_differ",

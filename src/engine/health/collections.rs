@@ -33,6 +33,7 @@ pub(crate) fn describe(
     collection.warnings.extend(super::min_in_sync::needs_every_copy(row));
     collection.record = view::collections::record(state, row);
     collection.last_backup_at = view::collections::last_backup_at(state, row.id);
+    collection.unfinished_restores = view::collections::unfinished_restores(state, row.id);
     let is_unused = row.id.is_default() && state.is_default_unused();
     collection.shards = if is_unused { 0 } else { state.shard_counts_in(row.id).total };
     let Some(leader_view) = leader_view else { return collection };

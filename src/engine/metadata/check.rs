@@ -75,7 +75,8 @@
 //!     purge. `default` is never dropped, and its row has the cluster's settings.
 //! 19. Each shard belongs to one collection, which exists and has all its first shards. No purged id is a collection's.
 //! 20. A node that holds only named collections has no copy of `default`.
-//! 21. Only an existing collection has a last backup. Its time is at most the log time, and never decreases.
+//! 21. Only an existing collection has a last backup. Its time is at most the log time, and never decreases. Only an existing
+//!     collection has unfinished restores, and their number is bounded.
 //!
 //! Invariants of removals:
 //!

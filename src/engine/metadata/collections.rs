@@ -24,7 +24,7 @@ use ruvector_cluster_protocol::wire::{
     DEFAULT_COLLECTION, MinInSync, ShardCounts, ShardStatus, StoredCollection,
 };
 
-pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
+pub(crate) use command::{AliasEdit, CollectionCommand, DataRestore, NewCollection, SettingsChange};
 pub(crate) use row::{CollectionRow, CollectionSettings, Purged};
 pub(crate) use rules::{Exclusion, Rules};
 
@@ -47,6 +47,10 @@ pub(crate) const RESTORES_PURGES: u32 = 10;
 pub(crate) const RECORDS_BACKUPS: u32 = 10;
 /// The first command version with partitioned collections.
 pub(crate) const KNOWS_PARTITIONS: u32 = 10;
+/// The first command version that records the unfinished restores of each collection's data.
+pub(crate) const RECORDS_RESTORES: u32 = 13;
+/// The maximum number of unfinished restores of one collection. That keeps their row below 12 KiB.
+pub(crate) const MAX_RESTORES: usize = 100;
 /// The maximum number of named collections, including dropped ones.
 pub(crate) const MAX_COLLECTIONS: usize = 256;
 
@@ -210,6 +214,11 @@ impl Metadata {
     /// Returns the log time at which the last complete backup of a collection started.
     pub(crate) fn last_backup_ms(&self, id: CollectionId) -> Option<u64> {
         self.tables.backups.get(&id).copied()
+    }
+
+    /// Returns the unfinished restores of a collection's data, oldest first.
+    pub(crate) fn unfinished_restores(&self, id: CollectionId) -> &[DataRestore] {
+        self.tables.data_restores.get(&id).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the kind that a data node has declared.

@@ -236,6 +236,8 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         last_collection_shard: backup.last_collection_shard.clone(),
         // Later backups of the data are forgotten, so these times can only be too early.
         backups: backup.backups.clone(),
+        // One may have ended since. Repeating it is harmless, and forgetting it is not.
+        data_restores: backup.data_restores.clone(),
         purged: backup.purged.emptied(),
         token_scopes: backup.token_scopes.clone(),
         removed_stores: backup.removed_stores.clone(),

@@ -13,7 +13,7 @@ use super::brought::KNOWS_BROUGHT;
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::collections::{
     CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection,
-    RECORDS_BACKUPS, RELEASES_DEFAULT, RESTORES_PURGES,
+    RECORDS_BACKUPS, RECORDS_RESTORES, RELEASES_DEFAULT, RESTORES_PURGES,
 };
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
@@ -181,6 +181,9 @@ fn of_collection(command: &CollectionCommand) -> u32 {
         CollectionCommand::Restore(rows) if rows.iter().any(|row| row.settings.is_fixed_at_one) => {
             KNOWS_SHARD_MINIMUMS
         }
+        CollectionCommand::Create(NewCollection { restore: Some(_), .. })
+        | CollectionCommand::BeginDataRestore { id: _, restore: _ }
+        | CollectionCommand::EndDataRestores { id: _, backup: _, partition: _ } => RECORDS_RESTORES,
         CollectionCommand::RegisterPartitions { register: _, named_only: _, kind: _ }
         | CollectionCommand::EnablePartitions { node: _, incarnation: _ }
         | CollectionCommand::Create(NewCollection { partition_separator: Some(_), .. }) => KNOWS_PARTITIONS,

@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::brought::BroughtCopy;
+use super::collections::DataRestore;
 use super::collections::row::{CollectionRow, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
@@ -101,6 +102,8 @@ tables! {
     last_collection_shard: () => ShardId = "last_collection_shard";
     /// The log time at which a collection's last complete backup started. In its row, that would change all its assignments.
     backups: CollectionId => u64 = "backup";
+    /// The unfinished restores of a collection's data, oldest first. A row is never empty.
+    data_restores: CollectionId => Vec<DataRestore> = "data_restore";
     /// The collections that were purged last, oldest first.
     purged: () => Arc<Vec<Purged>> = "purged";
     /// The incarnation of a node that supports collections.

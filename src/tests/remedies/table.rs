@@ -139,6 +139,7 @@ pub(super) fn proof(code: Code) -> Proof {
         Code::CopiesMisplaced => one(Case::new(REPLICATING, Scene::exclude_a_holder, &[RESUME])),
         Code::DroppedCopiesMissing => one(repaired(REPLICATING, Scene::drop_and_kill, &["shards list"])),
         Code::DroppedWithoutDeadline => Processes("cluster/operator/advice.rs", "advice_after_a_restore_leads_back_to_health"),
+        Code::RestoreUnfinished => Processes("cluster/vector_backups/unfinished.rs", "abandoned_restore_no_longer_degrades_health_or_stops_backups"),
         Code::CollectionsOrphaned => NoCommand(NEEDS_RESTORE),
         Code::CollectionDropped => NoCommand("it is the intended state of a collection, and the command only shows it"),
 

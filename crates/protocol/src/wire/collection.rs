@@ -156,6 +156,10 @@ pub struct Collection {
     /// removes it. Restored control nodes have the time from their snapshot until the next backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_at: Option<Time>,
+    /// The restores of its data that have begun and not ended. While there is one, the collection is `degraded`, and is not backed
+    /// up. They don't affect `revision`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfinished_restores: Vec<UnfinishedRestore>,
 }
 
 /// The health of one collection. The problems of other collections don't affect it.

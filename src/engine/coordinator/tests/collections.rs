@@ -44,6 +44,7 @@ impl World {
             settings,
             config,
             placement,
+            restore: None,
         };
         let Answer::Shard { shard } = self.apply(Op::Collection(CollectionCommand::Create(new))) else {
             panic!("a creation answers with the first shard")

@@ -21,7 +21,7 @@ use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::health::code::Code;
 use crate::engine::health::issue::{self, Issue};
 use crate::engine::health::serving::Service;
-use crate::engine::health::{Remedy, damage, data_nodes};
+use crate::engine::health::{Remedy, backups, damage, data_nodes};
 use crate::engine::leader_view::{Cause, Condition, LeaderView};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
@@ -112,6 +112,7 @@ impl<'a> Assessor<'a> {
         if reasons.is_empty() {
             reasons.extend(self.of_shards(row));
             reasons.extend(damage::in_collection(self.state, &self.storage, row.id));
+            reasons.extend(backups::unfinished_restores(self.state, [row]));
         }
         let shards = if is_unused(self.state, row) {
             ShardCounts::default()

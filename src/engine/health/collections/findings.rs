@@ -1,5 +1,5 @@
-//! Finds the problems of whole collections. All findings are notices, except an error that keeps a copy from serving. Missing
-//! copies of an active collection lower the status through the findings about shards.
+//! Finds the problems of whole collections. All findings are notices, except an unfinished restore, and an error that keeps a copy
+//! from serving. Missing copies of an active collection lower the status through the findings about shards.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::{CollectionState, Intent};
 use super::{argument, in_use, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::health::Remedy;
+use crate::engine::health::backups::unfinished_restores;
 use crate::engine::health::code::Code;
 use crate::engine::health::issue::Issue;
 use crate::engine::health::message::Message;
@@ -26,7 +27,9 @@ pub(in crate::engine::health) fn from_state(state: &Metadata) -> Vec<Issue> {
     if state.founded().is_none() || state.is_suspended() {
         return Vec::new();
     }
+    let rows: Vec<_> = in_use(state).collect();
     let all = [
+        unfinished_restores(state, rows.iter().map(AsRef::as_ref)),
         too_few_nodes(state),
         misplaced(state),
         creating(state),

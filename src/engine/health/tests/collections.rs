@@ -79,6 +79,7 @@ impl Cluster {
             settings,
             config: "{}".to_owned(),
             placement,
+            restore: None,
         };
         self.run(Op::Collection(CollectionCommand::Create(new)));
         ShardId(self.state.resolve_collection(name).unwrap().id.0)

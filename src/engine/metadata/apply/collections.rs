@@ -27,7 +27,7 @@ use crate::engine::metadata::profile::{Feature, NodeProfile};
 use crate::engine::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
 pub(super) use validate::check_range;
 pub(crate) use validate::check_row;
-use validate::{MAX_SHARDS, check_name, check_rules, shortened};
+use validate::{MAX_SHARDS, check_backup_id, check_name, check_rules, shortened};
 
 /// The `split_bytes` of a named collection, unless it or the cluster has another setting. That is about 650,000
 /// vectors of 384 dimensions.
@@ -47,6 +47,12 @@ impl Tx<'_> {
             CollectionCommand::ReleaseDefault(shards) => self.release_default(shards).map(done),
             CollectionCommand::RecordBackup { id, started_ms } => {
                 self.record_backup(*id, *started_ms).map(done)
+            }
+            CollectionCommand::BeginDataRestore { id, restore } => {
+                self.begin_data_restore(*id, restore).map(done)
+            }
+            CollectionCommand::EndDataRestores { id, backup, partition } => {
+                self.end_data_restores(*id, backup.as_deref(), *partition).map(done)
             }
             CollectionCommand::SetAliases(edits) => {
                 self.refuse_if_attached(Unsupported::Collections)?;
@@ -117,8 +123,12 @@ impl Tx<'_> {
             new.num_shards.unwrap_or(u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, MAX_SHARDS));
         check_row(&row)?;
         self.require_eligible(&row)?;
-        // The cluster's factor is inherited even if nodes are missing, as it applies to `default`.
-        new.settings.replication_factor.map_or(Ok(()), |factor| check_enough_nodes(factor, nodes))?;
+        // The cluster's factor is inherited even if nodes are missing, as it applies to `default`. So is that of a backup.
+        match (&new.restore, new.settings.replication_factor) {
+            (Some(restore), _) => check_backup_id(&restore.backup)?,
+            (None, Some(factor)) => check_enough_nodes(factor, nodes)?,
+            (None, None) => {}
+        }
         self.check_writable(row.settings.min_in_sync, nodes)?;
         if unused.len() < row.num_shards as usize {
             return Err(CollectionReason::IdsUsedUp { left: unused.len() }.into());
@@ -129,6 +139,9 @@ impl Tx<'_> {
             CollectionMessage::Created { name: row.name.clone(), id, shards: row.num_shards },
         );
         self.put_collection(row);
+        if let Some(restore) = &new.restore {
+            self.add_data_restore(id, new.name.clone(), restore);
+        }
         Ok(id)
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Findings;
 use crate::engine::metadata::Metadata;
+use crate::engine::metadata::collections::MAX_RESTORES;
 
 pub(super) fn check_names(state: &Metadata, findings: &mut Findings) {
     let mut taken = BTreeSet::new();
@@ -44,6 +45,10 @@ pub(super) fn check_backups(state: &Metadata, findings: &mut Findings) {
     for (id, started_ms) in state.tables.backups.iter() {
         let is_valid = state.collection(*id).is_some() && *started_ms <= state.log_time_ms();
         findings.require(is_valid, 21, || format!("@{id} has a backup at {started_ms}"));
+    }
+    for (id, restores) in state.tables.data_restores.iter() {
+        let is_valid = state.collection(*id).is_some() && (1..=MAX_RESTORES).contains(&restores.len());
+        findings.require(is_valid, 21, || format!("@{id} has the unfinished restores {restores:?}"));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The commands that change collections. A collection is given as the user named it, and is resolved when the command is
 //! applied, so that no other command can come between.
 
-use ruvector_cluster_protocol::hashing::Separator;
+use ruvector_cluster_protocol::hashing::{PartitionHash, Separator};
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::MinInSync;
 use serde::{Deserialize, Serialize};
@@ -83,6 +83,17 @@ pub(crate) enum CollectionCommand {
         id: CollectionId,
         started_ms: u64,
     },
+    /// Records an unfinished restore of a collection's data.
+    BeginDataRestore {
+        id: CollectionId,
+        restore: DataRestore,
+    },
+    /// Removes a collection's unfinished restores from `backup` of `partition`. `None` matches any.
+    EndDataRestores {
+        id: CollectionId,
+        backup: Option<String>,
+        partition: Option<PartitionHash>,
+    },
     /// Adds a token that is limited to some collections.
     CreateToken {
         token: TokenRow,
@@ -102,6 +113,18 @@ pub(crate) struct NewCollection {
     pub(crate) settings: SettingsChange,
     pub(crate) config: String,
     pub(crate) placement: Rules,
+    /// The restore that creates the collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restore: Option<DataRestore>,
+}
+
+/// A restore of a collection's data from a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DataRestore {
+    pub(crate) backup: String,
+    /// `None` for the whole collection. A name would show a tenant to every reader.
+    pub(crate) partition: Option<PartitionHash>,
 }
 
 /// `None` leaves a setting as it is.

@@ -11,6 +11,7 @@ use crate::engine::text::{counted, duration};
 const NAME_SYNTAX: &str =
     "a collection or an alias has 1 to 64 characters of A-Z a-z 0-9 . _ -, and not only dots";
 const KEEP_DEFAULT: &str = "of the collection `default`, so it must keep serving that (vector-node: --dimensions) until it is drained";
+const BACKUP_SYNTAX: &str = "expected 1 to 64 characters of A-Z a-z 0-9 . _ -";
 const RULE_SYNTAX: &str = "a label has 1 to 64 bytes and needs at least one value of up to 256 bytes, all without control characters";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,8 @@ pub(in crate::engine::metadata) enum CollectionMessage {
     DefaultReleased { shards: usize },
     Changed { name: String, id: CollectionId },
     BackedUp { name: String, id: CollectionId },
+    DataRestoreBegan { name: String, id: CollectionId, backup: String },
+    DataRestoresEnded { name: String, id: CollectionId, count: usize },
     AliasChanged { alias: String, from: Option<String>, to: Option<String> },
     Dropped { name: String, id: CollectionId, grace_ms: u64 },
     Undropped { name: String, id: CollectionId },
@@ -61,6 +64,12 @@ impl CollectionMessage {
             ),
             Self::Changed { name, id } => ("collection_changed", format!("{name} (@{id}) was changed")),
             Self::BackedUp { name, id } => ("collection_backed_up", format!("{name} (@{id}) was backed up")),
+            Self::DataRestoreBegan { name, id, backup } => {
+                ("data_restore_began", format!("{name} (@{id}) is being restored from the backup {backup}"))
+            }
+            Self::DataRestoresEnded { name, id, count } => {
+                ("data_restore_ended", format!("{} of {name} (@{id}) ended", counted(count, "restore")))
+            }
             Self::AliasChanged { alias, from, to } => {
                 let text = match (from, to) {
                     (Some(from), Some(to)) => format!("the alias {alias} was switched from {from} to {to}"),
@@ -129,6 +138,9 @@ pub(in crate::engine::metadata) enum CollectionReason {
     NodeHoldsDefault { node: NodeId, shard: ShardId },
     RoleHasNoScope,
     InvalidPattern { pattern: String },
+    InvalidBackupId { id: String },
+    RestoreUnfinished { name: String },
+    TooManyRestores { name: String, limit: usize },
 }
 
 impl CollectionReason {
@@ -145,6 +157,7 @@ impl CollectionReason {
             | Self::DefaultHasNoSplitAuto
             | Self::RoleHasNoScope
             | Self::InvalidPattern { .. }
+            | Self::InvalidBackupId { .. }
             | Self::OutOfRange { .. }
             | Self::TooLarge { .. }
             | Self::InvalidRule { .. }
@@ -168,6 +181,8 @@ impl CollectionReason {
             | Self::NodeCannotFence { .. }
             | Self::NotDue { .. }
             | Self::NoOrphan { .. }
+            | Self::RestoreUnfinished { .. }
+            | Self::TooManyRestores { .. }
             | Self::NameWhileSuspended
             | Self::NotSuspended => RejectionCode::Conflict,
         }
@@ -233,12 +248,13 @@ impl CollectionReason {
             Self::NameWhileSuspended => "names may be outdated until the resume: use `@ID`".to_owned(),
             Self::RoleHasNoScope => "only a reader or a writer can be limited to collections".to_owned(),
             Self::InvalidPattern { pattern } => format!("{pattern:?} is not a name, or a prefix with `*`"),
+            Self::InvalidBackupId { id } => format!("{id:?} is not the id of a backup: {BACKUP_SYNTAX}"),
+            Self::RestoreUnfinished { name } => format!("a restore of {name} is unfinished"),
+            Self::TooManyRestores { name, limit } => format!("{name} is at the limit of {limit} restores"),
             Self::Excluded { node, exclusion } => format!("{node} {exclusion}"),
-            Self::NodeNeedsSupport { node, name } => {
-                format!(
-                    "{node} holds copies of the collection {name}, which needs a data node of 0.1.12 or later"
-                )
-            }
+            Self::NodeNeedsSupport { node, name } => format!(
+                "{node} holds copies of the collection {name}, which needs a data node of 0.1.12 or later"
+            ),
             Self::NodeHoldsDefault { node, shard } => format!("{node} holds shard {shard} {KEEP_DEFAULT}"),
         }
     }

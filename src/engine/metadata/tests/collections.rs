@@ -46,6 +46,7 @@ pub(super) fn new(name: &str) -> NewCollection {
         settings,
         config: r#"{"x":0.5}"#.to_owned(),
         placement,
+        restore: None,
     }
 }
 

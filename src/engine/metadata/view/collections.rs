@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{
     AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, MinInSync, PlacementRules, Time,
+    UnfinishedRestore,
 };
 use serde_json::Value;
 
@@ -64,6 +65,17 @@ pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord 
 /// Returns when the last complete backup of a collection started.
 pub(crate) fn last_backup_at(state: &Metadata, id: CollectionId) -> Option<Time> {
     state.last_backup_ms(id).map(|ms| time(state.day_ms(ms)))
+}
+
+pub(crate) fn unfinished_restores(state: &Metadata, id: CollectionId) -> Vec<UnfinishedRestore> {
+    let mut all = Vec::new();
+    for restore in state.unfinished_restores(id) {
+        let mut shown = UnfinishedRestore::default();
+        shown.backup.clone_from(&restore.backup);
+        shown.partition_hash = restore.partition;
+        all.push(shown);
+    }
+    all
 }
 
 /// Converts a record that a data node has stored, for a restore.

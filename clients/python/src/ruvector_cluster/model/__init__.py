@@ -7,7 +7,7 @@ Add new fields last, after `extra`, so that positional arguments keep their mean
 """
 
 from .cluster import Cluster, Event, FieldChange, Health, HealthReason, Leader, Member, ResumeReport, Settings, ShardCounts
-from .collections import AliasChange, Collection, CollectionHealth, CollectionRecord, Placement
+from .collections import AliasChange, Collection, CollectionHealth, CollectionRecord, Placement, UnfinishedRestore
 from .enums import (
     CollectionState,
     CopyRole,
@@ -121,6 +121,7 @@ __all__ = [
     "StartProgress",
     "StopSafety",
     "Strategy",
+    "UnfinishedRestore",
     "UpdateResult",
     "Verification",
     "WithoutQuorum",

@@ -88,6 +88,17 @@ class CollectionHealth:
     extra: Extra = extra_field()
 
 
+@dataclass(frozen=True)
+class UnfinishedRestore:
+    """A restore of a collection's data that is running, or was interrupted."""
+
+    #: The id of the backup.
+    backup: str
+    #: The hash of the only partition that is restored, or None for the whole collection.
+    partition_hash: Optional[str] = None
+    extra: Extra = extra_field()
+
+
 @open_dataclass
 class Collection(CollectionRecord, AdvisesCalls):
     """`GET /v1/collections/{id}`."""
@@ -110,6 +121,8 @@ class Collection(CollectionRecord, AdvisesCalls):
     health: Optional[CollectionHealth] = field(default=None, compare=False)
     #: When the last complete backup of its data started. None if none was reported, and from an older control node.
     last_backup_at: Optional[datetime] = None
+    #: While it has one, it may lack rows, and is not backed up.
+    unfinished_restores: tuple[UnfinishedRestore, ...] = ()
 
 
 @dataclass(frozen=True)

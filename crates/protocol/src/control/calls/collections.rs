@@ -4,11 +4,12 @@ use http::Method;
 
 use crate::control::call::encode_query;
 use crate::control::{Call, ControlClient, ControlError};
+use crate::hashing::PartitionHash;
 use crate::ids::{CollectionId, Revision};
 use crate::wire::{
     AliasChange, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
-    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, RouteBatch, RouteRequest, Time,
-    UndropRequest,
+    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, RestoreRequest, RouteBatch,
+    RouteRequest, Time, UndropRequest,
 };
 
 /// Each method that changes a collection returns once the change is committed. [`ControlClient::collection`] then waits until
@@ -109,6 +110,41 @@ impl ControlClient {
             format!("/v1/collections/@{id}/backups"),
             &BackupReport { started_at },
         )?;
+        Ok(self.send(&call).await?.body)
+    }
+
+    /// Sends `POST /v1/collections/@ID/restores`, which records an unfinished restore.
+    ///
+    /// # Errors
+    /// [`ControlError`]: 404 or 409 until all control nodes are upgraded, and 409 if the collection has too many.
+    pub async fn begin_restore(
+        &self,
+        id: CollectionId,
+        request: &RestoreRequest,
+    ) -> Result<Collection, ControlError> {
+        let call = Call::write(Method::POST, format!("/v1/collections/@{id}/restores"), request)?;
+        Ok(self.send(&call).await?.body)
+    }
+
+    /// Sends `DELETE /v1/collections/@ID/restores`, which ends the unfinished restores from `backup` of `partition`. `None` matches
+    /// any.
+    ///
+    /// # Errors
+    /// [`ControlError`]: 404 or 409 until all control nodes are upgraded.
+    pub async fn end_restores(
+        &self,
+        id: CollectionId,
+        backup: Option<&str>,
+        partition: Option<PartitionHash>,
+    ) -> Result<Collection, ControlError> {
+        let path = format!("/v1/collections/@{id}/restores");
+        let mut call = Call::write(Method::DELETE, path, &serde_json::json!({}))?;
+        if let Some(backup) = backup {
+            call = call.query("backup", backup);
+        }
+        if let Some(partition) = partition {
+            call = call.query("partition_hash", partition);
+        }
         Ok(self.send(&call).await?.body)
     }
 

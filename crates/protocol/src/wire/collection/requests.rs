@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Collection, CollectionConfig, PlacementRules};
+use super::{Collection, CollectionConfig, PlacementRules, RestoreRequest};
 use crate::hashing::Separator;
 use crate::wire::MinInSync;
 use crate::wire::settings::present;
@@ -52,6 +52,10 @@ pub struct CreateCollectionRequest {
     /// Which data nodes may hold its copies. At most 4 KiB.
     #[serde(default)]
     pub placement: PlacementRules,
+    /// Creates the collection with this unfinished restore. Its `replication_factor` may then exceed the number of data nodes. It
+    /// needs `command_version` 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreRequest>,
 }
 
 impl CreateCollectionRequest {

@@ -34,6 +34,7 @@ fn create(world: &mut World, shards: u32, factor: u32) -> CollectionId {
         settings: SettingsChange { replication_factor: Some(factor), splits, ..SettingsChange::default() },
         config: "{}".to_owned(),
         placement: Rules::default(),
+        restore: None,
     })));
     world.settle_within(1_000);
     world.metadata.resolve_collection("docs").unwrap().id

@@ -108,6 +108,7 @@ impl Tx<'_> {
         }
         self.rows.extend(self.state.tables.collections.delete(&id));
         self.rows.extend(self.state.tables.backups.delete(&id));
+        self.rows.extend(self.state.tables.data_restores.delete(&id));
         self.collections.insert(id);
         self.is_decisive = true;
     }

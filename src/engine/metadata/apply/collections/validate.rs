@@ -25,6 +25,14 @@ pub(super) fn check_name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// A backup's id appears in commands that health prints, so it has the syntax of node ids too.
+pub(super) fn check_backup_id(id: &str) -> Result<(), Rejection> {
+    if NodeId::new(id).is_err() {
+        return Err(CollectionReason::InvalidBackupId { id: shortened(id) }.into());
+    }
+    Ok(())
+}
+
 pub(in crate::engine::metadata::apply) fn check_range(
     field: &str,
     value: u64,

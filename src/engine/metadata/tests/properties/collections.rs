@@ -1,5 +1,6 @@
 //! Generates the commands for collections.
 
+use ruvector_cluster_protocol::hashing::PartitionHash;
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::MinInSync;
 
@@ -7,8 +8,8 @@ use super::commands::{incarnation_of, register};
 use super::kinds::CollectionKind;
 use super::operations::Generator;
 use crate::engine::metadata::collections::{
-    AliasEdit, CollectionCommand, CollectionRow, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection, Rules,
-    SettingsChange,
+    AliasEdit, CollectionCommand, CollectionRow, DataRestore, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO,
+    NewCollection, RECORDS_RESTORES, Rules, SettingsChange,
 };
 use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Metadata, Register, SplitPolicyChange};
@@ -33,6 +34,8 @@ impl Generator<'_> {
                 // Some of these times are in the future.
                 started_ms: state.log_time_ms() / 2 * self.dice.number(4),
             },
+            CollectionKind::BeginDataRestore => self.begin_data_restore(),
+            CollectionKind::EndDataRestores => self.end_data_restores(),
             CollectionKind::SetAliases => {
                 CollectionCommand::SetAliases((0..=self.dice.below(2)).map(|_| self.alias_edit()).collect())
             }
@@ -89,7 +92,27 @@ impl Generator<'_> {
             settings: self.settings_change(),
             config: r#"{"dimensions":2}"#.to_owned(),
             placement: self.rules().unwrap_or_default(),
+            restore: (self.version >= RECORDS_RESTORES && self.dice.one_in(2)).then(|| self.data_restore()),
         }
+    }
+
+    fn data_restore(&mut self) -> DataRestore {
+        DataRestore { backup: self.name(), partition: self.dice.maybe([1, 2].map(PartitionHash::from)) }
+    }
+
+    fn begin_data_restore(&mut self) -> CollectionCommand {
+        CollectionCommand::BeginDataRestore {
+            id: self.collection_where(|_| true).id,
+            restore: self.data_restore(),
+        }
+    }
+
+    fn end_data_restores(&mut self) -> CollectionCommand {
+        let state = self.state;
+        let restoring = state.collections().filter(|row| !state.unfinished_restores(row.id).is_empty());
+        let id = self.dice.of(restoring).map_or(CollectionId::DEFAULT, |row| row.id);
+        let DataRestore { backup, partition } = self.data_restore();
+        CollectionCommand::EndDataRestores { id, backup: self.dice.maybe([backup]), partition }
     }
 
     fn labelled(&mut self) -> Register {

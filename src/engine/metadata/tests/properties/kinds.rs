@@ -142,6 +142,8 @@ kinds! { CollectionKind of CollectionCommand:
     Update, 9 = CollectionCommand::Update { .. },
     ReleaseDefault, 10 = CollectionCommand::ReleaseDefault(_),
     RecordBackup, 10 = CollectionCommand::RecordBackup { .. },
+    BeginDataRestore, 13 = CollectionCommand::BeginDataRestore { .. },
+    EndDataRestores, 13 = CollectionCommand::EndDataRestores { .. },
     SetAliases, 9 = CollectionCommand::SetAliases(_),
     Drop, 9 = CollectionCommand::Drop { .. },
     Undrop, 9 = CollectionCommand::Undrop { .. },

@@ -77,6 +77,7 @@ impl Runner {
                 settings,
                 config: "{}".to_owned(),
                 placement: Rules::default(),
+                restore: None,
             }),
             "update" => CollectionCommand::Update { collection: name, settings, placement: None, if_match },
             "alias" => CollectionCommand::SetAliases(vec![AliasEdit {
