@@ -19,7 +19,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      # Each retry resumes, and so does the next job.
+      # Each retry first finishes what was interrupted, and so does the next job.
       backoffLimit: 10
       # A bucket has no lock, so the old pod must have stopped.
       podReplacementPolicy: Failed
@@ -47,7 +47,7 @@ spec:
                   cd /var/lib/ruvector-cluster-backup
                   ruvector-cluster snapshot save "$(date -u +%Y%m%dT%H%M%SZ).snapshot" \
                       --url=ruvector-cluster-api:7000 --access=/run/secrets/backup/access.json
-                  find . -maxdepth 1 -name '*.snapshot' -mtime +7 -delete
+                  find . -maxdepth 1 -name '????????T??????Z.snapshot' -mtime +7 -delete
               resources:
                 requests: {cpu: 100m, memory: 256Mi}
                 limits: {memory: 1Gi}
@@ -67,7 +67,7 @@ spec:
                 - /var/lib/ruvector-cluster-backup/data  # or s3://BUCKET/PREFIX
                 - --keep=7
                 # Otherwise the retries for one broken collection would replace all backups of the others.
-                - --skip-recent=12h
+                - --defer-recent=12h
                 - --url=ruvector-cluster-api:7000
                 - --access=/run/secrets/backup/access.json
               # The AWS_* variables, for a bucket.

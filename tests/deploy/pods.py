@@ -137,13 +137,13 @@ class Pods(Case):
         (cron_job,) = of_kind("CronJob")
         spec = cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
         metadata, data = (Pod(self, container["name"], spec, container) for container in spec["containers"])
-        # The second run is like a retry, which must not use up --keep.
+        # The second run is like a manual job, which must save again.
         for pod in [metadata, data, data]:
             pod.start(next(self.numbers))
             self.assertEqual(pod.process.wait(DEADLINE_S), 0, pod.name)
         run(CLI, "snapshot", "inspect", "--from", *metadata.dir.glob("backups/*.snapshot"))
         run(BIN / "vector-node", "backups", "verify", data.dir / "backups/data")
-        self.assertEqual(len(list(data.dir.glob("backups/data/*/run.json"))), 1)
+        self.assertEqual(len(list(data.dir.glob("backups/data/*/run.json"))), 2)
 
     def check_restore(self, node):
         spec = RESTORE_JOB["spec"]["template"]["spec"]

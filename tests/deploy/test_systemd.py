@@ -116,7 +116,7 @@ class Units(Case):
         self.assertEqual(sorted(path.name for path in backup.state.iterdir()), ["19700101T000000Z.vectors", "data"])
         self.assertEqual(backup.values("TimeoutStartSec"), ["infinity"])
 
-    def test_the_backup_gets_its_bucket_and_keys_and_retries_skip_what_is_saved(self):
+    def test_the_backup_gets_its_bucket_and_keys_and_defers_what_is_saved(self):
         self.configure({"backup.env": {"#TARGET": "TARGET"}})
         self.write("etc/credstore/ruvector-cluster-backup.s3.env", "AWS_SECRET_ACCESS_KEY=made/up+key\n")
         self.write("bin/ruvector-cluster", "#!/bin/sh\n").chmod(0o755)
@@ -127,15 +127,8 @@ class Units(Case):
         def attempt(code):
             return run(*shell, replaced(script, {str(BIN): self.dir / "bin"}), env={**backup.env, "CODE": str(code)}, code=code).strip()
 
-        first = f"made/up+key backup s3://BUCKET/PREFIX --url {self.addr} --keep 15"
-        retry = re.escape(first) + r" --skip-recent \d+s$"
-        self.assertEqual(attempt(1), first)
-        self.assertRegex(attempt(2), retry)
-        # On the next day, all collections are due again.
-        os.utime(backup.state / "attempt", (0, 0))
-        self.assertEqual(attempt(1), first)
-        self.assertRegex(attempt(0), retry)
-        self.assertEqual(attempt(0), first)
+        for code in [1, 0]:
+            self.assertEqual(attempt(code), f"made/up+key backup s3://BUCKET/PREFIX --url {self.addr} --keep 15 --defer-recent 22h")
         self.assertEqual(list(backup.state.iterdir()), [])
 
     def test_an_open_cluster_starts_and_is_backed_up(self):
@@ -308,21 +301,24 @@ class Units(Case):
     def check_backup(self, node):
         node.text("/v1/vectors", "POST", {"points": [{"id": "a", "vector": [1] * 384}]})
         backup = Service("ruvector-cluster-backup", self.dir)
-        os.utime(self.write(backup.state / "expired.snapshot", ""), (0, 0))
-        for name in ["expired.vectors", "19700101.partial"]:
+        for name in ["19700101T000000Z.snapshot", "manual.snapshot"]:
+            os.utime(self.write(backup.state / name, ""), (0, 0))
+        for name in ["19700101T000000Z.vectors", "19700101.partial"]:
             os.utime(self.write(backup.state / name / "0.points", "").parent, (0, 0))
         *metadata, vectors = backup.commands
         # The settings of 0.1.12 lack the variable.
         del backup.env["DATA_NODE"]
         for command in metadata:
             run(*command, env=backup.env)
+        # This fails if the unit has deleted it.
+        (backup.state / "manual.snapshot").unlink()
 
         # Only a complete backup of the vectors lets the old ones expire.
         run(*vectors, env={**backup.env, "VECTORS": "no"})
         # The settings of older versions lack the variable.
         run(*vectors, env={name: value for name, value in backup.env.items() if name != "VECTORS"})
         run(*vectors, env={**backup.env, "VECTOR_OPTIONS": "--collection missing"}, code=1)
-        self.assertEqual([path.name for path in backup.state.glob("*.vectors")], ["expired.vectors"])
+        self.assertEqual([path.name for path in backup.state.glob("*.vectors")], ["19700101T000000Z.vectors"])
         first_is_down = {"RUVECTOR_CLUSTER_URL": f"{self.free_addr()},{self.addr}", "VECTOR_OPTIONS": "--retry-for 2s"}
         run(*vectors, env={**backup.env, **first_is_down})
 

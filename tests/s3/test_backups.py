@@ -87,10 +87,10 @@ class Backups(unittest.TestCase):
         self.succeeds("restore", "--collection", "default", "--as", collection, **READER, **variables)
         self.assertTrue(wait_for("the restored rows", lambda: self.rows_of(collection)) == ROWS, "the restored rows differ")
 
-    def start_slow_backup(self, **variables: str) -> subprocess.Popen[str]:
+    def start_slow_backup(self, *options: str, **variables: str) -> subprocess.Popen[str]:
         """Returns once the command has stored some rows."""
         before = SERVER.keys(self.prefix, ".rows")
-        child = self.spawn("backup", "--collection", "default", *SLOWLY, **variables)
+        child = self.spawn("backup", "--collection", "default", *SLOWLY, *options, **variables)
         wait_for("a new file of rows", lambda: child.poll() is not None or SERVER.keys(self.prefix, ".rows") - before)
         if child.poll() is not None:
             self.fail(f"the backup ended early: {child.communicate()[0]}")
@@ -102,27 +102,36 @@ class Backups(unittest.TestCase):
         self.finish(child, -signal.SIGKILL)
         stored = SERVER.keys(self.prefix, ".rows")
 
-        child = self.start_slow_backup(AWS_MAX_ATTEMPTS="2")
+        child = self.start_slow_backup("--resume", AWS_MAX_ATTEMPTS="2")
         SERVER.kill()
         try:
-            self.assertRegex(self.finish(child, 1), r"same command resumes.*cannot connect to 127\.0\.0\.1")
+            self.assertRegex(self.finish(child, 1), r"repeat the command.*cannot connect to 127\.0\.0\.1")
         finally:
             SERVER.start()
         self.assertFalse(SERVER.keys(self.prefix, "backup.json"))
         self.assertIn("incomplete", self.fails("restore", "--collection", "default", "--as", "early"))
 
-        self.assertRegex(self.succeeds("backup", "--collection", "default"), r"resuming .* with [1-9]")
+        self.assertRegex(self.succeeds("backup", "--collection", "default", "--resume"), r"resuming .* with [1-9]")
         self.assertLess(stored, SERVER.keys(self.prefix, ".rows"))
         self.assert_restores("resumed")
+
+    def test_repeated_backup_keeps_no_rows_from_before_its_start(self) -> None:
+        child = self.start_slow_backup()
+        child.kill()
+        self.finish(child, -signal.SIGKILL)
+        outdated = SERVER.keys(self.prefix, ".rows")
+        self.assertIn("starts again", self.succeeds("backup", "--collection", "default"))
+        self.assertFalse(outdated & SERVER.keys(self.prefix, ".rows"))
+        self.assert_restores("repeated")
 
     def test_backup_to_a_directory_resumes_after_its_disk_was_full(self) -> None:
         self.target = self.enterContext(tempfile.TemporaryDirectory())
         if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=512k", "tmpfs", self.target], capture_output=True).returncode:
             self.skipTest("needs the right to mount a tmpfs")
         self.addCleanup(subprocess.run, ["umount", self.target], check=True)
-        self.assertRegex(self.fails("backup", "--collection", "default"), r"same command resumes.*the disk is full")
+        self.assertRegex(self.fails("backup", "--collection", "default"), r"repeat the command.*the disk is full")
         subprocess.run(["mount", "-o", "remount,size=16m", self.target], check=True)
-        self.succeeds("backup", "--collection", "default")
+        self.succeeds("backup", "--collection", "default", "--resume")
         self.assertEqual(list(Path(self.target).rglob(".*")), [], "temporary files remain")
         self.assert_restores("roomy")
 

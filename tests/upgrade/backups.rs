@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use serde_json::Value;
 use tokio::process::Command;
 
 use crate::support::kind::{Kind, keys};
 use crate::support::process::program;
-use crate::support::{ControlCluster, DataNode, Options};
+use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 async fn back_up_at_each_step_of_an_upgrade(kind: Kind, release: &Path) {
     // Each shard has one copy, so a released node stays a primary until its own upgrade.
@@ -68,4 +69,59 @@ async fn backup_and_restore_work_on_released_and_mixed_clusters() {
     for kind in Kind::both() {
         back_up_at_each_step_of_an_upgrade(kind, &release).await;
     }
+}
+
+/// Returns the `--backup` option for the oldest backup of a series.
+async fn oldest_backup(kind: Kind, series: &Path) -> String {
+    let listed: Value = serde_json::from_str(&kind.run(0, "backups list", series, "--json").await).unwrap();
+    format!("--backup {}", listed["backups"][0]["id"].as_str().unwrap())
+}
+
+/// The control nodes can't record a restore yet, so the machine that runs it does.
+#[tokio::test(flavor = "multi_thread")]
+async fn before_the_upgrade_a_repeated_restore_never_takes_a_backup_of_its_own_part_for_the_whole() {
+    const ROWS: usize = 12_000;
+    let kind = Kind::VectorNode;
+    let Some(release) = super::last_release() else { return };
+    let options = Options { count: 1, ..Options::default() }.shards(1);
+    let mut cluster = ControlCluster::prepare(options.flags(&["--replication-factor", "1"]));
+    cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
+    cluster.wait_for_leader().await;
+    let node = DataNode::start_for(4, &cluster, "d0");
+    cluster.wait_for_healthy(1).await;
+    let (api, series, url) = (node.api(), cluster.folder().join("series"), format!("--url {}", node.addr()));
+    kind.write(&api, "default", &keys(0..ROWS), "old").await;
+    kind.run(0, "backup", &series, &format!("{url} --keep 7")).await;
+    let pin = oldest_backup(kind, &series).await;
+    kind.delete(&api, "default", &keys(0..ROWS / 2)).await;
+    kind.delete(&api, "default", &keys(ROWS / 2..ROWS)).await;
+    let command = kind.spawn("restore", &series, &format!("{url} --parallel 1 --max-rate 150kB"));
+    wait_for("the first restored rows", DEADLINE * 2, async || {
+        if kind.count(&api, "default").await > 0 { Ok(()) } else { Err(command.log()) }
+    })
+    .await;
+    command.kill();
+    // However far the restore has come, the collection now lacks too little for a large loss.
+    kind.write(&api, "default", &keys(0..ROWS), "old").await;
+    kind.delete(&api, "default", &keys(ROWS - 10..ROWS)).await;
+    kind.run(0, "backup", &series, &format!("{url} --keep 7")).await;
+
+    for options in ["", "--missing", "--as copy"] {
+        let output = kind.run(1, "restore", &series, &format!("{url} {options}")).await;
+        assert!(output.contains(&format!("resume it with `{pin}`")), "{options}: {output}");
+    }
+    kind.run(0, "restore", &series, &format!("{url} {pin}")).await;
+    assert_eq!(kind.count(&api, "default").await, ROWS);
+
+    // The same state after ordinary deletes is no obstacle.
+    kind.delete(&api, "default", &keys(ROWS - 10..ROWS)).await;
+    let output = kind.run(0, "restore", &series, &url).await;
+    assert!(output.contains(&format!("an earlier backup has {ROWS} points")), "{output}");
+
+    // The release reads this build's backups.
+    let mut released = Command::new(release.join("vector-node"));
+    released.arg("restore").arg(&series).args(format!("{url} {pin} --as copy").split(' '));
+    let output = released.output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(kind.count(&api, "copy").await, ROWS);
 }

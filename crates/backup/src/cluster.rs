@@ -2,10 +2,11 @@
 
 use anyhow::{Context, bail};
 use http::StatusCode;
-use ruvector_cluster_protocol::control::{ControlClient, StaleReads};
+use ruvector_cluster_protocol::control::{Call, ControlClient, StaleReads};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{Collection, CollectionConfig, CollectionState, Node};
+use serde::Deserialize;
 use tokio::time::{Duration, Instant};
 
 use crate::client::{Client, Endpoint, RequestError};
@@ -13,6 +14,8 @@ use crate::kind::{Kind, Layout};
 
 /// The duration of one long poll.
 const POLL_MS: u64 = 2_000;
+/// The first command version that records unfinished restores.
+const RECORDS_RESTORES: u32 = 13;
 
 /// The data nodes run another program than the command.
 #[derive(Debug, thiserror::Error)]
@@ -27,9 +30,17 @@ pub(crate) struct Cluster {
     /// The collections at that time, without the dropped ones, and without `default` if no data node holds it.
     pub(crate) collections: Vec<Collection>,
     pub(crate) kind: &'static dyn Kind,
+    command_version: u32,
     data: Client,
     /// The value of `--retry-for`.
     pub(crate) wait_limit: Duration,
+}
+
+#[derive(Deserialize)]
+struct Versioned {
+    /// Absent before 0.1.16.
+    #[serde(default)]
+    command_version: u32,
 }
 
 impl Cluster {
@@ -41,7 +52,14 @@ impl Cluster {
         collections.retain(|one| one.shards > 0 || !one.record.id.is_default());
         let id = control.cluster_id().context("the control nodes did not name their cluster")?.to_string();
         let wait_limit = Duration::from_millis(endpoint.retry_for_ms);
-        Ok(Self { id, control, nodes, collections, kind, data, wait_limit })
+        let versioned = control.send::<Versioned>(&Call::get("/v1/cluster")).await;
+        let command_version = versioned.context("cannot read the cluster's version")?.body.command_version;
+        Ok(Self { id, control, nodes, collections, kind, command_version, data, wait_limit })
+    }
+
+    /// Whether the cluster records unfinished restores. Only then can a restore create a collection with too few nodes.
+    pub(crate) fn records_restores(&self) -> bool {
+        self.command_version >= RECORDS_RESTORES
     }
 
     /// Looks up a collection by its name, an alias or `@ID`.

@@ -24,16 +24,16 @@ const MAX_THREADS: usize = 8;
 pub enum Command {
     /// Saves collections to a directory or to S3, with their configs, settings, aliases and checksums.
     ///
-    /// The cluster keeps serving. The backup has every write that was acknowledged before it began, and may have later ones. If
-    /// a collection fails, the others are still saved. To resume an interrupted backup, repeat the command. A secure cluster
+    /// The cluster keeps serving. The backup has every write that was acknowledged before the command began, and may have later
+    /// ones. If a collection fails, the others are still saved. After an interruption, repeat the command. A secure cluster
     /// needs the role `reader`, or `admin` to include the control plane's snapshot.
     #[command(after_help = EXIT_CODES)]
     Backup(Box<save::Options>),
     /// Restores the collections of a backup, and then their aliases.
     ///
     /// Nothing is written if the backup is damaged, or if an existing collection has another layout or, without --missing, other
-    /// data. To resume an interrupted restore, repeat the command. A secure cluster needs the role `admin`, or `writer` if no
-    /// collection or alias has to be created.
+    /// data. To resume an interrupted restore, repeat the command on any machine. A secure cluster needs the role `admin`, or
+    /// `writer` if no collection or alias has to be created.
     #[command(after_help = EXIT_CODES)]
     Restore(Box<restore::Options>),
     /// Lists and verifies backups, without a cluster.

@@ -1,5 +1,6 @@
 //! The manifests of a backup. Their JSON is a released format: fields are never renamed or removed, and a change that older builds
-//! must not ignore raises [`FORMAT`]. Only a header is ever replaced, when a collection is dropped before it is saved.
+//! must not ignore raises [`FORMAT`]. Only a header is ever replaced, when a collection is dropped before it is saved, or a
+//! single backup starts again.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -62,7 +63,7 @@ pub(crate) struct Header {
     /// In a series, each earlier backup's id with a collection that `--keep` spares there, since a large loss followed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) before_losses: BTreeSet<(String, CollectionId)>,
-    /// The value of `--keep`. Older releases don't record it.
+    /// The value of `--keep`. Without it, the backup counts as manual, although releases before 0.1.17 never record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keep: Option<NonZeroUsize>,
 }

@@ -6,6 +6,7 @@
 //! - The rows that an existing collection lacks are listed before the first write, and no others are written. So a later delete
 //!   of a row that it had stays in effect.
 //! - A primary writes a listed row only if it is still absent, or still lost with the listed stamp. So no write is overwritten.
+//! - The cluster records each collection's restore before the first write, and until its rows and aliases are complete.
 //! - The backup is only read.
 //! - With `--partition`, no other partition's rows in the cluster are read or written, and only its shards have to serve.
 //!
@@ -29,6 +30,7 @@ mod tests;
 mod unfinished;
 mod write;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
@@ -55,7 +57,6 @@ use obstacles::Obstacles;
 use source::Source;
 use tally::Tally;
 use target::Target;
-use unfinished::Record;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -76,8 +77,7 @@ pub(crate) struct Options {
     /// alias. An alias in --collection means the collection that has it now.
     #[arg(long)]
     missing: bool,
-    /// Where to record an unfinished restore, and the list of missing rows that a resume of --missing needs. By default, in $TMPDIR
-    /// or /var/tmp.
+    /// Where to keep the list of missing rows that a resume of --missing needs. By default, in $TMPDIR or /var/tmp.
     #[arg(long, value_name = "DIR", env = "RUVECTOR_CLUSTER_WORK_DIR")]
     work_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -135,7 +135,8 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
     ensure!(
         tally.refused == 0,
         "{failed}: the data nodes refused {}, listed above, and have all others: once they accept those, \
-         run the command again, with --missing if the collection is in use",
+         run the command again, with --missing if the collection is in use; to do without them, run `ruvector-cluster \
+         collections abandon-restore NAME`",
         counted(tally.refused, kind.noun())
     );
     let rows = if options.missing {
@@ -174,8 +175,12 @@ async fn prepare<'a>(
         let choices = choose(kind, catalog, options, None, &mut obstacles)?;
         (choices, connect.await.map_err(|error| obstacles.ending_with(error))?)
     };
+    if !obstacles.is_empty() && options.filter.backup.is_none() {
+        unfinished::print_resumes(&cluster, catalog);
+    }
     let mut planned = Vec::new();
     for choice in choices {
+        obstacles.check(unfinished::check_cluster(&cluster, &choice, options))?;
         let target = Target::choose(&cluster, &choice, &mut obstacles).await?;
         let aliases = target::missing_aliases(&cluster, &choice.name, &choice.aliases, &mut obstacles);
         planned.push((choice, target, aliases));
@@ -413,11 +418,10 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>], options: &Options) -
         let Choice { saved, name, .. } = &source.choice;
         let id =
             target.create(cluster, saved, name).await.with_context(|| format!("cannot create {name}"))?;
-        if !options.missing {
-            Record::of(&cluster.id, id, &source.choice, options).write(&source.choice);
-        }
+        unfinished::begin(cluster, id, &source.choice, options).await?;
         ids.push(id);
     }
+    let mut complete = BTreeSet::new();
     for (Job { source, list, aliases, .. }, id) in jobs.iter_mut().zip(&ids) {
         let nodes = Nodes::of(cluster, *id).await?;
         let nodes = if list.is_some() { nodes } else { nodes.found_empty() };
@@ -433,6 +437,9 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>], options: &Options) -
             ));
             aliases.clear();
         }
+        if tally.unreadable == 0 && tally.refused == 0 {
+            complete.insert(*id);
+        }
         total += tally;
     }
     for (job, id) in jobs.iter().zip(&ids).filter(|(job, _)| !job.aliases.is_empty()) {
@@ -443,12 +450,10 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>], options: &Options) -
         changed.with_context(|| format!("cannot create the aliases of {name}"))?;
         print_line(&format!("{name}: restored its aliases: {}", job.aliases.join(", ")));
     }
+    for (job, id) in jobs.iter().zip(ids).filter(|(_, id)| complete.contains(id)) {
+        unfinished::end(cluster, id, &job.source.choice, options).await?;
+    }
     // Until now, a resume needed even the lists of the finished collections, or it would have listed their rows again.
     jobs.iter_mut().filter_map(|job| job.list.take()).try_for_each(List::remove)?;
-    if total.unreadable == 0 && total.refused == 0 {
-        for (job, id) in jobs.iter().zip(ids) {
-            Record::of(&cluster.id, id, &job.source.choice, options).remove();
-        }
-    }
     Ok(total)
 }

@@ -4,6 +4,8 @@
 //! - Its pieces come from one shard map, so each key is in exactly one. A piece is a set of key hashes, and its cursor is a key.
 //!   Neither names a node, so both stay valid across failovers, moves, splits and resumes.
 //! - Each page is a linearizable read of the primaries, made after the backup began, and bound to the collection's id.
+//! - A resumed backup lacks the writes since its first start. So a run saves that collection again, unless an option accepts its age.
+//! - A collection with an unfinished restore fails, since it would pass for a whole one.
 //! - A page names the rows that no copy has intact. They fail the collection, unless the user accepts their loss.
 //!
 //! Invariants:
@@ -68,9 +70,14 @@ pub(crate) struct Options {
     /// Save the intact rows even if some are lost. By default, that fails.
     #[arg(long)]
     skip_lost: bool,
+    /// Only finish an interrupted backup, although it lacks the writes since its first start. By default, a single backup starts
+    /// again, and a series gets a new backup once the interrupted one is finished.
+    #[arg(long)]
+    resume: bool,
     /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection. Older ones are removed
     /// only once the new one is complete. If TARGET is too full for that, choose a directory to delete with `backups list`. The
     /// largest and the last backup before each large loss of rows are spared. So are those of a schedule with a higher N.
+    /// Backups that were made without --keep are neither counted nor removed.
     #[arg(long, value_name = "N", value_parser = keep)]
     keep: Option<NonZeroUsize>,
     /// Apply --keep also to the backups that were made with a higher one. By default, they stay, since they may belong to another
@@ -83,9 +90,14 @@ pub(crate) struct Options {
     /// Remove the backups from before large losses once they are this old, such as 90d. By default, they stay.
     #[arg(long = "keep-spared", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
     keep_spared_ms: Option<u64>,
-    /// Leave out each collection whose newest backup in the series is complete, and began within this time, such as 12h.
+    /// Leave out each collection whose newest backup in the series began within this time, such as 12h. If that is unfinished,
+    /// only finish it.
     #[arg(long = "skip-recent", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
     skip_recent_ms: Option<u64>,
+    /// Save the collections whose last backup began within this time last, and only if nothing has failed. A scheduler's retries for
+    /// one broken collection then don't replace the older backups of the others.
+    #[arg(long = "defer-recent", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
+    defer_recent_ms: Option<u64>,
     #[command(flatten)]
     pace: Pace,
     #[command(flatten)]
@@ -101,8 +113,27 @@ enum OnLost {
     Skip,
 }
 
+/// Which earlier backups a run accepts in place of a new one. By default, it accepts none.
+#[derive(Clone, Copy, Default)]
+struct Reuse {
+    /// The value of `--resume`.
+    accepts_resumed: bool,
+    skip_recent_ms: Option<u64>,
+    defer_recent_ms: Option<u64>,
+}
+
 fn keep(text: &str) -> Result<NonZeroUsize, String> {
     text.parse().map_err(|_| "expected a number of backups, at least 1".to_owned())
+}
+
+impl Options {
+    fn reuse(&self) -> Reuse {
+        Reuse {
+            accepts_resumed: self.resume,
+            skip_recent_ms: self.skip_recent_ms,
+            defer_recent_ms: self.defer_recent_ms,
+        }
+    }
 }
 
 pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()> {
@@ -111,6 +142,7 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
 }
 
 async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()> {
+    let reuse = options.reuse();
     let mut requested = options.collections;
     requested.sort();
     requested.dedup();
@@ -132,12 +164,14 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
     let all = || cluster.collections.iter().map(|one| &one.record);
     let others = all().filter(|record| !collections.iter().any(|chosen| chosen.id == record.id));
     let others = (!requested.is_empty()).then(|| others.map(Other::of).collect());
+    let restores = cluster.collections.iter().flat_map(|one| &one.unfinished_restores);
     let limits = Limits {
         now: began_at,
         purged_ms: options.keep_purged_ms,
         spared_ms: options.keep_spared_ms,
         lowers_keep: options.lower_keep,
         names_in_use: all().flat_map(names_of).cloned().collect(),
+        being_restored: restores.map(|restore| restore.backup.clone()).collect(),
     };
     let header = Header {
         id: new_backup_id(began_at)?,
@@ -157,10 +191,10 @@ async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()
     let is_series =
         !scan.unreadable.is_empty() || scan.folders.iter().any(|folder| !folder.prefix.is_empty());
     if options.keep.is_none() && !is_series {
-        return single::back_up(run, scan, header).await;
+        return single::back_up(run, scan, header, reuse).await;
     }
     let series = Series::open(run.store.clone(), scan, &header.cluster_id)?.with(limits);
-    series::back_up(run, series, header, options.skip_recent_ms).await
+    series::back_up(run, series, header, reuse).await
 }
 
 fn now() -> Time {

@@ -83,7 +83,7 @@ async fn backup_under_faults_restores_every_earlier_write(kind: Kind) {
     let (target, nodes) = start(kind, &[0, 4]).await;
     let (backup, api) = (source.folder().join("backup"), nodes[1].api());
     let output = kind.run(0, "restore", &backup, &format!("--url {}", nodes[0].addr())).await;
-    assert!(output.contains("v1 has a replication factor of 2 instead of 3"), "{output}");
+    assert!(output.contains("v1 is degraded until more data nodes join"), "{output}");
     let warning = "default keeps its own settings, which differ from the backup's: replication_factor is 1 instead of 3";
     assert!(output.contains(warning), "{output}");
     let restored = kind.read_all(&api, "docs").await;
@@ -101,7 +101,16 @@ async fn backup_under_faults_restores_every_earlier_write(kind: Kind) {
         listed[0]["collections"].as_array().unwrap().iter().find(|saved| saved["name"] == "v1").unwrap();
     assert_eq!(saved["rows"], restored.len(), "no row was saved twice");
     let copy = settled(&target, "v1").await;
-    for field in ["aliases", "config", "shards", "min_in_sync", "split_bytes", "split_auto", "placement"] {
+    for field in [
+        "aliases",
+        "config",
+        "shards",
+        "replication_factor",
+        "min_in_sync",
+        "split_bytes",
+        "split_auto",
+        "placement",
+    ] {
         assert_eq!(copy[field], original[field], "{field}");
     }
 }
@@ -132,7 +141,7 @@ async fn backup_and_restore_resume_after_a_kill() {
     assert!(kind.run(1, "restore", &backup, &url_of(&target)).await.contains("incomplete"));
     assert!(kind.run(1, "backup", &backup, &url_of(&target)).await.contains("another cluster"));
     split(&source, "v1", id).await;
-    let output = kind.run(0, "backup", &backup, &url_of(&source)).await;
+    let output = kind.run(0, "backup", &backup, &format!("{} --resume", url_of(&source))).await;
     assert!(output.contains("resuming") && !output.contains(&format!("saved {MANY} ")), "{output}");
     assert!(
         output.contains(&format!("complete: {MANY} points")) && backup.join("backup.json").exists(),
@@ -146,6 +155,32 @@ async fn backup_and_restore_resume_after_a_kill() {
     let output = kind.run(0, "restore", &backup, &url_of(&target)).await;
     assert!(output.contains("it already had"), "{output}");
     assert!(kind.read_all(&others[0].api(), "docs").await == kind.read_all(&nodes[0].api(), "v1").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_backup_has_the_writes_since_the_interruption() {
+    for kind in Kind::both() {
+        let (cluster, nodes) = start(kind, &[0]).await;
+        let api = nodes[0].api();
+        create(&cluster, "v1", json!({"num_shards": 2})).await;
+        kind.write(&api, "v1", &keys(0..MANY), "old").await;
+        for (name, keep, backups) in [("single", "", 1), ("series", "--keep 2", 2)] {
+            let (target, options) = (cluster.folder().join(name), format!("{} {keep}", url_of(&cluster)));
+            paused_backup(kind, &target, &options).await.kill();
+            // These keys are before the cursor of a resume.
+            kind.write(&api, "v1", &prefixed("a"), name).await;
+            let output = kind.run(0, "backup", &target, &options).await;
+            assert!(output.contains("in 1 collection"), "{output}");
+            let listed = list(kind, &target).await;
+            assert_eq!(listed.iter().filter(|backup| backup["is_complete"] == true).count(), backups);
+            assert_eq!(last_backup_at(&cluster, "v1").await, listed[backups - 1]["began_at"]);
+
+            let options = format!("{} --collection v1 --as {name}", url_of(&cluster));
+            kind.run(0, "restore", &target, &options).await;
+            assert!(kind.read_all(&api, name).await == kind.read_all(&api, "v1").await);
+            change(&cluster, "DELETE", &format!("/v1/collections/{name}"), json!({})).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

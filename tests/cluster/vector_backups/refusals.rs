@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{row_files, start, url_of};
 use crate::cluster::collections::{change, count, create, point_alias, settled};
+use crate::support::DataNode;
 use crate::support::kind::{Kind, keys};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,4 +61,28 @@ async fn refused_restore_changes_nothing() {
     std::fs::write(&file, intact).unwrap();
     kind.run(0, "restore", &backup, &format!("{url} --collection docs --as copy")).await;
     assert_eq!((count(&nodes[0], "copy").await, count(&nodes[0], "cosine").await), (Ok(20), Ok(0)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_into_too_few_nodes_keeps_the_factor_and_refuses_a_minimum_that_they_cannot_meet() {
+    let kind = Kind::VectorNode;
+    let ((source, nodes), (target, mut others)) = tokio::join!(start(kind, &[0, 0]), start(kind, &[0]));
+    let (backup, url) = (source.folder().join("backup"), url_of(&target));
+    create(&source, "docs", json!({"num_shards": 1, "replication_factor": 2})).await;
+    create(&source, "strict", json!({"num_shards": 1, "replication_factor": 2, "min_in_sync": 2})).await;
+    kind.write(&nodes[0].api(), "docs", &keys(0..20), "old").await;
+    kind.run(0, "backup", &backup, &url_of(&source)).await;
+
+    let output = kind.run(1, "restore", &backup, &url).await;
+    assert!(output.contains("strict would refuse all writes") && output.contains("add nodes"), "{output}");
+    assert!(target.any().get_as::<Value>("/v1/collections/docs").await.is_err(), "nothing was created");
+    kind.run(0, "restore", &backup, &format!("{url} --collection docs")).await;
+    let docs = settled(&target, "docs").await;
+    assert_eq!((&docs["replication_factor"], &docs["health"]["status"]), (&json!(2), &json!("degraded")));
+    assert_eq!(docs["min_in_sync_mode"], "auto");
+
+    others.push(DataNode::start_for(0, &target, "d1"));
+    target.wait_for_healthy(2).await;
+    kind.run(0, "restore", &backup, &url).await;
+    assert_eq!(settled(&target, "strict").await["min_in_sync"], 2);
 }

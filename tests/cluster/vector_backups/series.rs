@@ -59,6 +59,13 @@ async fn dead_shard_neither_blocks_nor_ages_the_backups_of_other_collections() {
     assert_eq!(last_backup_at(&cluster, "cache").await, first);
     assert_eq!(last_backup_at(&cluster, "docs").await, list(KIND, &series).await.last().unwrap()["began_at"]);
 
+    // A retry leaves the recent backups alone for as long as it fails.
+    KIND.write(&api, "docs", &keys(42..43), "old").await;
+    let retry = format!("{url} --keep 1 --defer-recent 1h");
+    back_up_without_cache(&series, &retry).await;
+    assert_eq!(complete_backups(&series, "docs").await, [42]);
+    KIND.delete(&api, "docs", &keys(42..43)).await;
+
     dead.spawn();
     cluster.wait_for_healthy(2).await;
     KIND.run(0, "restore", &single, &format!("{url} --collection docs --as copy")).await;
@@ -68,7 +75,9 @@ async fn dead_shard_neither_blocks_nor_ages_the_backups_of_other_collections() {
     for name in ["cache", "docs"] {
         assert_eq!(KIND.read_all(&others[0].api(), name).await, KIND.read_all(&api, name).await);
     }
-    KIND.run(0, "backup", &series, &format!("{url} --keep 1")).await;
+    KIND.write(&api, "docs", &keys(42..44), "old").await;
+    KIND.run(0, "backup", &series, &retry).await;
+    assert_eq!(complete_backups(&series, "docs").await, [44]);
     assert_ne!(last_backup_at(&cluster, "cache").await, first);
     KIND.run(0, "backups verify", &series, "").await;
 }
@@ -103,16 +112,14 @@ async fn keep_removes_only_the_older_backups_of_its_own_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn series_keeps_the_last_good_backup_and_removes_nothing_without_a_flag() {
+async fn series_keeps_the_last_good_backup_and_a_manual_one() {
     let (cluster, nodes) = start(KIND, &[0]).await;
     let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
     let back_up = async |options: &str| KIND.run(0, "backup", &series, &format!("{url} {options}")).await;
     create(&cluster, "docs", json!({"num_shards": 1})).await;
     KIND.write(&api, "docs", &keys(0..20), "old").await;
     back_up("--keep 1").await;
-    back_up("").await;
-    assert_eq!(complete_backups(&series, "docs").await, [20, 20]);
-    let good = list(KIND, &series).await.remove(1);
+    let good = list(KIND, &series).await.remove(0);
     assert!(good["ended_at"].is_string(), "{good}");
     let pin = format!("--backup {}", good["id"].as_str().unwrap());
 
@@ -123,8 +130,11 @@ async fn series_keeps_the_last_good_backup_and_removes_nothing_without_a_flag() 
     back_up("--keep 1").await;
     assert!(back_up("--keep 1").await.contains(&pin));
     assert_eq!(complete_backups(&series, "docs").await, [20, 30]);
-    back_up("--keep 1 --keep-spared 1ms").await;
-    assert_eq!(complete_backups(&series, "docs").await, [30]);
+    back_up("").await;
+    assert_eq!(complete_backups(&series, "docs").await, [20, 30, 30]);
+    KIND.write(&api, "docs", &keys(50..51), "new").await;
+    back_up("--keep 1 --keep-spared 1ms --lower-keep").await;
+    assert_eq!(complete_backups(&series, "docs").await, [30, 31], "the manual backup stays");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,11 +159,6 @@ async fn series_keeps_its_peak_through_a_loss_during_a_backup_and_a_second_sched
     assert!(output.contains(&pin) && !output.contains("schedule"), "{output}");
     assert_eq!(complete_backups(&series, "docs").await, [100, 81, 0]);
     assert!(KIND.run(1, "restore", &series, &url).await.contains(&pin));
-
-    for _ in 0..2 {
-        back_up("").await;
-    }
-    assert!(back_up("--keep 1").await.contains("removes 3 backups of docs at once"));
 
     // A schedule with a higher number displaces the other's backup in its second run.
     assert!(!back_up("--keep 2").await.contains("was made with"));

@@ -1,6 +1,8 @@
 //! Decides which backups of a collection `--keep` removes. This module does no I/O, and reads no clock.
 //!
 //! A complete backup expires once enough newer ones displace it, or by `--keep-purged`. It then still stays if it is
+//! - *manual*: its header records no `--keep`. Such a backup displaces no other either;
+//! - the source of an unfinished restore;
 //! - the newest under a name that the cluster uses, since the collection that has the name now has no backup yet;
 //! - displaced only by the backups of a schedule with a lower `--keep`. Only `--lower-keep` ends that;
 //! - the last or the [peak](super::losses) before a large loss, or far larger than all that remain. Only `--keep-spared` ends that.
@@ -31,6 +33,8 @@ pub(crate) struct Limits {
     pub(crate) lowers_keep: bool,
     /// The names and aliases of the cluster's collections.
     pub(crate) names_in_use: BTreeSet<String>,
+    /// The ids of the backups that the cluster's unfinished restores read.
+    pub(crate) being_restored: BTreeSet<String>,
 }
 
 /// What becomes of the expired backups. Positions are those of folders, and ascend.
@@ -98,14 +102,18 @@ pub(crate) fn plan_removal(
             (0..backups.len()).filter(|at| expired.contains(at) || is_older(*at, limits.purged_ms)).collect();
     }
     let (larger, mut removal) = (far_larger(&totals, &expired), Removal::default());
-    let peaks = BTreeSet::from_iter(losses_of(history, record).iter().map(|loss| loss.peak.key()));
+    let peaks = peaks_of(history, record);
     let keeps = keeps_of(history, &backups, standing, limits);
     for at in expired {
         let (position, entry) = backups[at];
-        if is_last_under_a_name(&history[position + 1..], entry, limits) {
+        let header = &history[position].header;
+        let is_retained = header.keep.is_none() || limits.being_restored.contains(&header.id);
+        if (is_retained && entry.totals.is_some())
+            || is_last_under_a_name(&history[position + 1..], entry, limits)
+        {
             continue;
         }
-        let is_peak = peaks.contains(&(history[position].header.id.clone(), record.id));
+        let is_peak = peaks.contains(&(header.id.clone(), record.id));
         let may_be_spared = !is_older(at, limits.spared_ms);
         // `larger` comes after the schedules. In a steady decline, it would spare all backups of a slower one for good.
         if may_be_spared && (is_peak || precedes_loss(history, position, entry)) {
@@ -131,7 +139,7 @@ pub(crate) fn before_losses(history: &[&Folder], unreadable: &[String]) -> BTree
     let records: BTreeMap<_, _> =
         complete_backups(history).map(|(record, _)| (identity(record), record)).collect();
     for record in records.into_values() {
-        found.extend(losses_of(history, record).iter().map(|loss| loss.peak.key()));
+        found.extend(peaks_of(history, record));
         for position in spared_by_last_run(history, record) {
             found.insert((history[position].header.id.clone(), record.id));
         }
@@ -143,6 +151,13 @@ pub(crate) fn before_losses(history: &[&Folder], unreadable: &[String]) -> BTree
     };
     found.extend(history.iter().flat_map(|folder| &folder.header.before_losses).filter(is_hidden).cloned());
     found
+}
+
+/// Returns the peaks before a collection's large losses. A manual backup may be very old, so the schedules also keep their own peak.
+fn peaks_of(history: &[&Folder], record: &CollectionRecord) -> BTreeSet<(String, CollectionId)> {
+    let scheduled = Vec::from_iter(history.iter().copied().filter(|folder| folder.header.keep.is_some()));
+    let losses = losses_of(history, record).into_iter().chain(losses_of(&scheduled, record));
+    losses.map(|loss| loss.peak.key()).collect()
 }
 
 /// Returns the positions that the run of a collection's newest complete backup has spared. A header records them, since
@@ -187,23 +202,16 @@ fn displaced(backups: &[State], standing: Standing) -> Vec<usize> {
     removed
 }
 
-/// Returns the `--keep` of each backup's schedule, or `None` if the run ignores it. A backup that records none has that of the next.
+/// Returns the `--keep` of each backup's schedule, or `None` if it is manual, or `--keep` doesn't apply.
 fn keeps_of(
     history: &[&Folder],
     backups: &[(usize, &Entry)],
     standing: Standing,
     limits: &Limits,
 ) -> Vec<Option<NonZeroUsize>> {
-    let mut keeps = vec![None; backups.len()];
-    if let Standing::Saved { mut keep } = standing
-        && !limits.lowers_keep
-    {
-        for (at, (position, _)) in backups.iter().enumerate().rev() {
-            keep = history[*position].header.keep.unwrap_or(keep);
-            keeps[at] = Some(keep);
-        }
-    }
-    keeps
+    let Standing::Saved { keep } = standing else { return vec![None; backups.len()] };
+    let effective = |own| if limits.lowers_keep { keep } else { own };
+    backups.iter().map(|(position, _)| history[*position].header.keep.map(effective)).collect()
 }
 
 /// Takes a backup and the newer ones. Whether it is complete, and too few of those were made with as high a `--keep` to displace it.
@@ -285,6 +293,23 @@ mod tests {
         assert_eq!(removed(&backups, saved(1), &Limits::default()), [1, 3, 4]);
         let limits = Limits { spared_ms: Some(0), ..Limits::default() };
         assert_eq!(removed(&backups, saved(1), &limits), [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn manual_backup_and_source_of_a_restore_outlast_every_limit() {
+        let mut folders = series_of(&[("1 docs", 100); 4]);
+        folders[0].header.keep = None;
+        let limits = Limits {
+            purged_ms: Some(0),
+            spared_ms: Some(0),
+            lowers_keep: true,
+            being_restored: ["1".to_owned()].into(),
+            ..Limits::default()
+        };
+        let removed =
+            |standing| plan_removal(&Vec::from_iter(&folders), &record("1 docs"), standing, &limits).removed;
+        assert_eq!(removed(saved(1)), [2]);
+        assert_eq!(removed(Standing::Purged), [2, 3]);
     }
 
     #[test]

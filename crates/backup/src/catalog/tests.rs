@@ -4,6 +4,7 @@ mod model;
 mod released;
 
 use std::fs;
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -60,12 +61,13 @@ pub(crate) fn folder(id: &str, collections: &[&str]) -> Folder {
     Folder { entries, ..Folder::new(format!("{id}/"), header, Form::Series) }
 }
 
-/// Describes a series in which each backup has one collection, with so many rows. A backup's id is its position.
+/// Describes a schedule's backups, each with one collection of so many rows. A backup's id is its position.
 pub(crate) fn series_of(backups: &[(&str, u64)]) -> Vec<Folder> {
     let mut series = Vec::new();
     for (position, (collection, rows)) in backups.iter().enumerate() {
         let mut folder = folder(&position.to_string(), &[collection]);
         folder.entries[0].totals = Some(Totals { rows: *rows, ..Totals::default() });
+        folder.header.keep = Some(NonZeroUsize::MIN);
         series.push(folder);
     }
     series

@@ -8,15 +8,17 @@ use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::unstable::{Labelled, broken_rule};
 use ruvector_cluster_protocol::wire::{
     CollectionRecord, CollectionState, CreateCollectionRequest, DEFAULT_COLLECTION, Intent, Node,
+    RestoreRequest,
 };
 use serde_json::{Value, json};
 
 use super::obstacles::Obstacles;
+use super::unfinished::request_of;
 use crate::catalog::select::Choice;
 use crate::cluster::{Cluster, OtherKind};
 use crate::kind::Layout;
 use crate::manifest::Saved;
-use crate::progress::print_line;
+use crate::progress::{counted, print_line};
 
 /// The most shards that a collection can be created with.
 const MAX_SHARDS: u64 = 1_000;
@@ -48,7 +50,8 @@ impl Target {
                 obstacles.add(format!("no data node holds `default`: start them with {flags}, or {remedy}"));
                 return Ok(None);
             }
-            let request = obstacles.check(plan_creation(saved, name, &cluster.nodes))?;
+            let restore = cluster.records_restores().then(|| request_of(choice));
+            let request = obstacles.check(plan_creation(saved, name, &cluster.nodes, restore))?;
             return Ok(fits.and(request).map(|mut request| {
                 if choice.partition.is_some() && name != saved.collection.name {
                     // A copy of one partition would leave all other shards empty.
@@ -71,6 +74,13 @@ impl Target {
 
     async fn existing(cluster: &Cluster, record: &CollectionRecord, saved: &Saved) -> anyhow::Result<Self> {
         let name = &record.name;
+        ensure!(
+            record.min_in_sync as usize <= cluster.nodes.len(),
+            "{name} refuses writes, since its min_in_sync is {}, and the cluster has {}: start more, or lower that with \
+             `ruvector-cluster collections set`",
+            record.min_in_sync,
+            counted(cluster.nodes.len() as u64, "live data node")
+        );
         if record.state == CollectionState::Creating {
             require_creation(cluster, record).await?;
         }
@@ -110,11 +120,12 @@ impl Target {
         if saved.collection.split_auto && !record.split_auto {
             print_line(&format!("warning: {name} has no split_auto, since the control nodes are too old"));
         }
-        let (factor, original) = (record.replication_factor, saved.collection.replication_factor);
-        if factor < original {
+        let eligible = count_eligible(&cluster.nodes, &record);
+        if eligible < record.replication_factor {
             print_line(&format!(
-                "warning: {name} has a replication factor of {factor} instead of {original}, since too few data nodes can hold \
-                 it: add nodes, and raise its factor and min_in_sync with `ruvector-cluster collections set`"
+                "warning: {name} is degraded until more data nodes join: its replication factor is {}, and it has {}",
+                record.replication_factor,
+                counted(eligible.into(), "eligible data node")
             ));
         }
         require_creation(cluster, &record).await?;
@@ -198,7 +209,7 @@ fn differences(present: &CollectionRecord, saved: &CollectionRecord) -> Vec<Stri
         let mut settings = vec![
             ("partition_separator".to_owned(), json!(record.partition_separator)),
             ("replication_factor".to_owned(), json!(record.replication_factor)),
-            ("min_in_sync".to_owned(), json!(record.min_in_sync)),
+            ("min_in_sync".to_owned(), json!(record.min_in_sync_setting())),
             ("split_bytes".to_owned(), json!(record.split_bytes)),
             ("split_auto".to_owned(), json!(record.split_auto)),
             ("split_hot".to_owned(), json!(record.split_hot)),
@@ -249,28 +260,55 @@ pub(super) fn other_name(saved: &Saved) -> String {
     format!("restore it under another name with `--collection {} --as NEW_NAME`", saved.collection.name)
 }
 
-/// Returns the request for a collection like `saved`, with no more copies than there are eligible `nodes`.
-fn plan_creation(saved: &Saved, name: &str, nodes: &[Node]) -> anyhow::Result<CreateCollectionRequest> {
+/// Returns the request for a collection like `saved`. Only an operator lowers its durability, so this fails instead. `restore` is
+/// `None` if the cluster can't record it.
+fn plan_creation(
+    saved: &Saved,
+    name: &str,
+    nodes: &[Node],
+    restore: Option<RestoreRequest>,
+) -> anyhow::Result<CreateCollectionRequest> {
     let record = &saved.collection;
-    let eligible = nodes.iter().filter(|node| is_eligible(node, record)).count();
+    let eligible = count_eligible(nodes, record);
     ensure!(
         eligible > 0,
         "no data node can hold {name}, whose placement rules are {}: label the nodes, or first create it with other rules",
         serde_json::to_string(&record.placement)?
     );
-    let factor = record.replication_factor.min(u32::try_from(eligible)?);
+    let present = counted(eligible.into(), "eligible data node");
+    // With `auto`, that number is 1.
+    ensure!(
+        record.min_in_sync <= eligible,
+        "{name} would refuse all writes, since its min_in_sync is {}, and it has {present}: add nodes, or first create it with a \
+         lower --min-in-sync",
+        record.min_in_sync
+    );
+    ensure!(
+        record.replication_factor <= eligible || restore.is_some(),
+        "{name} has a replication factor of {}, but only {present}: add nodes, finish the upgrade of the control nodes, or first \
+         create it with a lower --replication-factor",
+        record.replication_factor
+    );
     let mut request = CreateCollectionRequest::new(name, record.config.clone());
     // The shards had these sizes in the source, so the restore causes no splits. Only a partition that was spread starts in
     // one shard again.
     request.num_shards = Some(u32::try_from(saved.shards.clamp(1, MAX_SHARDS))?);
-    (request.replication_factor, request.min_in_sync) =
-        (Some(factor), Some(record.min_in_sync.min(factor).into()));
+    request.replication_factor = Some(record.replication_factor);
+    // A cluster that can't record the restore has no `auto` either. Its 1 becomes that at the upgrade.
+    let minimum = if restore.is_some() { record.min_in_sync_setting() } else { record.min_in_sync.into() };
+    request.min_in_sync = Some(minimum);
+    request.restore = restore;
     (request.split_bytes, request.split_hot) = (Some(record.split_bytes), Some(record.split_hot));
     request.partition_separator = record.partition_separator;
     request.split_auto = record.split_auto.then_some(true);
     (request.split_interval_ms, request.placement) =
         (Some(record.split_interval_ms), record.placement.clone());
     Ok(request)
+}
+
+fn count_eligible(nodes: &[Node], record: &CollectionRecord) -> u32 {
+    let count = nodes.iter().filter(|node| is_eligible(node, record)).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Predicts the check that the control nodes make when they create a collection.
@@ -287,7 +325,7 @@ mod tests {
     use crate::catalog::tests::error_of;
 
     #[test]
-    fn new_collection_has_no_more_copies_than_nodes_that_match_by_label_zone_or_rack() {
+    fn new_collection_keeps_its_durability_or_is_refused_for_the_nodes_that_match_its_rules() {
         let node = |labels: Value| -> Node {
             let fields = json!({
                 "id": "d", "addr": "d:1", "store_id": "s", "labels": labels, "capacity": 1, "status": "alive",
@@ -301,10 +339,11 @@ mod tests {
             serde_json::from_value(json!({"require": {"disk": ["ssd"]}, "exclude": {"team": ["b"]}}))
                 .unwrap();
         let nodes = [json!({}), json!({"disk": "ssd", "team": "b"}), json!({"disk": "ssd"})].map(node);
-        let request = plan_creation(&saved, "docs", &nodes).unwrap();
-        assert_eq!((request.replication_factor, request.min_in_sync), (Some(1), Some(1.into())));
-        assert_eq!(request.placement, saved.collection.placement);
-        assert!(error_of(plan_creation(&saved, "docs", &nodes[..2])).contains("label the nodes"));
+        let plan = |saved: &Saved, nodes: &[Node]| {
+            plan_creation(saved, "docs", nodes, Some(RestoreRequest::default()))
+        };
+        assert!(error_of(plan(&saved, &nodes)).contains("min_in_sync is 2, and it has 1 eligible data node"));
+        assert!(error_of(plan(&saved, &nodes[..2])).contains("label the nodes"));
 
         let mut nodes = [json!({}), json!({}), json!({}), json!({"zone": "us"})].map(node);
         nodes.iter_mut().for_each(|node| node.zone = Some("eu".to_owned()));
@@ -312,7 +351,17 @@ mod tests {
         saved.collection.placement =
             serde_json::from_value(json!({"require": {"zone": ["eu"]}, "exclude": {"rack": ["r1"]}}))
                 .unwrap();
-        assert_eq!(plan_creation(&saved, "docs", &nodes).unwrap().replication_factor, Some(2));
+        let request = plan(&saved, &nodes).unwrap();
+        assert_eq!((request.replication_factor, request.min_in_sync), (Some(3), Some(2.into())));
+        assert_eq!(request.placement, saved.collection.placement);
+        let older = plan_creation(&saved, "docs", &nodes, None);
+        assert!(error_of(older).contains("factor of 3, but only 2 eligible data nodes"));
+
+        for (mode, expected) in [(None, "auto"), (Some("auto"), "auto"), (Some("fixed"), "1")] {
+            saved.collection.min_in_sync = 1;
+            saved.collection.min_in_sync_mode = serde_json::from_value(json!(mode)).unwrap();
+            assert_eq!(plan(&saved, &nodes).unwrap().min_in_sync.unwrap().to_string(), expected);
+        }
     }
 
     #[test]

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Time};
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Time, UnfinishedRestore};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::draft::{Draft, Pieces};
-use super::removal::leave_out;
+use super::removal::{leave_out, remove_collection};
 use super::transfer::Transfer;
 use super::{BRIEF_WAIT, OnLost};
 use crate::catalog::history::names_of;
@@ -28,6 +28,8 @@ use crate::store::{Store, StoreError};
 const MAX_MAP_AGE: Duration = Duration::from_secs(30);
 /// How many failed collections the final error names.
 const NAMED_FAILURES: usize = 10;
+/// Ends the errors that leave a backup unfinished.
+const REPEAT: &str = "repeat the command, or add --resume to only finish this backup";
 
 /// What became of a collection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +57,7 @@ pub(super) struct Run {
     can_report: bool,
     /// The values of `--collection`.
     requested: Vec<String>,
-    complete: Vec<Totals>,
+    complete: BTreeMap<CollectionId, Totals>,
     failed: Vec<String>,
 }
 
@@ -76,7 +78,7 @@ impl Run {
             is_cut_off: false,
             can_report: true,
             requested: header.requested.clone(),
-            complete: Vec::new(),
+            complete: BTreeMap::new(),
             failed: Vec::new(),
             cluster,
             store,
@@ -109,6 +111,21 @@ impl Run {
             && !self.requested.iter().any(|name| record.has_name(name))
     }
 
+    /// Returns the approximate number of rows in a collection, unless it is dropped, or a primary has not reported.
+    pub(super) fn rows_in(&self, record: &CollectionRecord) -> Option<u64> {
+        if self.exists(record) { self.sizes.get(&record.id).copied() } else { None }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
+    /// Whether the backup of a collection would get as far as its plan. An earlier failure leaves no file that the next run sees.
+    pub(super) async fn can_begin(&self, record: &CollectionRecord) -> bool {
+        self.listed_restores(record.id).is_empty()
+            && matches!(timeout(BRIEF_WAIT, self.cluster.describe(record.id)).await, Ok(Ok(_)))
+    }
+
     /// Puts small collections first, so that one which takes days doesn't delay the others.
     pub(super) fn in_order(&self, records: &[CollectionRecord]) -> Vec<CollectionRecord> {
         let mut records = records.to_vec();
@@ -125,6 +142,8 @@ impl Run {
     ) -> anyhow::Result<Outcome> {
         self.refresh_map().await;
         let name = &record.name;
+        // The run may have finished an older backup of it, which doesn't count.
+        self.complete.remove(&record.id);
         match self.try_save(folder, record).await {
             Ok((saved, totals)) => {
                 folder.entries.retain(|entry| entry.saved.collection.id != record.id);
@@ -133,7 +152,7 @@ impl Run {
                 Ok(Outcome::Complete)
             }
             Err(error) if error.is::<StoreError>() => {
-                Err(error.context(format!("stopped in {name}, where the same command resumes")))
+                Err(error.context(format!("stopped in {name} ({REPEAT})")))
             }
             Err(mut error) => {
                 // The cause may be a drop, or a failover.
@@ -172,6 +191,7 @@ impl Run {
         record: &CollectionRecord,
     ) -> anyhow::Result<(Saved, Totals)> {
         ensure!(self.exists(record), "it was dropped before it was saved");
+        self.check_restores(record.id).await?;
         let limit = if self.is_cut_off { BRIEF_WAIT } else { Duration::MAX };
         let planned =
             timeout(limit, self.plan(record)).await.context("the data nodes still don't respond")?;
@@ -195,8 +215,34 @@ impl Run {
         let expected = self.sizes.get(&record.id).map(|total| total.saturating_sub(rows));
         let progress = Progress::start(&format!("{name}: saved")).counting(noun).of(expected);
         let source = Source::new(self.cluster.kind, client, record.id, Arc::clone(&self.map));
-        let totals = draft.complete(self.transfer.run(&draft, source, ledger, progress).await?).await?;
+        let ledger = self.transfer.run(&draft, source, ledger, progress).await?;
+        if let Err(error) = self.check_restores(record.id).await {
+            // A resume would take these rows for the whole collection.
+            remove_collection(&self.store, folder, &draft.plan.saved).await?;
+            return Err(error);
+        }
+        let totals = draft.complete(ledger).await?;
         Ok((draft.plan.saved, totals))
+    }
+
+    /// Returns the collection's unfinished restores at the start of the run.
+    fn listed_restores(&self, id: CollectionId) -> &[UnfinishedRestore] {
+        let listed = self.cluster.collections.iter().find(|one| one.record.id == id);
+        listed.map_or(&[], |one| one.unfinished_restores.as_slice())
+    }
+
+    /// Fails if the collection has an unfinished restore. Without a quorum, the last known state counts.
+    async fn check_restores(&self, id: CollectionId) -> anyhow::Result<()> {
+        let reference = format!("@{id}");
+        let restores = match timeout(BRIEF_WAIT, self.cluster.control.collection(&reference, 0)).await {
+            Ok(Ok(collection)) => collection.unfinished_restores,
+            Ok(Err(_)) | Err(_) => self.listed_restores(id).to_vec(),
+        };
+        let Some(UnfinishedRestore { backup, .. }) = restores.first() else { return Ok(()) };
+        bail!(
+            "its restore from the backup {backup} is unfinished: let that end, repeat it if it was interrupted, or run \
+             `ruvector-cluster collections abandon-restore @{id}`"
+        )
     }
 
     fn shard_without_primary(&self, id: CollectionId) -> Option<ShardId> {
@@ -222,7 +268,7 @@ impl Run {
 
     /// Counts a complete collection for the summary, and reports it to the cluster.
     pub(super) async fn count(&mut self, record: &CollectionRecord, began_at: Time, totals: Totals) {
-        self.complete.push(totals);
+        self.complete.insert(record.id, totals);
         self.report(record, began_at, totals).await;
     }
 
@@ -259,18 +305,18 @@ impl Run {
         let collections = counted((self.complete.len() + failed) as u64, "collection");
         ensure!(
             failed == 0,
-            "{failed} of {collections} {} incomplete: {}{}; the same command resumes{}",
+            "{failed} of {collections} {} incomplete: {}{}; {REPEAT}{}",
             if failed == 1 { "is" } else { "are" },
             self.failed[..failed.min(NAMED_FAILURES)].join(", "),
             if failed > NAMED_FAILURES { " and others" } else { "" },
             if self.complete.is_empty() {
                 ""
             } else {
-                ", and `restore --collection NAME` restores a complete one"
+                "; `restore --collection NAME` restores a complete one"
             }
         );
         let mut sum = Totals::default();
-        self.complete.iter().for_each(|totals| sum += *totals);
+        self.complete.values().for_each(|totals| sum += *totals);
         let text = format!("{} in {collections}, {:.1} MB", counted(sum.rows, noun), sum.bytes as f64 / 1e6);
         Ok(match sum.lost {
             0 => text,

@@ -1,16 +1,18 @@
 //! Runs `backup` on a series: the target has a folder for each backup. Without `--keep`, no backup is removed.
 //!
-//! A run resumes each collection whose newest backup is unfinished, and saves the others into a new folder. It neither counts
-//! nor deletes the backups of other clusters, or those whose manifests it can't read.
+//! A run saves each collection into a new folder. If the collection's newest backup is unfinished, the run first finishes that, so
+//! that repeated interruptions still lead to complete backups. It neither counts nor deletes the backups of other clusters, those
+//! that were made without `--keep`, or those whose manifests it can't read.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 use anyhow::{Context, ensure};
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 
 use super::removal::{leave_out, remove_collection, remove_if_empty};
 use super::run::{Outcome, Run};
-use super::{snapshot, warnings};
+use super::{Reuse, snapshot, warnings};
 use crate::catalog::history::{backups_of, gained_aliases, has_same_names, share_a_name};
 use crate::catalog::identity;
 use crate::catalog::retention::{Limits, Standing, before_losses, plan_removal};
@@ -32,88 +34,94 @@ pub(super) struct Series {
     unreadable: Vec<String>,
     /// The first delete that the store has refused. It concerns only that backup, so the others are still removed.
     refusal: Option<StoreError>,
+    /// Any other failure to remove a backup. It ends the removals, but must not prevent new backups.
+    failure: Option<anyhow::Error>,
+    /// Whether a deferred collection was left out.
+    has_postponed: bool,
 }
 
+type Task = (CollectionRecord, Step);
+
 /// What a run does about a collection.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Step {
     Start,
-    /// Has the position of the folder.
+    /// Like `Start`, but after all other steps, and only if nothing has failed.
+    Defer,
+    /// Finishes the backup in the folder at this position, and then starts a new one.
+    Renew(usize),
+    /// Only finishes the backup in the folder at this position.
     Resume(usize),
     /// Describes the backup that is recent enough.
     Skip(Time, Totals),
+}
+
+impl Step {
+    fn starts_backup(self) -> bool {
+        match self {
+            Self::Start | Self::Defer | Self::Renew(_) => true,
+            Self::Resume(_) | Self::Skip(..) => false,
+        }
+    }
 }
 
 pub(super) async fn back_up(
     mut run: Run,
     mut series: Series,
     header: Header,
-    skip_recent_ms: Option<u64>,
+    reuse: Reuse,
 ) -> anyhow::Result<()> {
     let keep = header.keep;
-    // This comes first, since the leftovers may be what has filled the disk. A failure must not prevent the backup.
-    let mut pruned =
-        if keep.is_some() { series.remove_leftovers(|record| run.exists(record)).await } else { Ok(()) };
-    let records = run.in_order(&header.collections);
-    let steps: Vec<Step> =
-        records.iter().map(|record| series.step(record, header.began_at, skip_recent_ms)).collect();
-    let is_idle = !steps.is_empty() && steps.iter().all(|step| matches!(step, Step::Skip(..)));
+    // This comes first, since the leftovers may be what has filled the disk.
+    if keep.is_some() {
+        series.failure = series.remove_leftovers(|record| run.exists(record)).await.err();
+    }
+    let tasks = plan_tasks(&run, &mut series, &header, reuse).await;
+    let is_idle = !tasks.is_empty() && tasks.iter().all(|(_, step)| matches!(step, Step::Skip(..)));
     let is_due =
         series.folders.last().is_none_or(|newest| age_ms(newest, header.began_at) > MAX_SNAPSHOT_AGE_MS);
-    let caveat = series.describe_resumed(&steps);
-    if steps.is_empty() || steps.contains(&Step::Start) || (is_due && !is_idle) || !series.has_listed(&header)
-    {
-        let reused = records.iter().zip(&steps).filter(|(_, step)| **step != Step::Start);
-        let reused = Some(reused.map(|(record, _)| record.id).collect());
-        let before_losses = before_losses(&series.history(), &series.unreadable);
-        let header = Header { reused, before_losses, ..header.clone() };
-        let folder = Folder::new(format!("{}/", header.id), header, Form::Series);
-        write_header(&run.store, &folder).await?;
-        series.folders.push(folder);
+    let starts_backup = tasks.is_empty() || tasks.iter().any(|(_, step)| step.starts_backup());
+    let caveat = series.describe_resumed(&tasks);
+    if starts_backup || (is_due && !is_idle) || !series.has_listed(&header) {
+        series.add_folder(&header, &tasks).await?;
     }
     let newest = series.folders.len() - 1;
     snapshot::save(&run.cluster, &run.store, &mut series.folders[newest]).await?;
-    for (record, step) in records.iter().zip(steps) {
-        let position = match step {
-            Step::Start => newest,
-            Step::Resume(position) => position,
-            Step::Skip(began_at, totals) => {
-                print_line(&format!("{}: skipped, since its last backup began at {began_at}", record.name));
-                run.report(record, began_at, totals).await;
-                continue;
-            }
-        };
-        let outcome = run.save(&mut series.folders[position], record).await?;
-        // In a bucket, a concurrent run may have removed the folder while that was still empty.
-        write_header(&run.store, &series.folders[position]).await?;
-        if outcome == Outcome::Complete
-            && let Some(warning) = warnings::of_loss(&series.history(), position, record)
-        {
-            print_line(&format!("warning: {warning}"));
-        }
-        match (outcome, keep) {
-            // A restore goes by the newest header.
-            (Outcome::LeftOut, _) if position != newest => {
-                leave_out(&run.store, &mut series.folders[newest], record.id).await?;
-            }
-            (Outcome::Complete, Some(keep)) if pruned.is_ok() => {
-                pruned = series.prune(record, Standing::Saved { keep }).await;
-            }
-            _ => {}
-        }
+    for (record, step) in &tasks {
+        series.carry_out(&mut run, record, *step, keep).await?;
     }
-    if keep.is_some() && pruned.is_ok() {
-        pruned = series.remove_the_rest(&run, &header).await;
+    if keep.is_some() && series.failure.is_none() {
+        series.failure = series.remove_the_rest(&run, &header).await.err();
     }
-    let pruned = pruned.context("cannot remove old backups");
+    let pruned = series.failure.take().map_or(Ok(()), Err).context("cannot remove old backups");
     series.note_dropped(|record| run.exists(record));
     let summary = run.summary();
     if let (Err(_), Err(error)) = (&summary, &pruned) {
         print_line(&format!("error: {error:#}"));
     }
     let summary = if is_idle { "each collection has a recent one".to_owned() } else { summary? };
-    print_line(&format!("the backup in {} is complete: {summary}{caveat}", run.store));
+    if !series.has_postponed {
+        print_line(&format!("the backup in {} is complete: {summary}{caveat}", run.store));
+    }
     pruned
+}
+
+/// Returns each collection with its step, in the order in which they run.
+async fn plan_tasks(run: &Run, series: &mut Series, header: &Header, reuse: Reuse) -> Vec<Task> {
+    let mut tasks = Vec::new();
+    for record in run.in_order(&header.collections) {
+        let mut step = series.step(&record, header.began_at, reuse);
+        // Whatever made the previous run fail must fail this one before it saves a deferred collection.
+        if step == Step::Defer {
+            series.apply_keep(&record, header.keep).await;
+            if !run.can_begin(&record).await {
+                step = Step::Start;
+            }
+        }
+        tasks.push((record, step));
+    }
+    tasks.sort_by_key(|(_, step)| *step == Step::Defer);
+    tasks
 }
 
 /// If the clock has gone back, the age is unknown, and the folder counts as old.
@@ -141,7 +149,15 @@ impl Series {
         {
             print_line(&format!("warning: this run ignores a backup: {error:#}"));
         }
-        Ok(Self { store, folders, limits: Limits::default(), unreadable, refusal: None })
+        Ok(Self {
+            store,
+            folders,
+            limits: Limits::default(),
+            unreadable,
+            refusal: None,
+            failure: None,
+            has_postponed: false,
+        })
     }
 
     pub(super) fn with(self, limits: Limits) -> Self {
@@ -161,30 +177,115 @@ impl Series {
         })
     }
 
-    pub(super) fn step(&self, record: &CollectionRecord, now: Time, skip_recent_ms: Option<u64>) -> Step {
+    pub(super) fn step(&self, record: &CollectionRecord, now: Time, reuse: Reuse) -> Step {
         let newest = backups_of(&self.history(), record).pop();
         let Some((position, newest)) = newest.filter(|(_, entry)| gained_aliases(record, entry).is_empty())
         else {
             return Step::Start;
         };
-        let Some(totals) = newest.totals else { return Step::Resume(position) };
         let folder = &self.folders[position];
-        let is_recent = age_ms(folder, now) < skip_recent_ms.unwrap_or(0);
-        if is_recent { Step::Skip(folder.header.began_at, totals) } else { Step::Start }
+        let is_within = |limit_ms: Option<u64>| age_ms(folder, now) < limit_ms.unwrap_or(0);
+        match newest.totals {
+            None if reuse.accepts_resumed || is_within(reuse.skip_recent_ms) => Step::Resume(position),
+            None => Step::Renew(position),
+            Some(totals) if is_within(reuse.skip_recent_ms) => Step::Skip(folder.header.began_at, totals),
+            Some(_) if is_within(reuse.defer_recent_ms) => Step::Defer,
+            Some(_) => Step::Start,
+        }
+    }
+
+    async fn add_folder(&mut self, header: &Header, tasks: &[Task]) -> anyhow::Result<()> {
+        let reused = tasks.iter().filter(|(_, step)| !step.starts_backup());
+        let reused = Some(reused.map(|(record, _)| record.id).collect());
+        let before_losses = before_losses(&self.history(), &self.unreadable);
+        let header = Header { reused, before_losses, ..header.clone() };
+        let folder = Folder::new(format!("{}/", header.id), header, Form::Series);
+        write_header(&self.store, &folder).await?;
+        self.folders.push(folder);
+        Ok(())
+    }
+
+    async fn carry_out(
+        &mut self,
+        run: &mut Run,
+        record: &CollectionRecord,
+        step: Step,
+        keep: Option<NonZeroUsize>,
+    ) -> anyhow::Result<()> {
+        let name = &record.name;
+        let newest = self.folders.len() - 1;
+        match step {
+            Step::Defer if run.has_failed() || self.failure.is_some() || self.refusal.is_some() => {
+                print_line(&format!("{name}: skipped, since it has a recent backup, and this run fails"));
+                self.has_postponed = true;
+            }
+            Step::Start | Step::Defer => _ = self.save(run, record, newest, keep).await?,
+            Step::Resume(position) => _ = self.save(run, record, position, keep).await?,
+            Step::Renew(position) => {
+                if self.save(run, record, position, keep).await? == Outcome::Complete {
+                    print_line(&format!(
+                        "{name}: the resumed backup lacks later writes, so a new one follows"
+                    ));
+                    self.save(run, record, newest, keep).await?;
+                }
+            }
+            Step::Skip(began_at, totals) => {
+                print_line(&format!("{name}: skipped, since its last backup began at {began_at}"));
+                run.report(record, began_at, totals).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves a collection into the folder at `position`, and then removes the backups that this displaces.
+    async fn save(
+        &mut self,
+        run: &mut Run,
+        record: &CollectionRecord,
+        position: usize,
+        keep: Option<NonZeroUsize>,
+    ) -> anyhow::Result<Outcome> {
+        let outcome = run.save(&mut self.folders[position], record).await?;
+        // In a bucket, a concurrent run may have removed the folder while that was still empty.
+        write_header(&self.store, &self.folders[position]).await?;
+        let newest = self.folders.len() - 1;
+        match outcome {
+            Outcome::Complete => {
+                if let Some(warning) = warnings::of_loss(&self.history(), position, record) {
+                    print_line(&format!("warning: {warning}"));
+                }
+                self.apply_keep(record, keep).await;
+            }
+            // A restore goes by the newest header.
+            Outcome::LeftOut if position != newest => {
+                leave_out(&self.store, &mut self.folders[newest], record.id).await?;
+            }
+            Outcome::LeftOut | Outcome::Failed => {}
+        }
+        Ok(outcome)
+    }
+
+    /// Removes the older backups of a collection whose newest is complete.
+    async fn apply_keep(&mut self, record: &CollectionRecord, keep: Option<NonZeroUsize>) {
+        if let Some(keep) = keep
+            && self.failure.is_none()
+        {
+            self.failure = self.prune(record, Standing::Saved { keep }).await.err();
+        }
     }
 
     /// Returns the end of the summary, which warns that a resumed backup may lack recent writes.
-    fn describe_resumed(&self, steps: &[Step]) -> String {
-        let began_at = |step: &Step| match step {
+    fn describe_resumed(&self, tasks: &[Task]) -> String {
+        let began_at = |(_, step): &Task| match step {
             Step::Resume(position) => Some(self.folders[*position].header.began_at),
-            Step::Start | Step::Skip(..) => None,
+            Step::Start | Step::Defer | Step::Renew(_) | Step::Skip(..) => None,
         };
         let describe = |time| {
             format!(
                 "; what was resumed began at {time}, and may lack later writes: run the command again for those"
             )
         };
-        steps.iter().filter_map(began_at).min().map(describe).unwrap_or_default()
+        tasks.iter().filter_map(began_at).min().map(describe).unwrap_or_default()
     }
 
     /// No new backup ever displaces those of a dropped collection, so the user has to know of them.
@@ -293,7 +394,10 @@ impl Series {
             newest(|folder| folder.header.requested.is_empty()),
         ];
         for position in (0..self.folders.len()).rev().filter(|position| !spared.contains(&Some(*position))) {
-            if self.folders[position].entries.is_empty() {
+            let Folder { header, entries, .. } = &self.folders[position];
+            // Without collections, the snapshot is the whole backup.
+            let is_manual = header.keep.is_none() && header.collections.is_empty();
+            if entries.is_empty() && !is_manual {
                 let result = remove_if_empty(&self.store, &self.folders.remove(position)).await;
                 self.is_removed(result)?;
             }

@@ -1,4 +1,4 @@
-//! Runs `backup` without `--keep`: the target is one backup.
+//! Runs `backup` without `--keep`: the target is one backup. An interrupted one starts again, unless `--resume` accepts its age.
 
 use anyhow::{Context, bail, ensure};
 use ruvector_cluster_protocol::wire::CollectionRecord;
@@ -7,11 +7,11 @@ use serde::Deserialize;
 use super::draft::is_intact;
 use super::removal::{delete, list_segments, remove_collection, remove_if_empty};
 use super::run::Run;
-use super::{now, snapshot};
-use crate::catalog::history::{has_same_names, share_a_name};
-use crate::folder::{Folder, Form, Scan};
-use crate::manifest::{COMPLETE, Header, Saved, UNFINISHED, content_name, encode};
-use crate::progress::{Progress, print_line};
+use super::{Reuse, now, snapshot};
+use crate::catalog::history::{has_same_names, is_far_smaller, share_a_name};
+use crate::folder::{Entry, Folder, Form, Scan};
+use crate::manifest::{COMPLETE, Header, SNAPSHOT, SNAPSHOT_SUM, Saved, UNFINISHED, content_name, encode};
+use crate::progress::{Progress, counted, print_line};
 use crate::store::Store;
 
 const IS_COMPLETE: &str =
@@ -20,9 +20,14 @@ const CANNOT_RESUME: &str = "cannot resume, so choose a new directory";
 /// Starts the names of the temporary files of format 1.
 const OLD_TEMPORARY_PREFIX: &str = ".vector-node-export-";
 
-pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow::Result<()> {
+pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header, reuse: Reuse) -> anyhow::Result<()> {
     let new_id = header.id.clone();
-    let mut folder = open(&run.store, scan, header, |record| run.exists(record)).await?;
+    let mut folder = match unfinished_in(&scan) {
+        Some(old) if !reuse.accepts_resumed => {
+            start_again(&run.store, old, header, |record| run.rows_in(record)).await?
+        }
+        Some(_) | None => open(&run.store, scan, header, |record| run.exists(record)).await?,
+    };
     snapshot::save(&run.cluster, &run.store, &mut folder).await?;
     for record in run.in_order(&folder.header.collections) {
         let entry = folder.entries.iter().find(|entry| entry.saved.collection.id == record.id);
@@ -38,6 +43,45 @@ pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow:
     let time = if *id == new_id { String::new() } else { format!(", as of {began_at} to {}", now()) };
     print_line(&format!("{} is complete: {summary}{time}", run.store));
     Ok(())
+}
+
+/// Returns the target's unfinished backup, if that is all it has, and its manifests are intact. [`open`] refuses any other backup.
+pub(super) fn unfinished_in(scan: &Scan) -> Option<&Folder> {
+    let [folder] = &scan.folders[..] else { return None };
+    let is_intact = scan.errors.is_empty() && folder.damaged.is_empty();
+    (is_intact && folder.form == Form::Unfinished && folder.prefix.is_empty()).then_some(folder)
+}
+
+/// Replaces the unfinished backup `old` by that of `header`. `rows_in` returns how many rows the cluster has in a collection.
+pub(super) async fn start_again(
+    store: &Store,
+    old: &Folder,
+    header: Header,
+    rows_in: impl Fn(&CollectionRecord) -> Option<u64>,
+) -> anyhow::Result<Folder> {
+    ensure!(store.size(COMPLETE).await?.is_none(), IS_COMPLETE);
+    check_same_request(&old.header.cluster_id, &old.header.requested, &header)?;
+    let began_at = old.header.began_at;
+    for Entry { saved, totals } in &old.entries {
+        let rows = totals.map_or(0, |totals| totals.rows);
+        ensure!(
+            !is_far_smaller(rows_in(&saved.collection).unwrap_or(0), rows),
+            "it has an unfinished backup of {began_at}, and starting again would delete {} of {}, which the cluster may no \
+             longer have: choose a new directory, or finish that backup with --resume",
+            counted(rows, "row"),
+            saved.collection.name
+        );
+    }
+    print_line(&format!("the unfinished backup of {began_at} lacks later writes, so it starts again"));
+    for entry in &old.entries {
+        remove_collection(store, old, &entry.saved).await?;
+    }
+    for name in [SNAPSHOT_SUM, SNAPSHOT] {
+        delete(store, old, [name.to_owned()]).await?;
+    }
+    // The header comes last, since its time must never date the older files.
+    store.put(UNFINISHED, encode(&header)?).await?;
+    Ok(Folder::new(String::new(), header, Form::Unfinished))
 }
 
 /// Returns the unfinished backup in the target, or starts the one of `header`. `exists` says whether the cluster has a collection.
@@ -76,6 +120,15 @@ pub(super) async fn open(
 
 /// Marks the backup as complete. If a kill leaves both headers, readers ignore the unfinished one.
 pub(super) async fn complete(store: &Store, folder: &Folder) -> anyhow::Result<()> {
+    // In a bucket, another run may have started again.
+    let files = store.list().await?.files;
+    for record in &folder.header.collections {
+        ensure!(
+            files.contains(&content_name(record.id)),
+            "the files of {} were removed after it was saved, perhaps by another backup",
+            record.name
+        );
+    }
     store.put(COMPLETE, encode(&folder.header)?).await?;
     match store.delete(&[UNFINISHED.to_owned()]).await {
         Err(error) if error.is_refusal() => print_line(&format!("warning: {error}")),

@@ -21,7 +21,7 @@ use super::ledger::Ledger;
 use super::removal::leave_out;
 use super::series::{Series, Step};
 use super::transfer::Transfer;
-use super::{OnLost, single, snapshot};
+use super::{OnLost, Reuse, single, snapshot};
 use crate::catalog::retention::Standing;
 use crate::client::tests::client_of;
 use crate::folder::{Folder, Form, scan};
@@ -120,7 +120,8 @@ impl Scripted {
     async fn add(self, store: &Store, cluster_id: &str, sequence: u64) -> String {
         let began_at = time(100 - sequence as i64);
         let id = new_backup_id(began_at).unwrap();
-        let header = Header { id, sequence, began_at, cluster_id: cluster_id.to_owned(), ..header() };
+        let keep = Some(NonZeroUsize::MIN);
+        let header = Header { id, sequence, began_at, cluster_id: cluster_id.to_owned(), keep, ..header() };
         let folder = Folder::new(format!("{}/", header.id), header, Form::Series);
         store.put(&folder.path(RUN), encode(&folder.header).unwrap()).await.unwrap();
         assert_eq!(self.save(store, &folder).await.is_ok(), self.failing.is_none());
@@ -457,7 +458,9 @@ async fn directory_of_a_run_that_wrote_no_header_is_not_an_unreadable_backup() {
 #[tokio::test]
 async fn series_skips_a_recent_backup_and_resumes_an_unfinished_one() {
     let (_dir, store) = target();
-    let step = async |now, recent_ms| series(&store).await.step(&record(), time(now), recent_ms);
+    let step = async |now, skip_recent_ms| {
+        series(&store).await.step(&record(), time(now), Reuse { skip_recent_ms, ..Reuse::default() })
+    };
     HEALTHY.add(&store, "c", 0).await;
     assert!(matches!(step(101, Some(5_000)).await, Step::Skip(..)));
     for (now, recent_ms) in [(100, None), (105, Some(5_000)), (99, Some(5_000))] {
@@ -472,13 +475,53 @@ async fn series_skips_a_recent_backup_and_resumes_an_unfinished_one() {
 }
 
 #[tokio::test]
+async fn only_an_option_lets_an_earlier_backup_stand_for_a_new_one() {
+    let (_dir, store) = target();
+    let step = async |now, reuse| series(&store).await.step(&record(), time(now), reuse);
+    let deferring = Reuse { defer_recent_ms: Some(5_000), ..Reuse::default() };
+    let resuming = Reuse { accepts_resumed: true, ..Reuse::default() };
+    HEALTHY.add(&store, "c", 0).await;
+    assert_eq!(step(101, deferring).await, Step::Defer);
+    assert_eq!(step(105, deferring).await, Step::Start);
+    assert_eq!(step(101, resuming).await, Step::Start);
+    FAILING.add(&store, "c", 1).await;
+    for reuse in [Reuse::default(), deferring, Reuse { skip_recent_ms: Some(1_000), ..Reuse::default() }] {
+        assert_eq!(step(101, reuse).await, Step::Renew(1));
+    }
+    assert_eq!(step(101, resuming).await, Step::Resume(1));
+}
+
+#[tokio::test]
+async fn single_backup_starts_again_unless_that_deletes_rows_that_the_cluster_lacks() {
+    let (dir, store) = target();
+    let old = open(&store).await.unwrap();
+    HEALTHY.save(&store, &old).await.unwrap();
+    fs::write(dir.path().join("notes"), "").unwrap();
+    let new = Header { began_at: time(7), ..header() };
+    let start_again = async |rows: Option<u64>| {
+        let scan = scan(&store).await.unwrap();
+        single::start_again(&store, single::unfinished_in(&scan).unwrap(), new.clone(), |_| rows).await
+    };
+    for rows in [None, Some(2)] {
+        fails_with(start_again(rows).await, "would delete 4 rows");
+        assert_eq!(keys(&store).await.unwrap(), KEYS);
+    }
+    start_again(Some(4)).await.unwrap();
+    assert_eq!(store.list().await.unwrap().files, ["notes", UNFINISHED]);
+    assert_eq!(scan(&store).await.unwrap().folders[0].header, new);
+    // In a bucket, the first run may still be going.
+    fails_with(single::complete(&store, &old).await, "were removed");
+}
+
+#[tokio::test]
 async fn series_saves_a_collection_again_once_it_gets_an_alias() {
     let (_dir, store) = target();
     let mut switched = record();
     switched.aliases.push("live".to_owned());
+    let reuse = Reuse { skip_recent_ms: Some(5_000), ..Reuse::default() };
     for (sequence, node) in [(0, HEALTHY), (1, FAILING)] {
         node.add(&store, "c", sequence).await;
-        assert_eq!(series(&store).await.step(&switched, time(101), Some(5_000)), Step::Start);
+        assert_eq!(series(&store).await.step(&switched, time(101), reuse), Step::Start);
     }
 }
 

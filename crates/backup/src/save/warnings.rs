@@ -74,13 +74,5 @@ pub(super) fn of_removal(
              each schedule a target of its own"
         ));
     }
-    // Older releases don't record their `--keep`, so only the number suggests that it was higher.
-    let removed = removal.removed.iter().filter_map(rows_at).count();
-    if removed > keep.get() && !limits.lowers_keep {
-        warnings.push(format!(
-            "--keep {keep} removes {removed} backups of {name} at once: if another schedule has made them, give each a target of \
-             its own"
-        ));
-    }
     warnings
 }

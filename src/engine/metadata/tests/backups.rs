@@ -95,7 +95,7 @@ fn restore_creates_a_collection_with_more_copies_than_nodes_but_never_an_unwrita
     };
     let restore = data_restore("a", None);
     cluster.refuses(create(None, None), Invalid, "needs 3 data nodes");
-    cluster.refuses(create(Some(3), Some(restore.clone())), Invalid, "would refuse all writes");
+    cluster.refuses(create(Some(3.into()), Some(restore.clone())), Invalid, "would refuse all writes");
     assert_eq!(Op::Collection(create(None, Some(restore.clone()))).since(), 13);
     cluster.ok(create(None, Some(restore.clone())));
     let row = cluster.state.resolve_collection("docs").unwrap();

@@ -313,6 +313,10 @@ impl World {
         };
         assert_within(released::removed_by_0_1_16(&history, record, standing, &self.limits));
         let backups = backups_of(&history, record);
+        for (position, entry) in backups.iter().filter(|(position, _)| removed.contains(position)) {
+            let is_manual = history[*position].header.keep.is_none();
+            assert!(!is_manual || entry.totals.is_none(), "the manual backup {position} was removed");
+        }
         if self.limits.purged_ms.is_none() || !matches!(standing, Standing::Purged) {
             let totals = Vec::from_iter(backups.iter().map(|(_, entry)| entry.totals));
             assert_within(
@@ -324,9 +328,8 @@ impl World {
             let keeps =
                 Vec::from_iter(complete.map(|(position, _)| (*position, history[*position].header.keep)));
             for (position, keep) in keeps.iter().filter(|(position, _)| removed.contains(position)) {
-                let rivals = keeps.iter().filter(|(other, other_keep)| {
-                    other > position && (other_keep.is_none() || other_keep >= keep)
-                });
+                let rivals =
+                    keeps.iter().filter(|(other, other_keep)| other > position && other_keep >= keep);
                 assert!(
                     NonZeroUsize::new(rivals.count()) >= *keep,
                     "a lower --keep has displaced {position}"

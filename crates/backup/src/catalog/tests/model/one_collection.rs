@@ -100,17 +100,24 @@ fn lower_keep_removes_the_backups_of_a_higher_one_only_with_a_flag() {
 }
 
 #[test]
-fn backup_that_records_no_keep_has_that_of_the_next() {
+fn manual_backups_are_neither_counted_nor_removed() {
+    for lowers_keep in [false, true] {
+        let mut world = World::with_one_collection();
+        for (rows, keep) in [(10, 0), (20, 2), (30, 2), (40, 0), (50, 0), (60, 2)] {
+            world.back_up(rows, Run { keep, lowers_keep, ..NIGHTLY });
+        }
+        assert_eq!(world.remaining_rows(), [10, 30, 40, 50, 60]);
+    }
+}
+
+#[test]
+fn old_manual_backup_does_not_stand_in_for_the_peak_of_a_schedule() {
     let mut world = World::with_one_collection();
-    for rows in [10, 20] {
+    world.back_up(1000, Run { keep: 0, ..NIGHTLY });
+    for rows in [990, 990, 810, 0, 0, 0] {
         world.back_up(rows, NIGHTLY);
-        world.folders.last_mut().unwrap().header.keep = None;
     }
-    world.back_up(30, NIGHTLY);
-    for rows in [31, 32] {
-        world.back_up(rows, Run { keep: 1, ..NIGHTLY });
-    }
-    assert_eq!(world.remaining_rows(), [10, 20, 30, 32]);
+    assert_eq!(world.remaining_rows(), [1000, 990, 810, 0, 0, 0]);
 }
 
 proptest! {
