@@ -43,6 +43,10 @@ read_chaos_kinds() {
         "--vector-nodes --secure"
     chaos_kind "chaos with collections" shared 15 1 "^(src|crates)/.*collection" \
         "--vector-nodes --collections"
+    chaos_kind "chaos with late writes" shared 15 2 "^(crates|verify)/.*(write_id|writer|given_up|late_writes|gateway/(write|forward))" \
+        "--vector-nodes --late-writes"
+    chaos_kind "chaos with late sidecar writes" - - 1 - \
+        "--sidecars --late-writes"
     # A run injects every fault at least once, which takes over a minute.
     chaos_kind "chaos with attached servers" shared 1 1 "^(src|crates|verify)/.*(attach|takeover|brought|serving|arrivals)" \
         "${attached[0]}"

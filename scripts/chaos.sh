@@ -12,6 +12,8 @@
 #                                            splits shards and cancels splits, except with --beside
 #   scripts/chaos.sh --sidecars ..           like --vector-nodes, but with ruvector-sidecar and a Python program; also kills and
 #                                            pauses that program, damages its files, and checks its indexes
+#   scripts/chaos.sh --late-writes ..        with --vector-nodes or --sidecars: holds attempts of writes and their forwards, and
+#                                            delivers them after failovers, moves, splits and restarts
 #   scripts/chaos.sh --broken-collection ..  with --vector-nodes or --sidecars: keeps one collection broken, and allows no
 #                                            failed request to another
 #   scripts/chaos.sh --partitions ..         with --vector-nodes or --sidecars: each tenant must see exactly its own points

@@ -89,6 +89,7 @@ part() {
         tool == "simulation" && match($0, /FailureTimeout [0-9]+/) { timeouts += substr($0, RSTART + 15, RLENGTH - 15) }
         tool == "chaos" && /^slow nodes set aside / { set_aside += $5; slowed += $7 }
         tool == "chaos" && /^stops in turn / { stops += $4 }
+        tool == "chaos" && /^late writes / { late += $3 }
         tool == "chaos" && /^violations / { violations += $2 }
         END {
             if (!count && result == "passed") result = "empty"
@@ -96,6 +97,7 @@ part() {
             more = timeouts ? ", changes of the timeout: " timeouts : ""
             if (slowed) more = more ", set aside: " set_aside " of " slowed
             if (stops) more = more ", stops in turn: " stops
+            if (late) more = more ", late writes: " late
             printf "%-30s %7d %10d  %-6s  %s: %d, %s: %d%s\n", title, seconds, violations, result, units[1], count, units[2], size, more
         }' "$log" >>"$work/summary"
 }

@@ -42,7 +42,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),
     ("verify/effort", &[]),
-    ("verify/faults", &["witness"]),
+    ("verify/faults", &["witness", "axum"]),
     ("verify/features", &["client", "protocol"]),
     ("verify/interop", &["client"]),
     ("verify/local", &[]),

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use reqwest::Method;
 use rustix::process::Signal;
+use ruvector_cluster_faults::late_writes::LateWrites;
 use ruvector_cluster_faults::links::{Endpoint, Links};
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
@@ -361,6 +362,11 @@ impl Cluster {
 
     pub(crate) fn data_nodes(&self) -> Result<&VectorNodes> {
         self.vectors.as_ref().context("this fault requires --vector-nodes")
+    }
+
+    /// Returns the proxies that hold writes, if the run has them.
+    pub(crate) fn late_writes(&self) -> Option<&LateWrites> {
+        self.vectors.as_ref()?.late_writes.as_ref()
     }
 
     pub(crate) fn data_nodes_mut(&mut self) -> Result<&mut VectorNodes> {

@@ -25,6 +25,8 @@ pub(crate) struct RunConfig {
     pub(crate) index_bug: Option<IndexBug>,
     /// Whether the workload includes named collections (`rebuilds.rs`).
     pub(crate) rebuilds_collections: bool,
+    /// Whether proxies hold attempts of writes throughout, and deliver them late.
+    pub(crate) holds_writes: bool,
     /// Number of control nodes that bootstrap the cluster.
     pub(crate) control_nodes: usize,
     /// The value of the cluster setting for the whole run. If `None`, each outage chooses one.

@@ -12,6 +12,8 @@
 //! With `--sidecars`, the data nodes are sidecars that run `index.py`. The faults then include those of that program and its
 //! files, and the checks include the indexes (`indexes.rs`).
 //!
+//! With `--late-writes`, proxies hold attempts of writes, and deliver them after failovers, moves, splits and restarts.
+//!
 //! `--reopen N --nodes 1` kills a lone control node N times, and requires every acknowledged write to survive.
 //!
 //! `--sweep N` damages N files of control and data nodes, one after another (`sweep.rs`).
@@ -81,6 +83,10 @@ use crate::programs::IndexBug;
 /// How much more often a run with `--sidecars` picks each fault of sidecars. They then make up half of its faults.
 const SIDECAR_FAULT_WEIGHT: usize = 3;
 
+/// The faults of a run with `--late-writes`. Each changes which copy gets a late attempt, or what that copy remembers.
+const WITH_LATE_WRITES: [Kind; 5] =
+    [Kind::KillData, Kind::PauseData, Kind::Move, Kind::Split, Kind::SplitKillData];
+
 /// Runs real control nodes under faults, and checks the history that their clients observe. On a violation, exits with 1 and keeps
 /// the files.
 #[derive(Parser)]
@@ -128,6 +134,11 @@ struct Options {
     /// Also create collections, switch an alias between them, and drop and purge them.
     #[arg(long, requires = "data_nodes", conflicts_with_all = ["beside", "sweep"])]
     collections: bool,
+    /// Also hold some attempts of clients' writes and of their forwards, and deliver them up to 10 s late. The faults are then kills
+    /// and pauses of data nodes, moves and splits.
+    #[arg(long, requires = "data_nodes")]
+    #[arg(conflicts_with_all = ["beside", "sweep", "collections", "broken_collection", "partitions", "secure"])]
+    late_writes: bool,
     /// Instead of injecting other faults, keep one collection broken, and require every request to another one to succeed.
     #[arg(long, requires = "data_nodes", conflicts_with_all = ["beside", "sweep", "only", "collections", "clients", "without_quorum"])]
     broken_collection: bool,
@@ -224,6 +235,15 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         options.vector_nodes || !options.only.contains(&Kind::IndexDamage),
         "--only index-damage requires --vector-nodes"
     );
+    if options.late_writes {
+        // The checks of most other faults allow no failed request.
+        if let Some(kind) = options.only.iter().find(|kind| !WITH_LATE_WRITES.contains(kind)) {
+            anyhow::bail!("--late-writes excludes {}", kind.name());
+        }
+        if options.only.is_empty() {
+            return Ok(WITH_LATE_WRITES.to_vec());
+        }
+    }
     if !options.only.is_empty() || options.sweep.is_some() {
         return Ok(options.only.clone());
     }
@@ -285,6 +305,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         dialect: if options.sidecars { Dialect::Sidecar } else { Dialect::VectorNode },
         index_bug: options.index_bug,
         rebuilds_collections: options.collections,
+        holds_writes: options.late_writes,
         control_nodes,
         without_quorum: options.without_quorum,
         work: work.path().to_path_buf(),

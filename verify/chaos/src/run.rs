@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
+use ruvector_cluster_faults::late_writes::LateWrites;
+use ruvector_cluster_witness::poll::until_ok;
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::config::RunConfig;
 use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
@@ -39,6 +41,9 @@ const NOT_IN_MIXED: [(Kind, &str); 3] = [
         "in commit 1089ecb, a leader without a quorum prevents the nodes that it reaches from voting",
     ),
 ];
+
+/// With `--late-writes`, how many of 1,000 writes a proxy holds or leaves without a response. That is about ten a second.
+const HELD_PER_MILLE: u32 = 100;
 
 /// The default maximum number of voters.
 const MAX_VOTERS: usize = 5;
@@ -79,14 +84,7 @@ pub(crate) async fn run(config: &RunConfig, mut kinds: Vec<Kind>) -> Result<Summ
     if config.vector_programs.is_empty() {
         kinds.retain(|kind| !kind.needs_vector_nodes());
     } else {
-        let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
-        let mut nodes = VectorNodes::prepare(DATA_NODES, config, &coordinators, &recorder)?;
-        if kinds.iter().any(|kind| kind.is_lasting() || *kind == Kind::SlowNode) {
-            nodes.add_proxies().await?;
-        }
-        if kinds.iter().any(|kind| kind.is_stall() || kind.needs_short_grace() || *kind == Kind::SlowNode) {
-            nodes.add_stalls()?;
-        }
+        let nodes = prepare_data_nodes(&cluster, &kinds, &rng).await?;
         if let [_, other] = config.vector_programs.as_slice() {
             println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
             let splits = kinds.extract_if(.., |kind| kind.is_split());
@@ -117,7 +115,42 @@ pub(crate) async fn run(config: &RunConfig, mut kinds: Vec<Kind>) -> Result<Summ
         run.run_round(started + config.duration).await?;
         found = run.end_round().await?;
     }
-    Ok(Summary::of(recorder.snapshot(), &run.faults, &run.rounds.stats, found, skipped, started.elapsed()))
+    let mut summary =
+        Summary::of(recorder.snapshot(), &run.faults, &run.rounds.stats, found, skipped, started.elapsed());
+    summary.late_writes = run.cluster.late_writes().map(LateWrites::counts);
+    Ok(summary)
+}
+
+/// Configures the data nodes with what these `kinds` of fault need. Starts no node.
+async fn prepare_data_nodes(cluster: &Cluster, kinds: &[Kind], rng: &SharedRng) -> Result<VectorNodes> {
+    let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
+    let mut nodes = VectorNodes::prepare(DATA_NODES, &cluster.config, &coordinators, &cluster.recorder)?;
+    if cluster.config.holds_writes {
+        nodes.add_late_writes(rng.fork()).await?;
+    }
+    if kinds.iter().any(|kind| kind.is_lasting() || *kind == Kind::SlowNode) {
+        nodes.add_proxies().await?;
+    }
+    if kinds.iter().any(|kind| kind.is_stall() || kind.needs_short_grace() || *kind == Kind::SlowNode) {
+        nodes.add_stalls()?;
+    }
+    Ok(nodes)
+}
+
+/// Delivers the held writes while the clients still read. Waits for one of each kind first, so that a short run shows something.
+async fn finish_late_writes(proxies: &LateWrites) -> Result<()> {
+    let has_all_kinds = async || {
+        let counts = proxies.counts();
+        if counts.attempts > 0 && counts.forwards > 0 && counts.lost_responses > 0 {
+            Ok(())
+        } else {
+            Err(counts)
+        }
+    };
+    let counted = until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, has_all_kinds).await;
+    counted.map_err(|counts| anyhow!("the proxies have missed a kind of write: {counts:?}"))?;
+    proxies.finish().await;
+    Ok(())
 }
 
 struct Run {
@@ -136,6 +169,9 @@ impl Run {
     async fn run_round(&mut self, deadline: Instant) -> Result<()> {
         let deadline = deadline.min(Instant::now() + MAX_ROUND);
         self.rounds.begin_round()?;
+        if let Some(proxies) = self.cluster.late_writes() {
+            proxies.hold(HELD_PER_MILLE);
+        }
         while Instant::now() < deadline && !self.cluster.recorder.has_violation() {
             self.period().await?;
             self.print_progress();
@@ -149,6 +185,9 @@ impl Run {
             return Ok(self.cluster.recorder.snapshot().violations);
         }
         self.faults.wait_for_splits(&self.cluster).await;
+        if let Some(proxies) = self.cluster.late_writes() {
+            finish_late_writes(proxies).await?;
+        }
         self.rounds.end_round(&mut self.cluster).await
     }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use ruvector_cluster_check::Violation;
+use ruvector_cluster_faults::late_writes::LateCounts;
 
 use crate::faults::{Faults, Harm, Kind, OutageCounts};
 use crate::isolation::Breakage;
@@ -37,6 +38,8 @@ pub(crate) struct Summary {
     pub(crate) steps: Option<Steps>,
     /// What the audit of a run with `--attached` has covered.
     pub(crate) audited: BTreeMap<String, u64>,
+    /// What the proxies of a run with `--late-writes` have done.
+    pub(crate) late_writes: Option<LateCounts>,
     served_with_broken_links: usize,
     served_with_stalled_disk: usize,
     harmed_transfers: BTreeMap<Harm, u64>,
@@ -69,6 +72,7 @@ impl Summary {
             broken: BTreeMap::new(),
             steps: None,
             audited: BTreeMap::new(),
+            late_writes: None,
             served_with_broken_links: faults.served_with_broken_links,
             served_with_stalled_disk: faults.served_with_stalled_disk,
             harmed_transfers: faults.harmed_transfers.clone(),
@@ -90,6 +94,12 @@ impl Summary {
 }
 
 impl Summary {
+    fn write_late_rows(&self, row: &mut impl FnMut(&str, String) -> fmt::Result) -> fmt::Result {
+        let Some(LateCounts { attempts, forwards, lost_responses }) = self.late_writes else { return Ok(()) };
+        row("late writes", format!("{}, {forwards} of them forwards", attempts + forwards))?;
+        row("lost responses to writes", lost_responses.to_string())
+    }
+
     fn write_control_rows(&self, row: &mut impl FnMut(&str, String) -> fmt::Result) -> fmt::Result {
         row("elections", self.elections.to_string())?;
         row("state hashes compared", self.compared.to_string())?;
@@ -159,6 +169,7 @@ impl fmt::Display for Summary {
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;
         }
+        self.write_late_rows(&mut row)?;
         if self.steps.is_none() {
             self.write_control_rows(&mut row)?;
         }

@@ -5,12 +5,14 @@ use std::sync::atomic::AtomicU32;
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
+use ruvector_cluster_faults::late_writes::LateWrites;
 use ruvector_cluster_faults::links::{Endpoint, Links};
 use ruvector_cluster_faults::slowness::{Slowness, Starvation, Target};
 use ruvector_cluster_faults::stalls::Stalls;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
+use tokio::net::TcpListener;
 
 use crate::config::RunConfig;
 use crate::dialect::Dialect;
@@ -28,6 +30,21 @@ struct VectorNode {
     program: PathBuf,
     args: Vec<String>,
     process: NodeProcess,
+}
+
+impl VectorNode {
+    /// Returns the second port of the node's pair, which a data node doesn't use.
+    fn proxy_port(&self) -> u16 {
+        self.ports.port + 1_000
+    }
+
+    fn proxy_addr(&self) -> String {
+        format!("127.0.0.1:{}", self.proxy_port())
+    }
+
+    fn advertise_proxy(&mut self) {
+        self.args.push(format!("--advertise={}", self.proxy_addr()));
+    }
 }
 
 /// How clients reach the data nodes.
@@ -50,6 +67,8 @@ pub(crate) struct VectorNodes {
     recorder: Recorder,
     /// `None` if the nodes reach each other directly.
     pub(crate) links: Option<Links>,
+    /// `None` unless the nodes' proxies hold writes.
+    pub(crate) late_writes: Option<LateWrites>,
     /// `None` if the nodes' disks can't stall.
     stalls: Option<Stalls>,
 }
@@ -89,6 +108,7 @@ impl VectorNodes {
             work: work.clone(),
             recorder: recorder.clone(),
             links: None,
+            late_writes: None,
             stalls: None,
         })
     }
@@ -96,13 +116,24 @@ impl VectorNodes {
     /// Makes the nodes advertise proxies, so that the links between them can fail. Call this before they start.
     pub(crate) async fn add_proxies(&mut self) -> Result<()> {
         let end = |node: &mut VectorNode| {
-            // A data node doesn't use the second port of its pair.
-            let (peer_port, proxy_port) = (node.ports.port, node.ports.port + 1_000);
-            node.args.push(format!("--advertise=127.0.0.1:{proxy_port}"));
+            node.advertise_proxy();
+            let (peer_port, proxy_port) = (node.ports.port, node.proxy_port());
             Endpoint { name: node.name.clone(), peer_port, proxy_port, pid: AtomicU32::new(0) }
         };
         self.links =
             Some(Links::listen(self.nodes.iter_mut().map(end).collect(), self.recorder.trace()).await?);
+        Ok(())
+    }
+
+    /// Like [`Self::add_proxies`], but those can hold writes instead.
+    pub(crate) async fn add_late_writes(&mut self, rng: SharedRng) -> Result<()> {
+        let mut proxies = Vec::new();
+        for node in &mut self.nodes {
+            node.advertise_proxy();
+            let listener = TcpListener::bind(node.proxy_addr()).await.context("the proxy cannot listen")?;
+            proxies.push((listener, node.ports.addr().parse()?));
+        }
+        self.late_writes = Some(LateWrites::serve(proxies, rng, self.recorder.trace())?);
         Ok(())
     }
 
@@ -166,7 +197,10 @@ impl VectorNodes {
     }
 
     pub(crate) fn reachable(&self) -> Reachable {
-        let for_writers = self.addrs();
+        let for_writers = match self.late_writes {
+            Some(_) => self.nodes.iter().map(VectorNode::proxy_addr).collect(),
+            None => self.addrs(),
+        };
         Reachable { addrs: self.addrs(), for_writers, is_fenced: self.of_other_build().is_empty() }
     }
 
