@@ -23,9 +23,8 @@ fn point(id: &str) -> Value {
 async fn revoked_token_is_refused_through_a_node_that_missed_the_revocation() {
     let mut world = World::start(1, 1).await;
     world.run("rebalance pause").await.ok();
-    world.run("settings set replication_factor=1").await.ok();
+    world.run("settings set replication_factor=1 --yes").await.ok();
     world.add_data_nodes(1).await;
-    world.run("nodes drain d2 --wait").await.ok();
     let leaked = world.create("leaked", "writer").await;
     let valid = world.create("valid", "writer").await;
     for who in [&leaked, &valid] {
