@@ -102,10 +102,31 @@ mod tests {
         assert_eq!(found_after(&simulated.image(), Loss::All, new), index_of(new), "a needless rebuild");
     }
 
+    /// 0.1.17 has no version file for a program that declares none, and opens whatever it finds after a downgrade.
+    fn power_failures_during_the_first_version() {
+        let simulated = SimDisk::new();
+        let dir = simulated.path(DIR);
+        write_index(&dir, "");
+        simulated.record();
+        set_version(&dir, "1").unwrap();
+        for image in simulated.take_history() {
+            for loss in Loss::kinds(64) {
+                let restarted = SimDisk::with_image(image.after_power_failure(loss));
+                let dir = restarted.path(DIR);
+                let files = disk::list(&dir).unwrap_or_default().len();
+                let has_version = disk::read(&version_file(&dir)).is_ok();
+                assert!(has_version || files == 0 || files == FILES.len(), "{loss:?}: {files} files");
+            }
+        }
+    }
+
     #[test]
     fn files_are_whole_after_a_power_failure_and_each_sync_is_needed() {
         let assigned = crate::attach::known_file::tests::power_failures_during_a_write_and_after_a_killed_one;
-        assert_syncs_are_needed("crates/sidecar/src", &[power_failures_during_a_change_of_version, assigned]);
+        assert_syncs_are_needed(
+            "crates/sidecar/src",
+            &[power_failures_during_a_change_of_version, power_failures_during_the_first_version, assigned],
+        );
     }
 
     #[test]

@@ -153,13 +153,13 @@ impl ShardHandler for Listing {
 #[tokio::test(start_paused = true)]
 async fn handler_with_data_loses_none_by_an_omitted_step() {
     let deleting = Arc::new(Deleting::default());
-    let complete = || -> Arc<dyn ShardHandler> { Arc::new(Recorder::default()) };
+    let without_data = || -> Arc<dyn ShardHandler> { Arc::new(Defaults) };
     // The source is the first handler, and the target is the last.
     let cases: [[Arc<dyn ShardHandler>; 3]; 4] = [
-        [deleting.clone(), complete(), complete()],
-        [Arc::new(Listing), complete(), complete()],
-        [complete(), complete(), Arc::new(Creating)],
-        [complete(), complete(), Arc::new(Deleting::default())],
+        [deleting.clone(), without_data(), without_data()],
+        [Arc::new(Listing), without_data(), without_data()],
+        [without_data(), without_data(), Arc::new(Creating)],
+        [without_data(), without_data(), Arc::new(Deleting::default())],
     ];
     for (case, handlers) in cases.into_iter().enumerate() {
         let (coordinator, _processes) = founded(handlers).await;
