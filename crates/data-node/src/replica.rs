@@ -338,8 +338,14 @@ impl Replica {
     }
 
     fn serves_until_ms(&self) -> u64 {
+        let until_ms = self.serves_stale_until_ms();
+        if self.needs_lease() { until_ms.min(self.granted_until_ms) } else { until_ms }
+    }
+
+    /// Stale reads go on even if a complete copy may have taken over.
+    fn serves_stale_until_ms(&self) -> u64 {
         match self.fencing.as_ref().map(|fencing| fencing.without_quorum) {
-            Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 && !self.needs_lease() => u64::MAX,
+            Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 => u64::MAX,
             // The copies fence this primary, so a hand-over need not freeze its lease.
             Some(_) => self.granted_until_ms,
             None => self.frozen_until_ms.unwrap_or(self.granted_until_ms),

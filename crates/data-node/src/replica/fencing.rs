@@ -292,7 +292,8 @@ impl Replica {
             && !assignment.founding
             && assignment.role != Role::Retiring;
         let is_whole = self.copy.as_ref().is_some_and(|copy| copy.full) && !self.is_set_back();
-        (is_in_sync && is_whole && self.may_serve(now_ms)).then_some((assignment.epoch, assignment.version))
+        (is_in_sync && is_whole && now_ms < self.serves_stale_until_ms())
+            .then_some((assignment.epoch, assignment.version))
     }
 
     /// Whether a promise keeps this copy from acting as primary.
