@@ -297,6 +297,7 @@ mod tests {
     use axum::routing::{get, post};
     use axum::{Json, Router};
     use http::StatusCode;
+    use ruvector_cluster_protocol::write_id::WriteId;
     use serde_json::{Value, json};
 
     use super::*;
@@ -342,6 +343,27 @@ mod tests {
         let vectors: Vec<&Value> = written.iter().filter(|p| p["id"] == "5").map(|p| &p["vector"]).collect();
         assert_eq!(vectors, [&json!([1.0]), &json!([2.0])]);
         assert_eq!(written.len(), 2 * MAX_POINTS + 1);
+    }
+
+    #[tokio::test]
+    async fn retry_keeps_its_id_and_a_fenced_batch_sends_only_the_rest() {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let record = Arc::clone(&requests);
+        let write = async move |headers: http::HeaderMap, Json(body): Json<Value>| {
+            let (id, _) = WriteId::from_header(headers["x-write-id"].to_str().unwrap()).unwrap();
+            let mut requests = record.lock().unwrap();
+            requests.push((id, body["points"].as_array().unwrap().len()));
+            match requests.len() {
+                1 => (StatusCode::CONFLICT, Json(json!({"next_sequence": 1_u64 << 52, "not_done": ["1"]}))),
+                2 => (StatusCode::GATEWAY_TIMEOUT, Json(json!({}))),
+                _ => (StatusCode::OK, Json(json!({"written": 1}))),
+            }
+        };
+        import(Router::new().route("/v1/vectors", post(write)), lines(3)).await.0.unwrap();
+        let (ids, counts): (Vec<WriteId>, Vec<usize>) = requests.lock().unwrap().iter().copied().unzip();
+        assert_eq!(counts, [3, 1, 1]);
+        assert!(ids[1].writer != ids[0].writer && ids[1].sequence >= 1 << 52, "{ids:?}");
+        assert_eq!(ids[2], WriteId::new(ids[1].writer, ids[1].sequence, 2));
     }
 
     #[tokio::test]

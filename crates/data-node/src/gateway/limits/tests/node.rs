@@ -9,6 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
 use tempfile::TempDir;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -28,6 +29,15 @@ struct Passing {
     begun: usize,
     forwarded: usize,
     layout: String,
+    /// Takes the next forwarded write instead of the node.
+    proxy: Option<oneshot::Sender<HeldWrite>>,
+}
+
+/// A forwarded write that has not reached its primary. Once this is dropped, its sender gets 502.
+struct HeldWrite {
+    head: http::request::Parts,
+    body: bytes::Bytes,
+    _connection: oneshot::Sender<()>,
 }
 
 impl Gate {
@@ -114,6 +124,14 @@ async fn serve_peers(listener: tokio::net::TcpListener, node: DataNode<Slow>) {
         let (node, (head, body)) = (node.clone(), request.into_parts());
         async move {
             let body = body.collect().await?.to_bytes();
+            let is_write = head.uri.path().ends_with("/writes");
+            let proxy = node.store_options().0.0.lock().unwrap().proxy.take_if(|_| is_write);
+            if let Some(proxy) = proxy {
+                let (connection, closed) = oneshot::channel();
+                assert!(proxy.send(HeldWrite { head, body, _connection: connection }).is_ok());
+                closed.await.unwrap_err();
+                return Ok(http::Response::builder().status(502).body(Full::default()).unwrap());
+            }
             Ok::<_, hyper::Error>(node.answer_peer(&head, &body).await.map(Full::new))
         }
     });
@@ -319,4 +337,31 @@ async fn request_through_a_node_with_another_layout_names_both_layouts() {
     let (_primary, gateway) = Running::primary_and_gateway("dot").await;
     let refused = gateway.node.try_search(()).await.unwrap_err().to_string();
     assert!(refused.contains("configured for cosine, but other nodes for dot"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn given_up_forward_does_not_overwrite_a_later_write_through_its_gateway() {
+    let (primary, gateway) = Running::primary_and_gateway("cosine").await;
+    primary.gate.open();
+    gateway.write("k", 1).await.unwrap();
+    for client_disconnects in [false, true] {
+        let (proxy, held) = oneshot::channel();
+        primary.gate.0.0.lock().unwrap().proxy = Some(proxy);
+        let mut old = Box::pin(gateway.write("k", 1));
+        let held = tokio::select! {
+            held = held => held.unwrap(),
+            result = &mut old => panic!("the write was not held: {result:?}"),
+        };
+        let (head, body) = (held.head.clone(), held.body.clone());
+        if client_disconnects {
+            drop(old);
+        } else {
+            drop(held);
+            assert_eq!(old.await, Err(GatewayError::Unknown.into()));
+        }
+        gateway.write("k", 2).await.unwrap();
+        let response = primary.node.answer_peer(&head, &body).await;
+        assert_eq!(response.body().as_ref(), br#"[{"outcome":"unavailable"}]"#);
+        assert_eq!(primary.node.try_read(&"k".into(), None).await.unwrap().1, Some("xx".into()));
+    }
 }
