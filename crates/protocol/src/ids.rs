@@ -5,6 +5,7 @@
 
 #[cfg(feature = "schema")]
 mod schema;
+mod write_id;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -13,6 +14,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smol_str::SmolStr;
+
+pub use write_id::WriteId;
 
 /// Maximum length of a node id, in bytes (docs/reference/api.md, "Conventions").
 pub const MAX_NODE_ID_BYTES: usize = 64;

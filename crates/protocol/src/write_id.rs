@@ -8,17 +8,13 @@
 //! A call's sequence number comes from the wall clock. Any increasing number would be safe. With the clock, a new writer usually
 //! starts above all writers that a primary has forgotten, and so needs no round trip to find out where to start.
 
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-use serde::de::{Error, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use twox_hash::XxHash64;
 
 use crate::chance;
 use crate::clock::{Clock, SystemClock};
 use crate::ids::CollectionId;
+pub use crate::ids::WriteId;
 
 /// The request header that carries a [`WriteId`].
 pub const HEADER: &str = "x-write-id";
@@ -27,25 +23,7 @@ pub const HEADER: &str = "x-write-id";
 /// client can use up the numbers.
 const MAX_LEAD_US: u64 = 1 << 52;
 
-/// One attempt of a write. It is displayed as the value of [`HEADER`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct WriteId {
-    /// The writer.
-    pub writer: u64,
-    /// The call. Each call of a writer has a higher number than the one before.
-    pub sequence: u64,
-    /// Counts the call's attempts, from 1.
-    pub attempt: u32,
-}
-
 impl WriteId {
-    /// Creates an id.
-    #[must_use]
-    pub const fn new(writer: u64, sequence: u64, attempt: u32) -> Self {
-        Self { writer, sequence, attempt }
-    }
-
     /// Returns the value of [`HEADER`] for an attempt that may take effect only in `collection`.
     #[must_use]
     pub fn header_in(self, collection: Option<CollectionId>) -> String {
@@ -66,57 +44,6 @@ impl WriteId {
         let limit = now_us().saturating_add(MAX_LEAD_US);
         let is_valid = (1..=limit).contains(&id.sequence) && id.attempt > 0;
         is_valid.then_some((id, collection))
-    }
-
-    /// Parses the first three parts of `text`, and returns the rest.
-    fn parse_start(text: &str) -> Option<(Self, Option<&str>)> {
-        let mut parts = text.splitn(4, '-');
-        let writer = parts.next().filter(|digits| digits.len() == 16)?;
-        let writer = u64::from_str_radix(writer, 16).ok()?;
-        let sequence = parts.next()?.parse().ok()?;
-        let attempt = parts.next()?.parse().ok()?;
-        Some((Self { writer, sequence, attempt }, parts.next()))
-    }
-
-    fn checksum(self) -> u64 {
-        let seed = self.writer ^ u64::from(self.attempt);
-        XxHash64::oneshot(seed, &self.sequence.to_le_bytes()) >> 32
-    }
-}
-
-impl fmt::Display for WriteId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{}-{}", self.writer, self.sequence, self.attempt)
-    }
-}
-
-/// Between nodes, an id ends with a checksum, because the digests of replication messages don't cover it.
-impl Serialize for WriteId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&format!("{self}-{:08x}", self.checksum()))
-    }
-}
-
-impl<'de> Deserialize<'de> for WriteId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(CheckedId)
-    }
-}
-
-struct CheckedId;
-
-impl Visitor<'_> for CheckedId {
-    type Value = WriteId;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a write id with its checksum")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<WriteId, E> {
-        match WriteId::parse_start(text) {
-            Some((id, Some(checksum))) if u64::from_str_radix(checksum, 16) == Ok(id.checksum()) => Ok(id),
-            Some(_) | None => Err(E::custom("the write id is damaged")),
-        }
     }
 }
 

@@ -5,9 +5,8 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, WriteId};
 use ruvector_cluster_protocol::wire::{Assignment, WithoutQuorum};
-use ruvector_cluster_protocol::write_id::WriteId;
 use serde::{Deserialize, Serialize};
 
 use super::cutting::Inheritance;

@@ -3,8 +3,7 @@
 //! - an *alignment*, the changes that make a copy equal to the primary's copy;
 //! - a *chunk*, the content of a key range.
 
-use ruvector_cluster_protocol::ids::Position;
-use ruvector_cluster_protocol::write_id::WriteId;
+use ruvector_cluster_protocol::ids::{Position, WriteId};
 use serde::{Deserialize, Serialize};
 
 use super::tail::TailEntry;

@@ -7,8 +7,7 @@
 
 use std::collections::VecDeque;
 
-use ruvector_cluster_protocol::ids::Position;
-use ruvector_cluster_protocol::write_id::WriteId;
+use ruvector_cluster_protocol::ids::{Position, WriteId};
 use serde::{Deserialize, Serialize};
 
 use super::Key;

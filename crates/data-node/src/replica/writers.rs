@@ -24,8 +24,7 @@ use std::sync::LazyLock;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::hashing::hash_of_key;
-use ruvector_cluster_protocol::ids::Position;
-use ruvector_cluster_protocol::write_id::WriteId;
+use ruvector_cluster_protocol::ids::{Position, WriteId};
 
 use super::Key;
 
