@@ -41,6 +41,7 @@
 
 pub mod agent;
 mod audience;
+mod authority;
 mod control_thread;
 pub mod copies;
 mod disk;

@@ -66,12 +66,12 @@ use ruvector_cluster_security::{Credentials, Gate, redact};
 
 use crate::agent::{AgentError, HostError, LeaseWatch};
 use crate::audience::NodeAudience;
+pub use crate::authority::Caller;
 use crate::copies::CopySize;
 use crate::replica::input::ClientWrite;
 use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
-pub use crate::security::authority::Caller;
 
 pub use crate::disk::sectors::read_around_bad_sectors;
 use crate::gateway::Gateway;

@@ -28,11 +28,11 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId}
 use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::Node;
 
+use crate::authority::{Authority, Caller};
 use crate::copies::{Addressee, Outcome};
+use crate::replica::fork::Fork;
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
-use crate::security::authority::{Authority, Caller};
-use crate::storage::journaled::forks::Fork;
 use crate::store::NAMED_ONLY_LAYOUT;
 use addressing::{Addressing, Prefix};
 use http::{StatusCode, header};

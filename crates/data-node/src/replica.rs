@@ -56,6 +56,7 @@ mod failing;
 pub mod fencing;
 mod fill;
 mod follow;
+pub(crate) mod fork;
 mod hand_over;
 mod in_sync;
 pub(crate) mod input;

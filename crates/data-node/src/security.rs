@@ -16,7 +16,6 @@
 //! request that it forwards. It can't renew its certificate either. A certificate is renewed 30 days before it expires, so only
 //! an outage of more than 30 days makes other nodes and clients reject it.
 
-pub(crate) mod authority;
 mod refresh;
 mod revocations;
 mod stored;
@@ -41,8 +40,8 @@ use ruvector_cluster_security::{
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::authority::{Authority, Unauthorized};
 use crate::control_thread::ControlThread;
-use authority::{Authority, Unauthorized};
 use refresh::{Refresher, Round};
 use stored::Stored;
 

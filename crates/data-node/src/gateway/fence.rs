@@ -17,10 +17,10 @@ use ruvector_cluster_protocol::wire::CollectionRecord;
 use ruvector_cluster_protocol::write_id::WriteId;
 
 use crate::agent::collections::refuses_name;
+use crate::authority::{Caller, Unauthorized};
 use crate::gateway::request_error::RequestError;
 use crate::peers::name_fence::NameFence;
 use crate::peers::peer_error::PeerError;
-use crate::security::authority::{Caller, Unauthorized};
 use crate::storage::collections::Collections;
 use crate::store::ShardStore;
 

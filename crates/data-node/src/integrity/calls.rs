@@ -12,9 +12,9 @@ use crate::peers::peer_error::PeerError;
 use crate::peers::{Consistency, ReadCall, Timeouts};
 use crate::replica::Key;
 use crate::replica::digest::Digest;
+use crate::replica::fork::Fork;
 use crate::replica::wire::{Answer, Write};
 use crate::storage::journaled::Versions;
-use crate::storage::journaled::forks::Fork;
 use crate::store::ShardStore;
 use crate::store::content::{Stage, Version};
 

@@ -22,11 +22,11 @@ use crate::gateway::fence::Scope;
 use crate::gateway::request_error::RequestError;
 use crate::gateway::{Gateway, PointRead};
 use crate::replica::Key;
+use crate::replica::fork::Fork;
 use crate::replica::input::ClientWrite;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 use crate::storage::journaled::displaced::{DisplacedFiles, Reader};
-use crate::storage::journaled::forks::Fork;
 use crate::store::ShardStore;
 
 /// How often the node looks whether the files still exist.

@@ -24,9 +24,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{Integrity, Store};
 use crate::copies::{Deletion, Reason};
+use crate::replica::fork::Fork;
 use crate::replica::store::StoreError;
 use crate::storage::journaled::FileSearch;
-use crate::storage::journaled::forks::Fork;
 use crate::store::ShardStore;
 use crate::store::content::Version;
 

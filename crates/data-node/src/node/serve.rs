@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Inner, PEER_PATH};
+use crate::authority::Authority;
 use crate::copies::ConfirmCall;
 use crate::gateway::request_error::RequestError;
 use crate::peers::name_fence::NameFence;
@@ -16,7 +17,6 @@ use crate::peers::relay::{RELAY_PATH, relayed_path};
 use crate::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use crate::replica::encoding;
 use crate::replica::input::ClientWrite;
-use crate::security::authority::Authority;
 use crate::store::ShardStore;
 
 /// Longer queries are decoded on a blocking thread, so that they don't delay replication.

@@ -11,8 +11,8 @@ use crate::peers::peer_error::{Cause, PeerError};
 use crate::peers::reachability::Reachability;
 use crate::peers::{CONFIRM_PATH, Message, Peers, Timeouts};
 use crate::replica::fencing::Confirmation;
+use crate::replica::fork::Fork;
 use crate::replica::wire::{Answer, Request};
-use crate::storage::journaled::forks::Fork;
 
 /// The idle timeout of a call, in milliseconds. It is longer than the 1 s after which a primary drops an unresponsive copy, so that
 /// few duplicates are in flight.

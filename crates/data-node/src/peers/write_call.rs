@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::LayoutHash;
 use super::name_fence::NameFence;
+use crate::authority::Authority;
 use crate::replica::input::ClientWrite;
 use crate::replica::origins::Origin;
-use crate::security::authority::Authority;
 
 /// `POST /peer/v1/shards/{id}/writes`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -18,8 +18,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::SecurityConfig;
-use super::authority::narrows;
 use super::stored::Stored;
+use crate::authority::narrows;
 
 /// Timeouts of an attempt and of a call, in milliseconds. The next round repeats what has failed.
 const TIMEOUTS_MS: (u64, u64) = (1_000, 3_000);

@@ -29,7 +29,7 @@ mod copy;
 mod discard;
 pub(crate) mod displaced;
 mod evidence;
-pub(crate) mod forks;
+mod forks;
 mod halves;
 pub(crate) mod index_files;
 mod integrity;

@@ -14,9 +14,9 @@ use http::HeaderMap;
 use ruvector_cluster_protocol::{BodyError, decode_json_body, is_plain_body};
 
 use super::{ByteBudget, ReservedBytes, Tenant, is_from_peer, is_message};
+use crate::authority::Caller;
 use crate::gateway::request_error::RequestError;
 use crate::peers::MAX_PEER_BODY_BYTES;
-use crate::security::authority::Caller;
 
 /// The budget for client bodies, and separately for values being written, in bytes.
 const CLIENTS_BYTES: usize = 128 << 20;

@@ -13,10 +13,10 @@ use ruvector_cluster_protocol::wire::DisplacedRows;
 use serde::{Deserialize, Serialize};
 
 use super::copy::{Copy, STEP_BYTES, unpoison};
-use super::forks::Fork;
 use super::{Kept, evidence};
 use crate::disk::{self, File, Mode};
 use crate::replica::digest::Digest;
+use crate::replica::fork::Fork;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 use crate::replica::writers::MARKER_KEY;

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::Kept;
 use super::copy::unpoison;
 use crate::files::{read_json, write_json};
+use crate::replica::fork::Fork;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Request;
 use crate::store::ShardStore;
@@ -32,20 +33,6 @@ use crate::store::content::Record;
 
 /// How many of its latest forks a log retains. A copy is filled or deleted long before its shard has that many more.
 const MAX_FORKS: usize = 32;
-
-/// Says that a log has no write between the position `after` and the start of `epoch`, according to one restarted disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fork {
-    pub(crate) after: Position,
-    pub(crate) epoch: Epoch,
-}
-
-impl Fork {
-    /// Whether the log lacks a write at `position`.
-    pub(crate) fn skips(&self, position: Position) -> bool {
-        self.after < position && position.epoch < self.epoch
-    }
-}
 
 /// What the latest primary has said about its log.
 #[derive(Clone, Debug)]

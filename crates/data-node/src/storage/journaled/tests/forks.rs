@@ -3,10 +3,10 @@
 use super::power::{Machine, losses};
 use super::*;
 use crate::disk::sim::Image;
+use crate::replica::fork::Fork;
 use crate::replica::tail::TailEntry;
 use crate::replica::wire::Request;
 use crate::storage::journaled::displaced::Reader;
-use crate::storage::journaled::forks::Fork;
 
 const FORK: Fork = Fork { after: Position { epoch: Epoch(1), n: 1 }, epoch: Epoch(2) };
 

@@ -106,7 +106,7 @@ impl Authority {
 }
 
 /// Whether `new` refuses a client that `old` has served.
-pub(super) fn narrows(old: &Roster, new: &Roster) -> bool {
+pub(crate) fn narrows(old: &Roster, new: &Roster) -> bool {
     (new.enforced && !old.enforced)
         || old.tokens.iter().any(|token| !new.tokens.contains(token))
         || old.scoped_tokens.iter().any(|token| !new.scoped_tokens.contains(token))
