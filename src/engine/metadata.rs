@@ -101,11 +101,12 @@ pub(crate) mod for_tools {
     pub use crate::engine::metadata::rows::RowId;
     pub use crate::engine::metadata::view::assignments::full_assignments;
 
+    use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
+
     /// Returns the registration of a data node that obeys the minimums of shards.
     pub fn register_with_minimums(register: super::Register) -> Op {
-        let profile =
-            super::profile::NodeProfile::new(&[super::profile::Feature::ShardMinimums], None, false);
-        Op::RegisterNode(super::profile::RegisterNode { register, profile })
+        let profile = NodeProfile::new(&[Feature::ShardMinimums], None, false);
+        Op::RegisterNode(RegisterNode { register, profile })
     }
 
     /// Returns the replication factor of the shard's collection, unless that is `default`.

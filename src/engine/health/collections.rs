@@ -30,7 +30,7 @@ pub(crate) fn describe(
     let mut collection = Collection::default();
     collection.warnings = super::rules::rule_warnings(state, row);
     collection.warnings.extend(nodes_without_partitions(state, row));
-    collection.warnings.extend(super::min_in_sync::needs_every_copy(row));
+    collection.warnings.extend(needs_every_copy(row));
     collection.record = view::collections::record(state, row);
     collection.last_backup_at = view::collections::last_backup_at(state, row.id);
     collection.unfinished_restores = view::collections::unfinished_restores(state, row.id);
@@ -51,6 +51,16 @@ pub(crate) fn describe(
     collection.error = error.map(|(node, cause)| format!("{node}: {cause}"));
     collection.waiting_for = Some(unsettled_primaries(state, leader_view, row));
     collection
+}
+
+/// Returns the collection's warning if it has no copy to spare for writes.
+fn needs_every_copy(row: &CollectionRow) -> Option<String> {
+    let minimum = row.settings.min_in_sync;
+    (minimum > 1 && minimum == row.settings.replication_factor && !row.is_dropped).then(|| {
+        format!(
+            "min_in_sync equals the replication factor of {minimum}, so one stopped data node blocks writes"
+        )
+    })
 }
 
 /// Returns whether the collection is being created, and each of its shards still has a node that may initialize it.

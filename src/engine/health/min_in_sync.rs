@@ -79,16 +79,6 @@ pub(super) fn waiting_complete_copy(state: &Metadata) -> Option<String> {
     ))
 }
 
-/// Returns the collection's warning if it has no copy to spare for writes.
-pub(super) fn needs_every_copy(row: &CollectionRow) -> Option<String> {
-    let minimum = row.settings.min_in_sync;
-    (minimum > 1 && minimum == row.settings.replication_factor && !row.is_dropped).then(|| {
-        format!(
-            "min_in_sync equals the replication factor of {minimum}, so one stopped data node blocks writes"
-        )
-    })
-}
-
 /// Names the nodes that ignore the setting. This is a notice, since their upgrade waits for `healthy`.
 pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Issue> {
     let has_auto =

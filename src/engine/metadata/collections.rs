@@ -24,8 +24,8 @@ use ruvector_cluster_protocol::wire::{
     DEFAULT_COLLECTION, MinInSync, ShardCounts, ShardStatus, StoredCollection,
 };
 
-pub(crate) use command::{AliasEdit, CollectionCommand, DataRestore, NewCollection, SettingsChange};
-pub(crate) use row::{CollectionRow, CollectionSettings, Purged};
+pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
+pub(crate) use row::{CollectionRow, CollectionSettings, DataRestore, Purged};
 pub(crate) use rules::{Exclusion, Rules};
 
 use super::security::TokenRow;

@@ -17,8 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::brought::BroughtCopy;
-use super::collections::DataRestore;
-use super::collections::row::{CollectionRow, Purged};
+use super::collections::row::{CollectionRow, DataRestore, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
 use super::labels::OwnedKeys;

@@ -6,7 +6,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, R
 use ruvector_cluster_protocol::wire::MinInSync;
 use serde::{Deserialize, Serialize};
 
-use super::row::CollectionRow;
+use super::row::{CollectionRow, DataRestore};
 use super::rules::Rules;
 use crate::engine::metadata::command::Register;
 use crate::engine::metadata::security::TokenRow;
@@ -116,15 +116,6 @@ pub(crate) struct NewCollection {
     /// The restore that creates the collection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restore: Option<DataRestore>,
-}
-
-/// A restore of a collection's data from a backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct DataRestore {
-    pub(crate) backup: String,
-    /// `None` for the whole collection. A name would show a tenant to every reader.
-    pub(crate) partition: Option<PartitionHash>,
 }
 
 /// `None` leaves a setting as it is.

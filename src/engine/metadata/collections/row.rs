@@ -1,6 +1,6 @@
 //! The stored records of collections. They don't depend on the state that holds them.
 
-use ruvector_cluster_protocol::hashing::{PartitionError, Separator};
+use ruvector_cluster_protocol::hashing::{PartitionError, PartitionHash, Separator};
 use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::CollectionState;
 use serde::{Deserialize, Serialize};
@@ -93,4 +93,13 @@ impl CollectionRow {
     pub(in crate::engine::metadata) fn first_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
         (self.id.0..self.id.0.saturating_add(self.num_shards)).map(ShardId)
     }
+}
+
+/// A restore of a collection's data from a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DataRestore {
+    pub(crate) backup: String,
+    /// `None` for the whole collection. A name would show a tenant to every reader.
+    pub(crate) partition: Option<PartitionHash>,
 }
