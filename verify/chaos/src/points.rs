@@ -122,8 +122,10 @@ impl Points {
                     let kind = if rng.per_mille(500) { Kind::Write } else { Kind::Read };
                     // A request may fail during a fault. The history records its outcome.
                     let sent = client.send_as(process, writer.as_mut(), kind, &addr, key).await;
-                    if sent.is_err() && kind == Kind::Write {
-                        // An application writes the key again. The failed write must not undo that.
+                    let has_failed_attempt =
+                        sent.is_err() || writer.as_ref().is_some_and(Writer::has_retried);
+                    if kind == Kind::Write && has_failed_attempt {
+                        // The failed attempt may still arrive. That shows only if it has a newer write to undo.
                         client.send_as(process, writer.as_mut(), kind, &addr, key).await.ok();
                     }
                 }

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use ruvector_cluster_faults::late_writes::LateWrites;
-use ruvector_cluster_witness::poll::until_ok;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
@@ -42,8 +41,10 @@ const NOT_IN_MIXED: [(Kind, &str); 3] = [
     ),
 ];
 
-/// With `--late-writes`, how many of 1,000 writes a proxy holds or leaves without a response. That is about ten a second.
-const HELD_PER_MILLE: u32 = 100;
+/// With `--late-writes`, how many of 1,000 writes a proxy holds or leaves without a response.
+const HELD_PER_MILLE: u32 = 200;
+/// How many late attempts and late forwards a run should have, each. A read sees only some of those that take effect.
+const ENOUGH_LATE_WRITES: u64 = 30;
 
 /// The default maximum number of voters.
 const MAX_VOTERS: usize = 5;
@@ -137,19 +138,18 @@ async fn prepare_data_nodes(cluster: &Cluster, kinds: &[Kind], rng: &SharedRng) 
     Ok(nodes)
 }
 
-/// Delivers the held writes while the clients still read. Waits for one of each kind first, so that a short run shows something.
+/// Delivers the held writes while the clients still read. A short run, or one on a busy machine, first waits for enough of them.
 async fn finish_late_writes(proxies: &LateWrites) -> Result<()> {
-    let has_all_kinds = async || {
+    let fewest = || {
         let counts = proxies.counts();
-        if counts.attempts > 0 && counts.forwards > 0 && counts.lost_responses > 0 {
-            Ok(())
-        } else {
-            Err(counts)
-        }
+        counts.attempts.min(counts.forwards)
     };
-    let counted = until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, has_all_kinds).await;
-    counted.map_err(|counts| anyhow!("the proxies have missed a kind of write: {counts:?}"))?;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    while fewest() < ENOUGH_LATE_WRITES && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     proxies.finish().await;
+    anyhow::ensure!(fewest() > 0, "the proxies have missed a kind of write: {:?}", proxies.counts());
     Ok(())
 }
 

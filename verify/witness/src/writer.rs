@@ -41,6 +41,12 @@ impl Writer {
         format!("{:016x}-{}-{}", self.id, self.sequence, self.attempt)
     }
 
+    /// Whether the current write has had more than one attempt.
+    #[must_use]
+    pub fn has_retried(&self) -> bool {
+        self.attempt > 1
+    }
+
     /// Whether a primary has fenced the write, so that it must not be sent again.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
