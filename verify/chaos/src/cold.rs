@@ -10,8 +10,7 @@ use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::dialect::DataClient;
-use crate::points::DIMENSIONS;
+use crate::dialect::{DIMENSIONS, DataClient};
 use ruvector_cluster_witness::recorder::Recorder;
 
 /// The number of cold points. The smallest shards have 4 on average.

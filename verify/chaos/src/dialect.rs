@@ -8,7 +8,8 @@ use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_witness::vectors::{Failure, Response, VectorClient};
 use serde_json::{Value, json};
 
-use crate::points::DIMENSIONS;
+/// Components of a vector.
+pub(crate) const DIMENSIONS: usize = 4;
 
 /// The route of a POST request, without `/v1/` and the collection, and its body.
 pub(crate) type Post = (&'static str, Value);

@@ -24,11 +24,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::config::RunConfig;
-use crate::dialect::{Dialect, Post};
+use crate::dialect::{DIMENSIONS, Dialect, Post};
 use crate::faults::{Faults, healthy_map};
 use crate::monitor::MonitorStats;
 use crate::operator::change;
-use crate::points::DIMENSIONS;
 use crate::rounds::DATA_NODES;
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;

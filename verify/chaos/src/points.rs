@@ -27,13 +27,11 @@ use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::dialect::{DataClient, Dialect};
+use crate::dialect::{DIMENSIONS, DataClient, Dialect};
 use crate::keys::{Depths, KEYS, keys_of};
 use crate::vectors::Reachable;
 use ruvector_cluster_witness::recorder::Recorder;
 
-/// Components of a vector.
-pub(crate) const DIMENSIONS: usize = 4;
 /// Number of concurrent clients.
 const CLIENTS: u32 = 4;
 /// The longest pause between two operations.

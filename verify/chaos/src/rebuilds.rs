@@ -22,8 +22,7 @@ use tokio::time::Instant;
 
 use crate::api::{self, HttpTransport};
 use crate::cluster::Cluster;
-use crate::dialect::{Dialect, Post};
-use crate::points::DIMENSIONS;
+use crate::dialect::{DIMENSIONS, Dialect, Post};
 
 const ALIAS: &str = "current";
 /// The number of points that are written to each collection before the switch. Their metadata has its id.

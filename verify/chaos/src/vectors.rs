@@ -15,8 +15,7 @@ use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use tokio::net::TcpListener;
 
 use crate::config::RunConfig;
-use crate::dialect::Dialect;
-use crate::points::DIMENSIONS;
+use crate::dialect::{DIMENSIONS, Dialect};
 use crate::process::NodeProcess;
 use crate::programs::Programs;
 use ruvector_cluster_witness::recorder::Recorder;

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::outage::wait_for_baseline;
 use super::{Faults, Kind};
 use crate::cluster::{Cluster, POLL_INTERVAL};
-use crate::dialect::DataClient;
-use crate::points::{DIMENSIONS, Points};
+use crate::dialect::{DIMENSIONS, DataClient};
+use crate::points::Points;
 use crate::probes::{Probe, Probes};
 use crate::settings;
 

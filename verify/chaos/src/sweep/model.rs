@@ -11,7 +11,7 @@ use ruvector_cluster_witness::vectors::VectorClient;
 use serde_json::{Value, json};
 
 use super::eventually;
-use crate::points::DIMENSIONS;
+use crate::dialect::DIMENSIONS;
 
 /// Enough for several pages in each shard's database.
 const POINTS: u64 = 384;

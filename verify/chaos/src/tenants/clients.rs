@@ -15,8 +15,7 @@ use serde_json::{Value, json};
 
 use super::ledger::Ledger;
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
-use crate::dialect::Dialect;
-use crate::points::DIMENSIONS;
+use crate::dialect::{DIMENSIONS, Dialect};
 
 const RULE: &str = "a tenant sees each of its points once, and no others";
 /// The tenant that splits spread.
