@@ -165,7 +165,8 @@ async fn repeated_backup_has_the_writes_since_the_interruption() {
         create(&cluster, "v1", json!({"num_shards": 2})).await;
         kind.write(&api, "v1", &keys(0..MANY), "old").await;
         for (name, keep, backups) in [("single", "", 1), ("series", "--keep 2", 2)] {
-            let (target, options) = (cluster.folder().join(name), format!("{} {keep}", url_of(&cluster)));
+            let (target, options) =
+                (cluster.folder().join(name), format!("{} --collection v1 {keep}", url_of(&cluster)));
             paused_backup(kind, &target, &options).await.kill();
             // These keys are before the cursor of a resume.
             kind.write(&api, "v1", &prefixed("a"), name).await;

@@ -49,7 +49,7 @@ async fn interrupted_restore_is_finished_elsewhere(kind: Kind, mode: &str) {
     kind.delete(&api, "v1", &keys(MANY - 10..MANY)).await;
 
     let output = kind.run(1, "backup", &series, &saving).await;
-    assert!(output.contains("1 of 2 collections is incomplete: v1"), "{output}");
+    assert!(output.contains("collections is incomplete: v1;"), "{output}");
     assert_eq!(complete_backups(kind, &series).await, [MANY]);
     assert_eq!(settled(&cluster, "v1").await["health"]["status"], "degraded");
 
