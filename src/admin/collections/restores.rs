@@ -32,7 +32,7 @@ impl Abandon {
                 note(&describe(restore));
             }
             self.consent.confirm(&format!(
-                "{name} may lack rows. Its next backups count as whole, and `backup --keep` then removes the older ones."
+                "{name} may lack rows. Its next backups count as whole, and replace the older ones in a series."
             ))?;
             // Another collection may have the name by now.
             let restores = format!("{}/restores", path_of(collection.record.id));

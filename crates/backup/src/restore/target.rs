@@ -280,13 +280,13 @@ fn plan_creation(
     ensure!(
         record.min_in_sync <= eligible,
         "{name} would refuse all writes, since its min_in_sync is {}, and it has {present}: add nodes, or first create it with a \
-         lower --min-in-sync",
+         lower one: `ruvector-cluster collections create --min-in-sync N`",
         record.min_in_sync
     );
     ensure!(
         record.replication_factor <= eligible || restore.is_some(),
         "{name} has a replication factor of {}, but only {present}: add nodes, finish the upgrade of the control nodes, or first \
-         create it with a lower --replication-factor",
+         create it with a lower one: `ruvector-cluster collections create --replication-factor N`",
         record.replication_factor
     );
     let mut request = CreateCollectionRequest::new(name, record.config.clone());
