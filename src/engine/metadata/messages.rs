@@ -149,6 +149,7 @@ pub(super) enum Reason {
     OtherStorage { kind: Option<String>, other: NodeId, its_kind: Option<String> },
     NotForAttached(Unsupported),
     NoTakeOver { shard: ShardId, to: NodeId },
+    SealWhileDown { node: NodeId },
     Brought(BroughtReason),
     Collection(CollectionReason),
 }
@@ -220,6 +221,7 @@ impl Reason {
             }
             Self::NotForAttached(what) => (Invalid, what.sentence().to_owned()),
             Self::NoTakeOver { shard, to } => (Conflict, format!("{to} may not take over shard {shard}")),
+            Self::SealWhileDown { node } => (Conflict, format!("{node} is down")),
             Self::Brought(reason) => reason.render(),
             Self::Collection(reason) => reason.render(),
         }

@@ -70,7 +70,7 @@ async fn settings_and_maintenance_name_the_collections_and_their_commands_work()
         .follow(
             "settings set replication_factor=2 min_in_sync=2",
             0,
-            "docs (replication_factor=1 min_in_sync=1).",
+            "docs (replication_factor=1 min_in_sync=auto).",
         )
         .await;
     assert_eq!(world.json("collections show docs").await["min_in_sync"], 2);

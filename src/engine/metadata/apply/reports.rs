@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::{InSyncProposal, Phase, Report, ReportResul
 
 use super::reject;
 use super::tx::{About, Tx};
+use crate::engine::metadata::messages::Reason;
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::engine::metadata::shard::ShardRow;
@@ -171,7 +172,7 @@ impl Tx<'_> {
         }
         // The leader may have chosen a complete copy by the previous seal.
         if report.seal.is_some() && !self.state.is_alive(node) {
-            return Err(reject(RejectionCode::Conflict, format!("{node} is down")));
+            return Err(Reason::SealWhileDown { node: node.clone() }.into());
         }
         let migration = self.migration_of(&shard);
         migration.as_ref().map_or(Ok(()), |migration| self.check_reporter_alive(migration, node))?;
