@@ -194,8 +194,9 @@ fn check_assignments(before: &Metadata, after: &Metadata, op: &Op, at: &str) {
             all.collections.iter_mut().for_each(|collection| collection.record.purge_at = None);
             all
         });
-        let [old, new] = [&was, &now]
-            .map(|all| (all.assigned.incarnation, by_shard(all), all.min_in_sync, &all.collections));
+        let [old, new] = [&was, &now].map(|all| {
+            (all.assigned.incarnation, by_shard(all), all.min_in_sync, all.min_in_sync_mode, &all.collections)
+        });
         let (is_notified, differs) = (after.assignments_changed(id, before.revision()), old != new);
         assert!(is_notified == differs || (is_notified && !is_exact), "{id} {at}: {was:?} became {now:?}");
 
