@@ -38,6 +38,12 @@ pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value)
     }
 }
 
+/// Returns `min_in_sync` to its default. That is 1 while an older control node keeps the command version below 13.
+pub(crate) async fn reset_minimum(cluster: &Cluster) {
+    let default = if cluster.config.has_mixed_control_nodes() { json!(1) } else { json!("auto") };
+    set(cluster, "min_in_sync", default).await;
+}
+
 /// Sets [`SHORT_DOWN_GRACE`]. Call this before the clients start, since they keep writing the policy that they first read.
 pub(crate) async fn shorten_down_grace(cluster: &Cluster) -> Result<(), String> {
     let is_ok = |response: &ApiResponse| response.status == 200;

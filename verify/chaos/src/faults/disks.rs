@@ -120,7 +120,7 @@ impl Faults {
                 cluster.recorder.violation(SERVED, format!("{fault}: {probe}: {why}"));
             }
         }
-        settings::set(cluster, "min_in_sync", json!("auto")).await;
+        settings::reset_minimum(cluster).await;
         Ok(vec![victim])
     }
 }

@@ -75,7 +75,7 @@ impl Faults {
                 cluster.recorder.violation(SERVED, format!("{}: {probe}: {why}", kind.name()));
             }
         }
-        settings::set(cluster, "min_in_sync", json!("auto")).await;
+        settings::reset_minimum(cluster).await;
         cluster.recorder.recovered();
         Ok(())
     }

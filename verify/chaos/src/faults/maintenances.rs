@@ -135,7 +135,7 @@ impl Faults {
         }
         cluster.heal()?;
         if cluster.wait_until_serving().await && wait_until_healthy(cluster, &known_reasons).await? {
-            settings::set(cluster, "min_in_sync", json!("auto")).await;
+            settings::reset_minimum(cluster).await;
             cluster.recorder.recovered();
         }
         Ok(())

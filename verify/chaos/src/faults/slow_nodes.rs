@@ -71,7 +71,7 @@ impl Faults {
         if let Err(why) = until_set_aside_is(false, cluster, victim, readmitted_within).await {
             cluster.recorder.violation(READMITTED, format!("after {readmitted_within:?}: {why}"));
         } else if wait_until_healthy(cluster, &known_reasons).await? {
-            settings::set(cluster, "min_in_sync", json!("auto")).await;
+            settings::reset_minimum(cluster).await;
             cluster.recorder.recovered();
         }
         Ok(())
