@@ -60,20 +60,6 @@ pub struct ForeignPage {
     pub origin: Option<String>,
 }
 
-impl ForeignPage {
-    /// Returns the error with its remedy. `program` names what has the flag `--allow-origin`, such as "the proxy".
-    pub fn with_remedy(&self, program: &str) -> String {
-        match &self.origin {
-            Some(origin) => {
-                format!("{self}; to allow that page, start {program} with --allow-origin {origin}")
-            }
-            None => {
-                format!("{self}; to allow that page, serve it from an origin that --allow-origin can name")
-            }
-        }
-    }
-}
-
 fn of(origin: Option<&str>) -> String {
     origin.map_or_else(|| "of unknown origin".to_owned(), |origin| format!("at {origin}"))
 }

@@ -129,7 +129,9 @@ impl Proxy {
         let Options { audience, allowed_origins, .. } = &self.options;
         origin::check(&request.method, &request.headers, allowed_origins, |_| false)
             .and_then(|()| origin::check_host(request, *audience, allowed_origins, |_| false))
-            .map_err(|page| ApiError::foreign_page(page.with_remedy("the proxy")))
+            .map_err(|page| {
+                ApiError::foreign_page(format!("{page}; the proxy's --allow-origin trusts further ones"))
+            })
     }
 
     async fn shard_of(&self, request: &Parts) -> Result<ShardId, ApiError> {
