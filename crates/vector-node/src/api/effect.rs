@@ -25,9 +25,13 @@ impl Effect {
         let text = String::from_utf8_lossy(body.trim_ascii());
         match text.split_once('=') {
             None if text.is_empty() => Ok(self),
+            None => {
+                let why = "the body must be empty, or an object with `dry_run`";
+                Err(ApiError::malformed(why.to_owned()).nothing_was("done"))
+            }
             Some((DRY_RUN, value)) => self.and_parameter(value),
-            None | Some(_) => {
-                let why = format!("the body may have only `dry_run`, but is {:?}", format!("{text:.64}"));
+            Some((name, _)) => {
+                let why = format!("unknown field `{name:.64}`: the only field here is `dry_run`");
                 Err(ApiError::invalid(why).nothing_was("done"))
             }
         }

@@ -112,6 +112,7 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
         (delete("").body("\u{feff}{\"dry_run\": true}"), 204),
         (delete("").body("dry_run=true"), 204),
         (delete("").body("dry_rnu=true"), 422),
+        (delete("").body("dry_run"), 400),
         (delete("").json(&json!({"dry_rnu": true})), 422),
         (delete("?dry_rnu=true"), 422),
         (delete("").body("namespace=a"), 422),
