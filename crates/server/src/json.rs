@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 /// Maximum nesting depth, including the value itself. serde_json reads 127 levels, and a request uses three of them.
 const MAX_DEPTH: usize = 124;
-/// serde_json treats an object with this key as its internal raw value.
+/// serde_json refuses to read an object that starts with this key. An update can make any key the first.
 const RESERVED_KEY: &str = "\"$serde_json::private::RawValue\"";
 /// A number without an exponent and with fewer characters than this is within the range of `f64`.
 const SAFE_NUMBER_CHARS: usize = 300;
@@ -57,7 +57,7 @@ fn compact_text(mut rest: &str) -> Result<String, Refusal> {
             b'{' | b'[' if depth == MAX_DEPTH => return Err(Refusal::TooDeep),
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            b':' if depth > 1 && ends_with_reserved_key(&out) => return Err(Refusal::ReservedKey),
+            b':' if ends_with_reserved_key(&out) => return Err(Refusal::ReservedKey),
             b'-' | b'0'..=b'9' if !is_in_range(token) => {
                 let more = if token.len() > SHOWN_CHARS { "..." } else { "" };
                 return Err(Refusal::OutOfRange(format!("{token:.SHOWN_CHARS$}{more}")));
@@ -101,7 +101,8 @@ mod tests {
     use super::*;
 
     fn stored(json: &str) -> Result<String, Refusal> {
-        compact_text(serde_json::from_str::<&RawValue>(json).unwrap().get())
+        serde_json::from_str::<serde::de::IgnoredAny>(json).unwrap();
+        compact_text(json)
     }
 
     fn nested(depth: usize) -> String {
@@ -113,7 +114,7 @@ mod tests {
         for json in [
             r#"{"z":-131.63087202006076,"a":170141183460469231731687303715884118073,"z":1.50}"#,
             r#"{"a":[1E+2,-0,1e-999,1.7976931348623157e308,true,null],"b \" }":"c:\\user\\"}"#,
-            r#"{"$serde_json::private::RawValue":{"a":"$serde_json::private::RawValue"}}"#,
+            r#"{"a":"$serde_json::private::RawValue"}"#,
             &nested(MAX_DEPTH),
         ] {
             assert_eq!(stored(json).as_deref(), Ok(json));
@@ -135,6 +136,7 @@ mod tests {
             (r#"{"\udc00":1}"#, Refusal::LoneSurrogate),
             (r#"{"a":-1e999}"#, Refusal::OutOfRange("-1e999".to_owned())),
             (&format!("{{\"a\":{}}}", "9".repeat(400)), Refusal::OutOfRange("9".repeat(SHOWN_CHARS) + "...")),
+            (r#"{"t":1,"$serde_json::private::RawValue":"x"}"#, Refusal::ReservedKey),
             (r#"{"a":{"t":1,"$serde_json::private::RawValue":"x"}}"#, Refusal::ReservedKey),
             (r#"{"a":[{"\u0024serde_json::private::RawValue" :1}]}"#, Refusal::ReservedKey),
         ] {
