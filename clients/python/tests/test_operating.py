@@ -80,9 +80,11 @@ class Operating(unittest.TestCase):
             served = json.load(response)
         settings = self.client.settings()
         self.assertEqual({key: getattr(settings, key) for key in served}, served)
-        for key in served.keys() - {"longest_failure_timeout_ms", "revision"}:
+        for key in served.keys() - {"longest_failure_timeout_ms", "min_in_sync_mode", "revision"}:
+            sent = "auto" if key == "min_in_sync" and served["min_in_sync_mode"] == "auto" else served[key]
             # The control node refuses a request without a setting.
-            self.assertEqual(getattr(self.client.set_settings(**{key: served[key]}), key), served[key])
+            self.assertEqual(getattr(self.client.set_settings(**{key: sent}), key), served[key])
+        self.assertEqual(self.client.settings().min_in_sync_mode, served["min_in_sync_mode"])
 
     def test_settings_are_changed(self) -> None:
         before = self.client.settings()
