@@ -20,7 +20,7 @@ trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM HUP
 # Keep bytecode and setuptools' build files out of the source tree.
 export PYTHONPYCACHEPREFIX="$work/pycache"
-cp -r clients/python "$work/source"
+cp -R clients/python "$work/source"
 say "== install: clients/python, in a virtual environment"
 python3 -m venv "$work/venv"
 python="$work/venv/bin/python"

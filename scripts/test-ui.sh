@@ -37,7 +37,7 @@ PATH="$tools/node_modules/.bin:$PATH"
 work=$(mktemp -d "$tools/run.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM HUP
-cp -r --parents src/ui tests/ui "$work"
+cp -R --parents src/ui tests/ui "$work"
 cd "$work"
 
 say "== eslint and tsc"
