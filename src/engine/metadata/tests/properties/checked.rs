@@ -61,8 +61,12 @@ impl Checked {
         assert_eq!(effects.outcome.revision, self.state.revision(), "{at}");
         assert_eq!(has_new_revision, !effects.changes.is_empty(), "{at}");
         let is_upgrade = self.state.command_version() > before.command_version();
+        // A primary that is found to obey minimums may get one, which it must be told.
+        let raises_minimum = matches!(&entry.op, Op::RaiseCheckpoints(raise) if !raise.shard_minimums.is_empty())
+            && before.shards().zip(self.state.shards()).any(|(was, now)| was.minimum() != now.minimum());
         // Checkpoints, start reports and first lists have no revision, so that they wake no watcher.
         let is_versioned = is_upgrade
+            || raises_minimum
             || !matches!(
                 entry.op,
                 Op::RaiseCheckpoints(_) | Op::RecordStart(_) | Op::Brought(BroughtCommand::Listed(_))
