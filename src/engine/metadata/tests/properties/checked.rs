@@ -63,7 +63,7 @@ impl Checked {
         let is_upgrade = self.state.command_version() > before.command_version();
         // A primary that is found to obey minimums may get one, which it must be told.
         let raises_minimum = matches!(&entry.op, Op::RaiseCheckpoints(raise) if !raise.shard_minimums.is_empty())
-            && before.shards().zip(self.state.shards()).any(|(was, now)| was.minimum() != now.minimum());
+            && !before.shards().eq(self.state.shards());
         // Checkpoints, start reports and first lists have no revision, so that they wake no watcher.
         let is_versioned = is_upgrade
             || raises_minimum
