@@ -1215,7 +1215,7 @@ fn storage_code_that_bypasses_the_file_interface_is_refused() {
 #[test]
 fn arrows_that_are_not_drawn_are_refused() {
     assert_refused(check_arrows, "crates/data-node/src/storage/journaled.rs", "use crate::node::ShardStore;");
-    assert_refused(check_arrows, "crates/data-node/src/integrity.rs", "use super::gateway::Gateway;");
+    assert_refused(check_arrows, "crates/data-node/src/gateway.rs", "use super::integrity::Integrity;");
     assert_accepted(check_arrows, "crates/data-node/src/gateway/local.rs", "use crate::storage::dir;");
     assert_refused(check_arrows, "src/surprise.rs", "fn f() {}");
     assert_refused(check_arrows, "src/api.rs", "use crate::metadata::Metadata;");
