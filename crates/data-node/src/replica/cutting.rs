@@ -28,6 +28,7 @@ use super::output::Output;
 use super::partitioning::{Partitioning, is_routed_to};
 use super::rollback::Age;
 use super::store::{StoreAction, StoreState};
+use super::verification::Verification;
 use super::wire::Request;
 use super::{Replica, Then};
 
@@ -76,6 +77,7 @@ pub struct Inheritance {
     cuts: Cuts,
     fencing: Option<Fencing>,
     age: Age,
+    is_verified: bool,
 }
 
 /// A replica's state for cuts.
@@ -185,6 +187,7 @@ impl Replica {
             cuts: self.cutting.cuts.clone(),
             fencing: self.fencing.clone(),
             age: self.age.clone(),
+            is_verified: self.verification == Verification::Done,
         };
         self.out.push(Output::Inheritance(Box::new(inheritance)));
     }
@@ -202,6 +205,10 @@ impl Replica {
             return;
         }
         (self.copy, self.cutting.cuts, self.age) = (Some(CopyState::new(state)), from.cuts, from.age);
+        // Otherwise a half that outlives its other copies would wait for them, although its node never restarted.
+        if from.is_verified {
+            self.verification = Verification::Done;
+        }
         // A node that registered before the cut has only the undivided shard's checkpoint.
         if let Some(checkpoint) = self.cutting.checkpoint.take() {
             self.forget_checkpoint();
