@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! 1. Each call in the log is at or below its writer's call in the table, or at or below the horizon if the writer is absent.
-//! 2. A call's keys are either all those that the log has for it, up to [`MAX_KEYS_OF_CALL`], or marked as forgotten.
+//! 2. A call's keys are either all those that the log has for it, up to `MAX_KEYS_OF_CALL`, or marked as forgotten.
 //!
 //! Caveats:
 //! - A node of 0.1.17 drops the ids. The table then lacks calls, but never has one that the log lacks.
