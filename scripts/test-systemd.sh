@@ -40,13 +40,18 @@ package "$bin"
 if [ "$releases" = none ]; then
     say "left out: systemd: the upgrade, since RELEASES=none"
 else
-    # The release's binaries, with this checkout's units.
     newest=$(last_release)
     for program in ruvector-cluster vector-node ruvector-sidecar; do
         xz -dc "$releases/$newest/$program.xz" >"$work/$program"
         chmod +x "$work/$program"
     done
-    package "$work" --deb-version "$("$work/ruvector-cluster" --version | grep -oE '[0-9]+\.[0-9]+\.[0-9]+' | sed -n 1p)-1"
+    version=$("$work/ruvector-cluster" --version | grep -oE '[0-9]+\.[0-9]+\.[0-9]+' | sed -n 1p)-1
+    package "$work" --deb-version "$version"
+    # The release's package has the release's units, since this checkout's may pass options that its binaries lack.
+    released_package=$(echo "$work"/packages/*_"$version"_*.deb)
+    dpkg-deb --raw-extract "$released_package" "$work/released"
+    git archive "$newest:deploy/systemd" | tar -x -C "$work/released/usr/lib/systemd/system" --wildcards '*.service' '*.timer'
+    dpkg-deb --root-owner-group -Zgzip -z1 --build "$work/released" "$released_package" >/dev/null
 fi
 
 # In a network namespace of its own, which holds the machines' bridge, the test can't reach or change this system's network.
