@@ -128,6 +128,7 @@ impl World {
             settle_ms: 3 * TICK_MS,
             retry_ms: 100,
             silence_ms: TICK_MS,
+            needed_silence_ms: TICK_MS,
             repeat_ms: TICK_MS,
             poll_ms: TICK_MS / 2,
             ..Limits::default()

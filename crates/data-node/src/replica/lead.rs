@@ -371,6 +371,13 @@ impl Lead {
         // Writes wait for a joining copy already, so once it has caught up it can miss no acknowledged write.
         let mut desired: BTreeSet<NodeId> =
             stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect();
+        // Below the minimum, every write is refused. Slow writes are better, as when all disks are slow.
+        if desired.len() < min_in_sync as usize {
+            let is_only_slow = |other: &&NodeId| {
+                self.peers.get(*other).is_some_and(|peer| peer.is_fit_despite_slowness(now_ms, limits))
+            };
+            desired.extend(self.in_sync.set().iter().filter(is_only_slow).cloned());
+        }
         // A removal takes one of these copies away. So does a move, once its target is among them.
         let is_one_leaving = assignment.migration.as_ref().is_some_and(|migration| match migration.kind {
             MigrationKind::Remove => true,

@@ -26,6 +26,8 @@ pub struct Limits {
     pub hold_ms: u64,
     /// An in-sync copy that doesn't respond for this long is dropped (crates/data-node/PROTOCOL.md, "The in-sync set").
     pub silence_ms: u64,
+    /// The same for a copy without which the shard would take no writes, while its node responds. Dropping it would save no write.
+    pub needed_silence_ms: u64,
     /// A required copy that responds, but does not become equal to the primary within this time, is dropped.
     pub settle_ms: u64,
     /// The delay before a retry.
@@ -48,6 +50,7 @@ impl Default for Limits {
             writers: super::writers::MAX_WRITERS,
             hold_ms: 10_000,
             silence_ms: 1_000,
+            needed_silence_ms: 10_000,
             settle_ms: 10_000,
             retry_ms: 100,
             poll_ms: 500,

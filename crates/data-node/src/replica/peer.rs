@@ -130,16 +130,35 @@ impl Peer {
 
     /// Whether it may stay in the in-sync set.
     pub(super) fn is_fit(&self, now_ms: u64, limits: &Limits) -> bool {
-        let is_awaited = self.silent_since_ms.is_some() || self.confirmations.is_awaited();
-        !(self.is_suspected && is_awaited) && self.is_fit_despite_suspicion(now_ms, limits)
+        !self.is_awaited_suspect() && self.is_fit_despite_suspicion(now_ms, limits)
     }
 
     /// Like [`Peer::is_fit`], but a suspected peer counts as fit until it times out.
     pub(super) fn is_fit_despite_suspicion(&self, now_ms: u64, limits: &Limits) -> bool {
-        let settling = now_ms < self.unsettled_since_ms.saturating_add(limits.settle_ms);
-        let has_failed = self.is_silent(now_ms, limits)
-            || self.confirmations.have_failed(now_ms, limits.silence_ms.saturating_add(self.transfer_ms));
-        !self.down && !self.unfit && !has_failed && (self.is_settled() || settling)
+        !self.is_silent(now_ms, limits) && !self.has_failed(now_ms, limits)
+    }
+
+    /// Like [`Peer::is_fit`], but a peer that is only slow to store gets more time. Its node still responds, so it delays no read.
+    pub(super) fn is_fit_despite_slowness(&self, now_ms: u64, limits: &Limits) -> bool {
+        let is_overdue = |since_ms: u64| {
+            now_ms >= since_ms.saturating_add(limits.needed_silence_ms).saturating_add(self.transfer_ms)
+        };
+        !self.is_awaited_suspect()
+            && !self.silent_since_ms.is_some_and(is_overdue)
+            && !self.has_failed(now_ms, limits)
+    }
+
+    fn is_awaited_suspect(&self) -> bool {
+        self.is_suspected && (self.silent_since_ms.is_some() || self.confirmations.is_awaited())
+    }
+
+    /// Whether it is down, confirms no reads, or doesn't become equal to the primary.
+    fn has_failed(&self, now_ms: u64, limits: &Limits) -> bool {
+        let is_settling = now_ms < self.unsettled_since_ms.saturating_add(limits.settle_ms);
+        self.down
+            || self.unfit
+            || self.confirmations.have_failed(now_ms, limits.silence_ms.saturating_add(self.transfer_ms))
+            || !(self.is_settled() || is_settling)
     }
 
     /// Whether it has to be filled. A `required` copy never is, since that would discard a copy that counts as in sync.
