@@ -293,7 +293,7 @@ impl Agent {
             list_all: AtomicBool::new(false),
             is_stored: AtomicBool::new(false),
             purged: watch::Sender::default(),
-            earlier_purges: if registered.generation > 1 { self.memory.purges().await } else { Vec::new() },
+            earlier_purges: if registered.generation > 1 { self.memory.purges() } else { Vec::new() },
         };
         tokio::select! {
             ended = session.heartbeats_until(shutdown) => ended,
@@ -316,7 +316,7 @@ impl Agent {
             tracing::error!(node = %self.config.node, %error, "cannot persist the cluster id, retrying; the node serves nothing until the id is on disk");
             tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }
-        self.memory.note_cluster(&cluster_id, generation).await;
+        self.memory.note_cluster(&cluster_id, generation);
     }
 
     /// Whether to accept a response of `generation`. A generation above the host's is persisted first, and rejected if that
@@ -337,13 +337,10 @@ impl Agent {
 impl Session<'_> {
     /// Persists the control nodes and the labels that heartbeat responses list. Never returns.
     async fn remember_responses(&self) -> Result<SessionEnd, AgentError> {
-        let mut labels = self.agent.memory.watch_labels();
+        let interval = Duration::from_millis(self.heartbeat_interval_ms);
         loop {
             self.agent.memory.note_control_nodes(&self.agent.control).await;
-            drop(
-                tokio::time::timeout(Duration::from_millis(self.heartbeat_interval_ms), labels.changed())
-                    .await,
-            );
+            drop(tokio::time::timeout(interval, self.agent.memory.labels_changed()).await);
         }
     }
 }

@@ -11,7 +11,7 @@
 //! - The operator's decisions that a backup may lack: the edits of this node's labels, and the purges that it has carried out.
 //!
 //! Invariant: a new peer is persisted before any assignment that names the peer takes effect. So the peer's name is on disk
-//! before this node can send a write to that peer.
+//! before this node can send a write to that peer. Other assignments wait for no write, since a lease waits for them.
 //!
 //! Caveat: if this data can't be written to disk, the node logs the error and continues. Otherwise a node with a full disk could
 //! not apply the assignments that remove its copies. For the same reason, it does not wait for a stalled disk.
@@ -19,13 +19,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{EditedLabels, Lineage, NodeHistory, StoredCollection};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::AssignmentUpdate;
@@ -60,9 +60,10 @@ struct Stored {
 pub(super) struct Memory {
     file: Option<PathBuf>,
     disk: Arc<DiskHealth>,
-    state: Mutex<State>,
-    /// The latest labels. They are outside `state`, since a heartbeat must not wait for a write.
-    labels: watch::Sender<Option<EditedLabels>>,
+    state: std::sync::Mutex<State>,
+    writer: Mutex<Writer>,
+    /// Wakes the task that persists the labels.
+    labels_changed: Notify,
 }
 
 #[derive(Default)]
@@ -70,9 +71,25 @@ struct State {
     stored: Stored,
     /// The peers in the last assignments.
     assigned_with: BTreeSet<NodeId>,
-    is_unsaved: bool,
-    /// The write in flight. It outlasts a session and a stall, and no other starts before its end.
-    writing: Option<JoinHandle<io::Result<()>>>,
+    /// Counts the changes of `stored`.
+    version: u64,
+    /// The last version that assignments and purges wait for.
+    required: u64,
+    /// The version on disk.
+    saved: u64,
+}
+
+impl State {
+    fn on_required_change(&mut self) {
+        self.version += 1;
+        self.required = self.version;
+    }
+}
+
+#[derive(Default)]
+struct Writer {
+    /// The write in flight, which returns its version. It outlasts a session and a stall, and no other starts before its end.
+    writing: Option<JoinHandle<io::Result<u64>>>,
     /// The last write failed, which was logged.
     is_failing: bool,
 }
@@ -128,12 +145,7 @@ impl Memory {
             Stored::default()
         });
         stored.inform(control);
-        Self {
-            file: Some(file),
-            disk: Arc::default(),
-            labels: watch::Sender::new(stored.edited_labels.clone()),
-            state: Mutex::new(State { stored, ..State::default() }),
-        }
+        Self { file: Some(file), state: State { stored, ..State::default() }.into(), ..Self::default() }
     }
 
     /// Makes writes stop waiting when `disk` stalls.
@@ -141,114 +153,152 @@ impl Memory {
         Self { disk, ..self }
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the history for a restored cluster, without the generation.
-    pub(super) async fn history(&self) -> NodeHistory {
-        let Stored { cluster_id, epoch, peers, .. } = self.state.lock().await.stored.clone();
+    pub(super) fn history(&self) -> NodeHistory {
+        let stored = self.state().stored.clone();
         let mut history = NodeHistory::default();
-        (history.cluster_id, history.epoch, history.peers) = (cluster_id, epoch, peers);
-        history.edited_labels = self.labels.borrow().clone();
+        history.cluster_id = stored.cluster_id;
+        history.epoch = stored.epoch;
+        history.peers = stored.peers;
+        history.edited_labels = stored.edited_labels;
         history
     }
 
     /// Replaces the operator's labels. The next write persists them.
     pub(super) fn set_labels(&self, labels: Option<EditedLabels>) {
-        if *self.labels.borrow() != labels {
-            self.labels.send_replace(labels);
+        let mut state = self.state();
+        if state.stored.edited_labels != labels {
+            state.stored.edited_labels = labels;
+            state.version += 1;
+            self.labels_changed.notify_one();
         }
     }
 
-    pub(super) fn watch_labels(&self) -> watch::Receiver<Option<EditedLabels>> {
-        self.labels.subscribe()
+    /// Waits until the labels have changed since the previous call.
+    pub(super) async fn labels_changed(&self) {
+        self.labels_changed.notified().await;
     }
 
-    pub(super) async fn purges(&self) -> Vec<StoredCollection> {
-        self.state.lock().await.stored.purged.clone()
+    pub(super) fn purges(&self) -> Vec<StoredCollection> {
+        self.state().stored.purged.clone()
     }
 
     /// Stores which of the `held` collections were `purged`. Call this before their files are deleted.
     pub(super) async fn note_purges(&self, held: &[StoredCollection], purged: &[CollectionId]) {
-        let mut state = self.state.lock().await;
-        if state.stored.add_purges(held, purged) {
-            state.is_unsaved = true;
-        }
-        self.save(&mut state).await;
+        let required = {
+            let mut state = self.state();
+            if state.stored.add_purges(held, purged) {
+                state.on_required_change();
+            }
+            state.required
+        };
+        self.save_upto(required).await;
     }
 
     /// Records the cluster that the node has registered with. Clears the history on joining a different cluster that was never
     /// restored.
-    pub(super) async fn note_cluster(&self, cluster_id: &str, generation: u64) {
-        let mut state = self.state.lock().await;
+    pub(super) fn note_cluster(&self, cluster_id: &str, generation: u64) {
+        let mut state = self.state();
         state.assigned_with.clear();
         if state.stored.cluster_id.as_deref() != Some(cluster_id) {
             let is_unrelated = |former: &str| Lineage::of(former).origin != Lineage::of(cluster_id).origin;
             if state.stored.cluster_id.as_deref().is_some_and(is_unrelated) {
                 state.stored.purged.clear();
-                self.set_labels(None);
+                state.stored.edited_labels = None;
             }
             if generation <= 1 {
-                (state.stored.epoch, state.stored.peers) = Default::default();
+                state.stored.epoch = Epoch::default();
+                state.stored.peers.clear();
             }
-            (state.stored.cluster_id, state.is_unsaved) = (Some(cluster_id.to_owned()), true);
+            state.stored.cluster_id = Some(cluster_id.to_owned());
+            state.on_required_change();
         }
     }
 
     /// Stores the peers and the epochs of assignments that are about to be installed.
     pub(super) async fn note_assignments(&self, own: &NodeId, update: &AssignmentUpdate) {
+        let required = self.record_assignments(own, update);
+        self.save_upto(required).await;
+    }
+
+    /// Returns the version that must be on disk before the assignments take effect.
+    fn record_assignments(&self, own: &NodeId, update: &AssignmentUpdate) -> u64 {
         let copies = update.all.values().flat_map(|assignment| &assignment.copies);
         let peers: BTreeSet<&NodeId> = copies.map(|copy| &copy.node).filter(|node| *node != own).collect();
         let epoch = update.all.values().map(|assignment| assignment.epoch).max().unwrap_or_default();
-        let mut state = self.state.lock().await;
-        let State { stored, assigned_with, is_unsaved, .. } = &mut *state;
-        for peer in peers.iter().filter(|peer| !assigned_with.contains(**peer)) {
-            stored.peers.insert((*peer).clone(), update.revision);
-            *is_unsaved = true;
+        let mut state = self.state();
+        for peer in &peers {
+            if !state.assigned_with.contains(*peer) {
+                state.stored.peers.insert((*peer).clone(), update.revision);
+                state.on_required_change();
+            }
         }
-        *assigned_with = peers.into_iter().cloned().collect();
+        state.assigned_with = peers.into_iter().cloned().collect();
+        let stored = &mut state.stored;
         while stored.peers.len() > NodeHistory::MAX_PEERS {
             let oldest =
                 stored.peers.iter().min_by_key(|(_, revision)| **revision).map(|(peer, _)| peer.clone());
             stored.peers.retain(|peer, _| Some(peer) != oldest.as_ref());
         }
         if epoch.0 > stored.epoch.0.saturating_add(EPOCH_JUMP) {
-            (stored.epoch, *is_unsaved) = (epoch, true);
+            stored.epoch = epoch;
+            state.on_required_change();
         }
-        self.save(&mut state).await;
+        state.required
     }
 
     /// Stores the control nodes that `control` knows, and whatever else is not on disk yet.
     pub(super) async fn note_control_nodes(&self, control: &ControlClient) {
-        let (seeds, members) = (control.seeds(), control.members());
-        let mut state = self.state.lock().await;
-        if (&seeds, &members) != (&state.stored.seeds, &state.stored.control_nodes) {
-            (state.stored.seeds, state.stored.control_nodes, state.is_unsaved) = (seeds, members, true);
-        }
-        self.save(&mut state).await;
+        let seeds = control.seeds();
+        let members = control.members();
+        let version = {
+            let mut state = self.state();
+            if seeds != state.stored.seeds || members != state.stored.control_nodes {
+                state.stored.seeds = seeds;
+                state.stored.control_nodes = members;
+                state.version += 1;
+            }
+            state.version
+        };
+        self.save_upto(version).await;
     }
 
-    async fn save(&self, state: &mut State) {
+    /// Returns once `version` is on disk, a write has failed, or the disk has stalled.
+    async fn save_upto(&self, version: u64) {
         let Some(file) = &self.file else { return };
-        let labels = self.labels.borrow().clone();
-        state.is_unsaved |= labels != state.stored.edited_labels;
-        state.stored.edited_labels = labels;
-        loop {
-            if let Some(writing) = &mut state.writing {
-                let Some(written) = self.disk.unless_stalled(writing).await else { return };
-                let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-                if let (Err(error), false) = (&written, state.is_failing) {
-                    tracing::warn!(file = %file.display(), %error, "cannot write this node's list of known control nodes and data nodes, retrying");
+        // This comes before the lock, which is held during writes that this caller doesn't need.
+        if self.state().saved >= version {
+            return;
+        }
+        let mut writer = self.writer.lock().await;
+        while self.state().saved < version {
+            let writing = writer.writing.get_or_insert_with(|| self.begin_write(file.clone()));
+            let Some(written) = self.disk.unless_stalled(writing).await else { return };
+            writer.writing = None;
+            match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
+                Ok(saved) => {
+                    writer.is_failing = false;
+                    self.state().saved = saved;
                 }
-                (state.writing, state.is_failing) = (None, written.is_err());
-                state.is_unsaved |= state.is_failing;
-                if state.is_failing {
+                Err(error) => {
+                    if !std::mem::replace(&mut writer.is_failing, true) {
+                        tracing::warn!(file = %file.display(), %error, "cannot write this node's list of known control nodes and data nodes, retrying");
+                    }
                     return;
                 }
             }
-            if !std::mem::take(&mut state.is_unsaved) {
-                return;
-            }
-            let (path, stored) = (file.clone(), state.stored.clone());
-            state.writing = Some(tokio::task::spawn_blocking(move || write_json(&path, &stored)));
         }
+    }
+
+    fn begin_write(&self, file: PathBuf) -> JoinHandle<io::Result<u64>> {
+        let state = self.state();
+        let stored = state.stored.clone();
+        let version = state.version;
+        tokio::task::spawn_blocking(move || write_json(&file, &stored).map(|()| version))
     }
 }
 
@@ -257,6 +307,7 @@ mod tests {
     use std::fs;
     use std::sync::Arc;
 
+    use futures::FutureExt;
     use ruvector_cluster_protocol::control::ControlOptions;
     use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
     use ruvector_cluster_protocol::wire::{Assignment, CopyInfo, Role};
@@ -309,19 +360,19 @@ mod tests {
         let (dir, control, own) =
             (tempfile::tempdir().unwrap(), client("127.0.0.1:1"), "d0".parse().unwrap());
         let memory = Memory::open(dir.path(), &control);
-        memory.note_cluster("c1", 1).await;
+        memory.note_cluster("c1", 1);
         memory.note_assignments(&own, &update(5, 1, &["d0", "d1"])).await;
         memory.note_assignments(&own, &update(9, 1 << 40, &["d0", "d1", "d2"])).await;
         memory.note_assignments(&own, &update(12, (1 << 40) + 1, &["d0"])).await;
 
         let memory = Memory::open(dir.path(), &control);
-        memory.note_cluster("c1-r7-0", 2).await;
-        let history = memory.history().await;
+        memory.note_cluster("c1-r7-0", 2);
+        let history = memory.history();
         let peers: Vec<_> =
             history.peers.iter().map(|(node, revision)| (node.as_str(), revision.0)).collect();
         assert_eq!((peers, history.epoch), (vec![("d1", 5), ("d2", 9)], Epoch(1 << 40)));
-        memory.note_cluster("another", 1).await;
-        assert!(memory.history().await.peers.is_empty());
+        memory.note_cluster("another", 1);
+        assert!(memory.history().peers.is_empty());
     }
 
     #[tokio::test]
@@ -330,17 +381,31 @@ mod tests {
         let held = [(2, Some(5)), (4, Some(6)), (6, None), (8, Some(7))]
             .map(|(id, created)| StoredCollection::new(CollectionId(id), created.map(Revision)));
         let memory = Memory::open(dir.path(), &control);
-        memory.note_cluster("c1", 1).await;
+        memory.note_cluster("c1", 1);
         memory.set_labels(Some(EditedLabels::default()));
         memory.note_purges(&held, &[CollectionId(2)]).await;
         remember_purges(dir.path(), &held, &[2, 4, 6].map(CollectionId)).unwrap();
 
         let memory = Memory::open(dir.path(), &control);
-        memory.note_cluster(&Lineage::of("c1").restored_id(7, 0), 2).await;
-        assert_eq!(memory.purges().await, held[..2]);
-        assert!(memory.history().await.edited_labels.is_some());
-        memory.note_cluster(&Lineage::of("c2").restored_id(9, 0), 2).await;
-        assert!(memory.purges().await.is_empty() && memory.history().await.edited_labels.is_none());
+        memory.note_cluster(&Lineage::of("c1").restored_id(7, 0), 2);
+        assert_eq!(memory.purges(), held[..2]);
+        assert!(memory.history().edited_labels.is_some());
+        memory.note_cluster(&Lineage::of("c2").restored_id(9, 0), 2);
+        assert!(memory.purges().is_empty() && memory.history().edited_labels.is_none());
+    }
+
+    #[tokio::test]
+    async fn only_assignments_with_a_new_peer_wait_for_a_slow_write_of_labels() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = "d0".parse().unwrap();
+        let memory = Memory::open(dir.path(), &client("127.0.0.1:1"));
+        memory.note_assignments(&own, &update(5, 1, &["d0", "d1"])).await;
+        memory.set_labels(Some(EditedLabels::default()));
+        let _slow_write = memory.writer.lock().await;
+        assert!(memory.note_assignments(&own, &update(6, 2, &["d0", "d1"])).now_or_never().is_some());
+        assert!(memory.note_assignments(&own, &update(7, 2, &["d0", "d2"])).now_or_never().is_none());
+        // The node tries again after it has dropped that attempt.
+        assert!(memory.note_assignments(&own, &update(7, 2, &["d0", "d2"])).now_or_never().is_none());
     }
 
     #[tokio::test]

@@ -69,7 +69,7 @@ impl Agent {
             );
         }
         if registered.generation > 1 {
-            let mut history = self.memory.history().await;
+            let mut history = self.memory.history();
             history.cluster_id = self.host.cluster_id().or(history.cluster_id);
             history.generation = self.host.generation();
             let raised = self.control.send_history(&self.config.node, &history).await?;
