@@ -13,6 +13,7 @@ fn a_program_with_default_rustls_gets_its_own_provider() {
     assert!(rustls::crypto::CryptoProvider::get_default().is_none(), "the client installed a provider");
 
     let roots = rustls::RootCertStore::empty();
+    #[expect(deprecated, reason = "only this constructor chooses a provider by the enabled features")]
     let config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     let own = rustls::crypto::aws_lc_rs::default_provider();
     assert_eq!(config.crypto_provider().cipher_suites, own.cipher_suites);
