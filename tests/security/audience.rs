@@ -217,7 +217,8 @@ async fn security_dir_opens_nothing_before_it_is_enforced() {
     if !enter_own_network() {
         return;
     }
-    let (machine, binary) = (Machine::new(), program("ruvector-cluster"));
+    let machine = Machine::new();
+    let binary = program("ruvector-cluster");
     let listen = format!("--listen 0.0.0.0:7000 --advertise {PRIVATE}:7000");
     let mut control = machine.control(&binary, &format!("{listen} --insecure-listen"));
     wait_for_status(PRIVATE, 7000, "/v1/map", None, 200).await;

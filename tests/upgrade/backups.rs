@@ -89,7 +89,9 @@ async fn before_the_upgrade_a_repeated_restore_never_takes_a_backup_of_its_own_p
     cluster.wait_for_leader().await;
     let node = DataNode::start_for(4, &cluster, "d0");
     cluster.wait_for_healthy(1).await;
-    let (api, series, url) = (node.api(), cluster.folder().join("series"), format!("--url {}", node.addr()));
+    let api = node.api();
+    let series = cluster.folder().join("series");
+    let url = format!("--url {}", node.addr());
     kind.write(&api, "default", &keys(0..ROWS), "old").await;
     kind.run(0, "backup", &series, &format!("{url} --keep 7")).await;
     let pin = oldest_backup(kind, &series).await;

@@ -50,7 +50,8 @@ async fn released_and_current_sidecars_replicate_split_and_replace_each_other() 
     // A node can go back only while the cluster has the release's command version.
     cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
     cluster.wait_for_leader().await;
-    let (released, current) = (release.join("ruvector-sidecar"), program("ruvector-sidecar"));
+    let released = release.join("ruvector-sidecar");
+    let current = program("ruvector-sidecar");
     let ports = [PortPair::reserve(), PortPair::reserve()];
     let stored = Stored::unpack(&release, "stored-collections");
     let sums = stored.path("sidecar/sums.py");

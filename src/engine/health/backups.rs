@@ -44,7 +44,8 @@ pub(super) fn unfinished_restores<'a>(
     state: &Metadata,
     rows: impl IntoIterator<Item = &'a CollectionRow>,
 ) -> Option<Issue> {
-    let (mut first, mut texts) = (None, Vec::new());
+    let mut first = None;
+    let mut texts = Vec::new();
     for row in rows.into_iter().filter(|row| !row.is_dropped) {
         let Some(restore) = state.unfinished_restores(row.id).first() else { continue };
         texts.push(format!("{} (from the backup {})", row.name, restore.backup));

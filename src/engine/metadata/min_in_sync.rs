@@ -50,8 +50,8 @@ impl ShardRow {
 
     /// Returns whether the primary has restarted, and lets no other copy join until it has compared itself with a complete one.
     pub(crate) fn awaits_comparison(&self) -> bool {
-        let complete = self.complete.as_ref().filter(|_| !self.lost);
-        complete.is_some_and(|complete| complete.read_upto.is_some() && complete.acknowledged_upto.is_none())
+        let Some(complete) = &self.complete else { return false };
+        !self.lost && complete.read_upto.is_some() && complete.acknowledged_upto.is_none()
     }
 }
 

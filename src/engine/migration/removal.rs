@@ -24,14 +24,17 @@ pub(crate) fn hold(
     shard: &ShardRow,
     now: Now,
 ) -> Option<Hold> {
-    let removed = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove);
-    if removed.is_some_and(|from| shard.complete_copies().contains(from)) {
+    if row.kind != MigrationKind::Remove {
+        return None;
+    }
+    let from = row.from.as_ref()?;
+    if shard.complete_copies().contains(from) {
         return Some(Hold::Needed);
     }
     let conditions = leader_view.conditions(metadata);
-    let has_rows =
-        |node: &&NodeId| shard.in_sync.contains(node) && !conditions.refuses(node, shard.id, Need::HoldRows);
-    let from = removed.filter(has_rows)?;
+    if !shard.in_sync.contains(from) || conditions.refuses(from, shard.id, Need::HoldRows) {
+        return None;
+    }
     let stands_in = |node: &&NodeId| {
         *node != from
             && shard.in_sync.contains(node)

@@ -31,7 +31,8 @@ impl Forked {
 
         // Without control nodes, no checkpoint records the later writes.
         world.cluster.kill(0);
-        let (node, snapshot) = (&world.nodes[primary], world.cluster.folder().join("snapshot"));
+        let node = &world.nodes[primary];
+        let snapshot = world.cluster.folder().join("snapshot");
         node.process().pause();
         copy_directory(node.folder(), &snapshot);
         node.process().resume();

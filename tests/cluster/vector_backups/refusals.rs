@@ -67,7 +67,8 @@ async fn refused_restore_changes_nothing() {
 async fn restore_into_too_few_nodes_keeps_the_factor_and_refuses_a_minimum_that_they_cannot_meet() {
     let kind = Kind::VectorNode;
     let ((source, nodes), (target, mut others)) = tokio::join!(start(kind, &[0, 0]), start(kind, &[0]));
-    let (backup, url) = (source.folder().join("backup"), url_of(&target));
+    let backup = source.folder().join("backup");
+    let url = url_of(&target);
     create(&source, "docs", json!({"num_shards": 1, "replication_factor": 2})).await;
     create(&source, "strict", json!({"num_shards": 1, "replication_factor": 2, "min_in_sync": 2})).await;
     kind.write(&nodes[0].api(), "docs", &keys(0..20), "old").await;

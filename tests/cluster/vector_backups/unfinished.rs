@@ -35,8 +35,11 @@ async fn record_restore(cluster: &ControlCluster, name: &str, backup: &Value) {
 
 async fn interrupted_restore_is_finished_elsewhere(kind: Kind, mode: &str) {
     let (cluster, nodes) = start(kind, &[0]).await;
-    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
-    let (saving, restoring) = (format!("{url} --keep 1"), format!("{url} --collection v1 {mode}"));
+    let api = nodes[0].api();
+    let series = cluster.folder().join("series");
+    let url = url_of(&cluster);
+    let saving = format!("{url} --keep 1");
+    let restoring = format!("{url} --collection v1 {mode}");
     create(&cluster, "v1", json!({"num_shards": 1})).await;
     create(&cluster, "other", json!({"num_shards": 1})).await;
     kind.write(&api, "v1", &keys(0..MANY), "old").await;
@@ -73,7 +76,9 @@ async fn interrupted_restore_of_a_sidecars_missing_rows_is_finished_on_another_m
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_restore_into_a_new_collection_retains_its_backup_and_names_it() {
     let (cluster, nodes) = start(KIND, &[0]).await;
-    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    let api = nodes[0].api();
+    let series = cluster.folder().join("series");
+    let url = url_of(&cluster);
     let saving = format!("{url} --keep 1");
     let id = create(&cluster, "v1", json!({"num_shards": 1})).await;
     KIND.write(&api, "v1", &keys(0..20), "old").await;
@@ -102,7 +107,8 @@ async fn interrupted_restore_into_a_new_collection_retains_its_backup_and_names_
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_restore_no_longer_degrades_health_or_stops_backups() {
     let (cluster, nodes) = start(KIND, &[0]).await;
-    let (backup, url) = (cluster.folder().join("backup"), url_of(&cluster));
+    let backup = cluster.folder().join("backup");
+    let url = url_of(&cluster);
     create(&cluster, "v1", json!({"num_shards": 1})).await;
     KIND.write(&nodes[0].api(), "v1", &keys(0..MANY), "old").await;
     // This restore begins after the backup has listed the collections.
@@ -134,7 +140,9 @@ async fn abandoned_restore_no_longer_degrades_health_or_stops_backups() {
 #[tokio::test(flavor = "multi_thread")]
 async fn recreated_collection_is_not_called_complete_without_its_rows_and_aliases() {
     let (cluster, nodes) = start(KIND, &[0]).await;
-    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    let api = nodes[0].api();
+    let series = cluster.folder().join("series");
+    let url = url_of(&cluster);
     let id = create(&cluster, "v1", json!({"num_shards": 1})).await;
     point_alias(&cluster, None, "v1").await;
     KIND.write(&api, "v1", &keys(0..20), "old").await;

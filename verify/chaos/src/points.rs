@@ -188,7 +188,8 @@ impl Points {
     }
 
     async fn read(&self, request: Request<'_>) -> Result<Option<Epoch>, String> {
-        let (id, call) = (&self.keys[request.key].0, self.recorder.event());
+        let id = &self.keys[request.key].0;
+        let call = self.recorder.event();
         let read = if request.operation == Operation::Query {
             self.client.query(request.addr, id).await
         } else {

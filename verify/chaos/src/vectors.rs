@@ -116,7 +116,8 @@ impl VectorNodes {
     pub(crate) async fn add_proxies(&mut self) -> Result<()> {
         let end = |node: &mut VectorNode| {
             node.advertise_proxy();
-            let (peer_port, proxy_port) = (node.ports.port, node.proxy_port());
+            let peer_port = node.ports.port;
+            let proxy_port = node.proxy_port();
             Endpoint { name: node.name.clone(), peer_port, proxy_port, pid: AtomicU32::new(0) }
         };
         self.links =

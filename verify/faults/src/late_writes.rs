@@ -201,7 +201,9 @@ impl Shared {
         };
         let Attempt { node, head, body } = attempt;
         let body = String::from_utf8_lossy(&body);
-        let (held_for, path, status) = (held_at.elapsed(), head.uri.path(), response.status());
+        let held_for = held_at.elapsed();
+        let path = head.uri.path();
+        let status = response.status();
         self.trace.log(&format!("late by {held_for:.3?}: {node}{path} {body:.300} got {status}"));
         let mut state = self.state();
         match sender {

@@ -87,7 +87,10 @@ impl<S: ShardStore> Integrity<S> {
 
     async fn prepare_deletion(&self, shard: ShardId, reason: Reason) -> Result<(), Pending> {
         let forks = self.offer(shard, reason).await?;
-        let Some(store) = self.copies.store(shard).filter(|_| !forks.is_empty()) else { return Ok(()) };
+        if forks.is_empty() {
+            return Ok(());
+        }
+        let Some(store) = self.copies.store(shard) else { return Ok(()) };
         match store.run(move |kept| kept.displace(&forks)).await {
             // The rows of a damaged copy are kept with its files.
             Some(Ok(()) | Err(StoreError::Missing | StoreError::Damaged(_))) => Ok(()),

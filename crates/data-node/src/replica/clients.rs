@@ -267,8 +267,9 @@ impl Replica {
     /// Acknowledges a repeated write, once its call's writes up to `position` are on all required copies. Until then it counts as a
     /// write, so it is refused while the shard has too few in-sync copies.
     fn try_repeat(&mut self, held: &Held, position: Position) -> bool {
-        let Some(lead) = self.lead.as_ref().filter(|_| self.is_confirmed(held.after)) else { return false };
-        if lead.is_in_flight(position) && !is_on(Mutant::RepeatBeforeAck) {
+        let Some(lead) = &self.lead else { return false };
+        if !self.is_confirmed(held.after) || (lead.is_in_flight(position) && !is_on(Mutant::RepeatBeforeAck))
+        {
             return false;
         }
         self.out.reply(held.ticket, Reply::Repeated { epoch: lead.epoch, position });

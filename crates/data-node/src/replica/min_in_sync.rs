@@ -63,7 +63,9 @@ impl Replica {
 
     /// Makes a primary that lacks sealed writes, or isn't full, count as rolled back.
     pub(super) fn compare_with_seal(&mut self) {
-        if let Some(complete) = self.complete().filter(|_| !is_on(Mutant::SealIgnored)) {
+        if let Some(complete) = self.complete()
+            && !is_on(Mutant::SealIgnored)
+        {
             self.on_checkpoint(complete.read_upto.unwrap_or_default());
         }
     }

@@ -193,7 +193,8 @@ impl Replica {
             return;
         }
         let has_stopped = lead.handed || lead.yielding.to.is_some();
-        let seal = due_seal.filter(|_| desired == *lead.in_sync.set() && lead.in_sync.may_propose(now_ms));
+        let may_seal = desired == *lead.in_sync.set() && lead.in_sync.may_propose(now_ms);
+        let seal = if may_seal { due_seal } else { None };
         if !lead.adopted || has_stopped || !(seal.is_some() || lead.in_sync.wants(&desired, now_ms)) {
             return;
         }

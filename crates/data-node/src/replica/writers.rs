@@ -278,7 +278,8 @@ mod tests {
 
     #[test]
     fn forgotten_call_does_not_return_with_some_of_its_keys() {
-        let (mut table, id) = (WriterTable::default(), WriteId::new(1, 10, 1));
+        let mut table = WriterTable::default();
+        let id = WriteId::new(1, 10, 1);
         table.record(id, "a", at(1), 1);
         table.record(WriteId::new(2, 11, 1), "a", at(2), 1);
         table.record(id, "b", at(3), MAX_WRITERS);

@@ -28,7 +28,10 @@ impl Run {
         let Some(state) = self.settle(bound).await else {
             return self.stuck("the cluster did not settle before it lost a disk").await;
         };
-        let rows: Vec<&ShardRow> = state.shards().filter(|_| state.replication_factor() == 3).collect();
+        if state.replication_factor() != 3 {
+            return;
+        }
+        let rows: Vec<&ShardRow> = state.shards().collect();
         let Some(row) = cluster.world.rng.pick(&rows).copied() else { return };
         let Some(requests) = self.requests(&state, row, FIRST_CLIENT) else { return };
         cluster.world.trace.note(&["a disk is lost", &format!("{row:?}")]);

@@ -8,7 +8,8 @@ use super::*;
 
 /// Sends a write to the primary, without letting any time pass.
 fn send(world: &mut World, write: ClientWrite) -> Ticket {
-    let (primary, key) = (world.coordinator.primary.clone(), write.key.clone());
+    let primary = world.coordinator.primary.clone();
+    let key = write.key.clone();
     world.client(&primary, &key, Operation::Write(write))
 }
 
@@ -84,7 +85,8 @@ fn repeat_is_recognized_after_a_fill_a_restart_and_a_failover() {
     world.crash(&n1, 0);
     world.run(10_000);
     assert_eq!(world.serving(), [n2]);
-    let (epoch, before) = (world.coordinator.epoch, value(&world));
+    let epoch = world.coordinator.epoch;
+    let before = value(&world);
     assert_eq!(reply_to(&mut world, attempt(2)), repeated(epoch, position(1, 1)));
     assert_eq!(value(&world), before);
 }

@@ -348,7 +348,7 @@ impl Generator<'_> {
     fn checkpoints(&mut self) -> RaiseCheckpoints {
         let (shard, node) = (self.shard_where(ShardRow::was_opened), self.dice.of(self.state.nodes()));
         let fenced = node.filter(|_| self.dice.one_in(2));
-        let obeying = node.filter(|_| self.version >= KNOWS_SHARD_MINIMUMS);
+        let obeying = if self.version >= KNOWS_SHARD_MINIMUMS { node } else { None };
         RaiseCheckpoints {
             shard_minimums: Vec::from_iter(obeying.map(|row| (row.id.clone(), row.incarnation))),
             shards: vec![(

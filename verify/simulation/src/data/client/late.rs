@@ -114,7 +114,9 @@ impl Client {
             let sender = Sender { id: Some(WriteId::new(writer, self.late.sequence, attempt)), origin: None };
             if self.rng.per_mille(if attempt == 1 { HELD_PER_MILLE.0 } else { HELD_PER_MILLE.1 }) {
                 // The node that gets a late attempt routes it by the map of that time.
-                let (primaries, map, routed) = (primaries.clone(), self.map.clone(), key.clone());
+                let primaries = primaries.clone();
+                let map = self.map.clone();
+                let routed = key.clone();
                 self.hold(key, act.clone(), sender, move || primaries.route(&map, &routed));
                 outcome = WriteOutcome::Unknown;
             } else if let Some(reply) = self.attempt(key, &act, sender, &primaries).await {
@@ -184,7 +186,9 @@ impl Client {
         route: impl FnOnce() -> Option<Target> + Send + 'static,
     ) {
         let delay = self.random_time(&DELAYS_MS);
-        let (net, host, key) = (self.parts.net.clone(), self.host.clone(), key.clone());
+        let net = self.parts.net.clone();
+        let host = self.host.clone();
+        let key = key.clone();
         while self.late.held.try_join_next().is_some() {}
         self.late.held.spawn(async move {
             sleep(delay).await;

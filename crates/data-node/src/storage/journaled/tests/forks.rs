@@ -84,7 +84,8 @@ fn restarted_replica_is_checked_only_once_it_has_caught_up() {
 #[test]
 fn primary_that_yields_leaves_no_fork() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (yielding, ahead) = (restarted(dirs[0].path(), 1), with_writes(dirs[1].path(), 2));
+    let yielding = restarted(dirs[0].path(), 1);
+    let ahead = with_writes(dirs[1].path(), 2);
     adopt(&ahead, 2, at(1, 1), &yielding.forks_in(Epoch(2)));
     assert_eq!(ahead.forks_in(Epoch(3)), []);
     assert!(ahead.repairs.shared.displaced.list().is_empty());
