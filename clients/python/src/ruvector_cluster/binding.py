@@ -21,6 +21,7 @@ from .caller import Backoff, Caller, Success
 from .data_caller import DataCall, DataCaller, collection_changed, partitions_changed
 from .errors import CollectionChanged, ConfigError
 from .model import CollectionRecord
+from .model.collections import DEFAULT_COLLECTION
 from .partitions import prefix_of
 from .router import Router, no_collection
 from .rows import checked_json
@@ -67,13 +68,12 @@ class Binding:
 
     def call(self, call: DataCall, on_unknown: Callable[[], None] = lambda: None) -> Success:
         """Like `DataCaller.call`. Raises CollectionChanged if the response is from another collection than the first one."""
-        call = replace(call, collection=self.collection)
         if self.partition is not None:
             call = self._confined(call)
-        if not call.is_named:
+        if self.collection == DEFAULT_COLLECTION:
             return self._caller.call(call, on_unknown)
         # Every node that has named collections accepts base64.
-        response = self._caller.call(replace(call, fallback_body=None), on_unknown)
+        response = self._caller.call(replace(call, collection=self.collection, fallback_body=None), on_unknown)
         if self.partition is not None and not call.is_write:
             self._check_is_partitioned(response.collection)
         with self._lock:

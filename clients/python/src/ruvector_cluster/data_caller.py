@@ -26,7 +26,7 @@ from dataclasses import dataclass, replace
 from typing import Callable, Iterator, Optional, Union
 
 from . import cancellation
-from .caller import Backoff, Caller, Success, success_of
+from .caller import Backoff, Caller, Success
 from .errors import ClusterError, CollectionChanged, DataOutcomeUnknown, DataUnavailable, DataUntrusted, NoCollection, Refused, Unsupported
 from .exchange import Answer, ExchangeFailed, Pool, Request
 from .forks import register
@@ -95,8 +95,6 @@ class DataCall:
     needs_sidecar: bool = False
     #: Whether it is a put or delete by id. Its response is only a count, so it can be completed in parts.
     is_divisible: bool = False
-    #: The state of a write while `DataCaller.call` runs.
-    write: Optional[WriteAttempts] = None
 
     @property
     def is_named(self) -> bool:
@@ -136,12 +134,12 @@ class DataCaller:
         """
         begun, attempts = time.monotonic(), dict[str, str]()
         if not call.is_write:
-            return self._try_nodes(call, begun, attempts)
+            return self._try_nodes(call, None, begun, attempts)
         with closing(WriteAttempts(self._writers, on_unknown)) as write:
-            call, backoff, is_first = replace(call, write=write), Backoff(self._caller.chance), True
+            backoff, is_first = Backoff(self._caller.chance), True
             while True:
                 try:
-                    return write.whole(self._try_nodes(call, begun, attempts))
+                    return write.whole(self._try_nodes(call, write, begun, attempts))
                 except Refused as refusal:
                     corrected = self._corrected(call, write, refusal)
                     if corrected is not None:
@@ -176,7 +174,7 @@ class DataCaller:
         # The fallback has all the items, and a node that fences doesn't need it.
         return replace(call, body=write.rest_of(call.body, not_done), fallback_body=None)
 
-    def _try_nodes(self, call: DataCall, begun: float, attempts: dict[str, str]) -> Success:
+    def _try_nodes(self, call: DataCall, write: Optional[WriteAttempts], begun: float, attempts: dict[str, str]) -> Success:
         """Retries until a response is final. `attempts` gets the last failure at each node."""
         within_s, backoff = self._caller.timeout_s, Backoff(self._caller.chance)
         until = retry_until = begun + (call.deadline_s or self._caller.deadline_s)
@@ -194,22 +192,22 @@ class DataCaller:
                 is_short = is_first_round and any(other not in tried for other in self._quick_nodes(call, route))
                 timeout_s = min(within_s, _SHORT_S) if is_short else within_s
                 attempt_until = min(until, time.monotonic() + timeout_s)
-                result = self._attempt(node, call, route, timeout_s, until)
+                result = self._attempt(node, call, write, route, timeout_s, until)
                 cancellation.check()
                 if isinstance(result, Refused):
                     attempts[f"{node.id} at {node.addr}"] = str(result)
                     raise result
                 if isinstance(result, Success):
-                    return replace(result, node=node.id)
+                    return result
                 self._router.doubt()
                 failures.append(result)
                 attempts[f"{node.id} at {node.addr}"] = result.why
-                if call.write is not None and result.may_be_done:
-                    call.write.note_failure(has_ended=result.has_ended)
+                if write is not None and result.may_be_done:
+                    write.note_failure(has_ended=result.has_ended)
                 if time.monotonic() >= attempt_until and not is_short:
                     # The request may be large, or wait for a failover.
                     within_s *= 2
-            may_be_done = call.write is not None and call.write.may_be_done
+            may_be_done = write is not None and write.may_be_done
             if not failures:
                 self._router.doubt()
             elif not may_be_done and all(result.is_untrusted for result in failures):
@@ -286,12 +284,11 @@ class DataCaller:
         yield self._router.held.holders(space.shards())
 
     def _attempt(
-        self, node: NodeAddr, call: DataCall, route: Optional[Route], timeout_s: float, until: float
+        self, node: NodeAddr, call: DataCall, write: Optional[WriteAttempts], route: Optional[Route], timeout_s: float, until: float
     ) -> Union[Success, Refused, Elsewhere]:
         origin = parse_origin(node.addr, "http" if self._caller.credentials() is None else "https")
         if origin is None:
             return Elsewhere("its address is not HOST:PORT")
-        write = call.write
         # The collection that a bound request may have changed.
         bound = write.collection if write is not None and write.may_be_done and call.is_bound else None
         resolved = None
@@ -309,7 +306,7 @@ class DataCaller:
             write.collection = None if space is None else space.id
         if call.is_slow:
             timeout_s = call.deadline_s or max(timeout_s, self._caller.timeout_s, self._caller.deadline_s / 2)
-        response = self._exchange_either_body(node, origin, call, timeout_s, until)
+        response = self._exchange_either_body(node, origin, call, write, timeout_s, until)
         result = response if isinstance(response, Elsewhere) else self._outcome(node, origin, call, route, response)
         if isinstance(result, Success) and bound is not None and result.collection != bound:
             return collection_changed(call.collection, bound, result.collection)
@@ -317,7 +314,7 @@ class DataCaller:
 
     def _probe(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Refused, Elsewhere]:
         """Returns the probe's response if the request may follow it."""
-        probed = self._exchange(node, origin, _resolving_probe(call) if call.is_bound else _PROBE, timeout_s, until)
+        probed = self._exchange(node, origin, _resolving_probe(call) if call.is_bound else _PROBE, None, timeout_s, until)
         if isinstance(probed, Elsewhere):
             return replace(probed, may_be_done=False)
         if call.is_bound and probed.status != 200:
@@ -339,13 +336,13 @@ class DataCaller:
             self._router.doubt()
         if response.status == 200:
             try:
-                return replace(success_of(origin, response), collection=collection)
+                return Success(response.status, origin.url, json.loads(response.body), None, node.id, collection)
             except ValueError:
                 return Elsewhere("200 with a body that is not JSON", may_be_done=True)
         # A 404 without an epoch means an unknown path: the node has a different API.
         is_missing = response.status == 404 and _EPOCH in response.headers and not call.needs_search_api
         if response.status == 204 or (is_missing and code_of(response) != "no_collection"):
-            return Success(response.status, origin.url, None, None, collection=collection)
+            return Success(response.status, origin.url, None, None, node.id, collection)
         return self._failure(node, call, response)
 
     def _failure(self, node: NodeAddr, call: DataCall, response: Answer) -> Union[Refused, Elsewhere]:
@@ -373,24 +370,26 @@ class DataCaller:
         return held.is_default_elsewhere(collection, node.id)
 
     def _exchange_either_body(
-        self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float
+        self, node: NodeAddr, origin: Origin, call: DataCall, write: Optional[WriteAttempts], timeout_s: float, until: float
     ) -> Union[Answer, Elsewhere]:
         if call.fallback_body is None:
-            return self._exchange(node, origin, call, timeout_s, until)
+            return self._exchange(node, origin, call, write, timeout_s, until)
         if self._versions.has_search_api(node):
-            response = self._exchange(node, origin, call, timeout_s, until)
+            response = self._exchange(node, origin, call, write, timeout_s, until)
             if isinstance(response, Elsewhere) or response.status != 400:
                 return response
             # The node may have been downgraded. It has rejected the whole request.
             self._versions.forget(node)
-        return self._exchange(node, origin, replace(call, body=call.fallback_body()), timeout_s, until)
+        return self._exchange(node, origin, replace(call, body=call.fallback_body()), write, timeout_s, until)
 
-    def _exchange(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Elsewhere]:
+    def _exchange(
+        self, node: NodeAddr, origin: Origin, call: DataCall, write: Optional[WriteAttempts], timeout_s: float, until: float
+    ) -> Union[Answer, Elsewhere]:
         headers = {"Content-Type": "application/json", "X-Node-Id": node.id}
-        if call.write is not None:
-            headers.update(call.write.next_header())
+        if write is not None:
+            headers.update(write.next_header())
         request = self._caller.identity.addressed(Request(call.method, call.target(), headers, call.body, may_resend=not call.is_bound))
-        on_resend = dict[str, str] if call.write is None else call.write.resent_header
+        on_resend = dict[str, str] if write is None else write.resent_header
         try:
             response = self._pool.exchange(origin, request, min(until, time.monotonic() + timeout_s), on_resend)
         except ExchangeFailed as error:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import ipaddress
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Iterable, Optional, Union
 
 from .errors import ConfigError
 from .redact import redact
 
 _ORIGIN = re.compile(r"(?:https?://)?(\[[^\]]*\]|[A-Za-z0-9._-]+):([0-9]{1,5})/?", re.IGNORECASE)
+#: More than the data nodes of a large cluster.
+_CACHED_ORIGINS = 4_096
 
 
 @dataclass(frozen=True)
@@ -32,6 +35,8 @@ class Origin:
         return f"{self.scheme}://{self.netloc}"
 
 
+# Each request to a data node parses that node's address.
+@lru_cache(maxsize=_CACHED_ORIGINS)
 def parse_origin(text: str, scheme: str = "http") -> Optional[Origin]:
     """Parses `host:port` or `[v6]:port`, optionally after `http://`, or after `https://` if that is `scheme`. Returns None if invalid."""
     if scheme == "http" and _asks_for_tls(text):
