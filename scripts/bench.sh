@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
 #   scripts/bench.sh report       prints all tables of docs/reference/performance.md in 60 to 90 minutes; takes only --bin-dir
-# Unless one is named, runs all benchmarks except fleet, sidecar, tenants, operations, backups, and the hour-long availability, split and search:
+# Unless one is named, runs all benchmarks except fleet, sidecar, tenants, operations, backups, puts, and the hour-long availability, split and search:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
@@ -18,13 +18,14 @@
 #   scripts/bench.sh tenants      a tenant's search at 4 and 64 shards, against a filter and pgvector, and beside a noisy tenant; exits with 1 on a miss
 #   scripts/bench.sh operations   the cost of restarts, moves and splits under a searching client, at two sizes; exits with 1 on a miss
 #   scripts/bench.sh backups      the time, CPU time and memory of backups and restores, at 4 and 512 shards; exits with 1 on a miss
+#   scripts/bench.sh puts         single and batched writes of vectors, through HTTP and Python, beside another build; exits with 1 on a miss
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
 #   scripts/bench.sh attach       attached servers: a shard's pauses, an idle sidecar, and the proxy beside nginx; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, the strategies, and simulated skewed clusters; exits with 1 on a miss
 # Options:
 #   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch, search,
-#                                 tenants and backups have only rounds); the order of the systems alternates, so an even number of
+#                                 tenants, backups and puts have only rounds); the order of the systems alternates, so an even number of
 #                                 rounds favours neither of two
 #   --per-connection N,...        how many clients share a connection, with both systems: by default 1,4,256 (writes, reads) or
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
@@ -37,6 +38,7 @@
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
 #                                 or restarts, moves and splits (operations), or backups and restores (backups), from version 0.1.12 on
 #                                 or the part neighbour, from version 0.1.15 on (tenants)
+#                                 or writes, with the last release's Python client (puts)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, writes, searches, stale, hand-over, slow-cpu, slow-link,
 #                                   slow-disk, all-slow and far-zone; slow is the last five and 2 minutes of overload, without TLS
@@ -75,7 +77,7 @@
 #                                 or of each size, by default 2000 (sidecar)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
 #   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale; mass-failover omits the last);
-#                                 by default 4,512 (backups) or 4,64 (tenants); one count, by default 6 (search, three-nodes)
+#                                 by default 4,512 (backups) or 4,64 (tenants); one count, by default 6 (search, three-nodes; puts)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
 #   --splits N, --vectors N       the number of splits, by default 100, and of vectors per shard, by default 10000 (split)
 #   --growth-vectors N            the number of vectors that the growing cluster loads, by default 1000000 (split)
@@ -91,7 +93,7 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    report | writes | reads | watch | failover | tls | steady | scale | fleet | migration | availability | split | collections | search | tenants | operations | backups | sidecar | attach | routing | planner) part=$1 && shift ;;
+    report | writes | reads | watch | failover | tls | steady | scale | fleet | migration | availability | split | collections | search | tenants | operations | backups | puts | sidecar | attach | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
@@ -108,14 +110,14 @@ while [ $# -gt 0 ]; do
             ;;
         "report "*) fail "report takes only --bin-dir; to use $1, name one benchmark" ;;
         "split "*) split+=("$1" "$2") ;;
-        "availability --compare" | "search --compare" | "operations --compare" | "backups --compare" | "tenants --compare")
+        "availability --compare" | "search --compare" | "operations --compare" | "backups --compare" | "tenants --compare" | "puts --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
             done
             other_build=$path
             ;;
         "operations --cache-dir" | "backups --cache-dir" | "tenants --cache-dir") cache=$path ;;
-        "operations "* | "backups "* | "tenants "* | "sidecar "*) python+=("$1" "$2") ;;
+        "operations "* | "backups "* | "tenants "* | "puts "* | "sidecar "*) python+=("$1" "$2") ;;
         *" --compare")
             if [ ! -f "$path" ] || [ ! -x "$path" ]; then fail "--compare takes a ruvector-cluster binary, and '$2' is not an executable file"; fi
             compare+=(--compare "$path")
@@ -170,7 +172,7 @@ fi
 case "$part" in
     search) module=search needs=. ;;
     tenants) module=search.$part needs='numpy|psycopg' ;;
-    operations | backups) module=search.$part needs=numpy ;;
+    operations | backups | puts) module=search.$part needs=numpy ;;
     sidecar) module=search.$part needs='numpy|faiss-cpu' ;;
     *) module="" ;;
 esac
@@ -218,6 +220,7 @@ if [ -n "$other_build" ]; then
     done
     availability+=(--compare "$work")
     python+=(--compare "$work")
+    if [ "$part" = puts ]; then git archive --output "$work/client.zip" "$(last_release):clients/python/src"; fi
 fi
 status=0
 # run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.
