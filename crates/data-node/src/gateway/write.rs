@@ -7,7 +7,7 @@
 //! A write is not sent to a primary that the failure detector suspects, since its outcome would probably be unknown. The write
 //! waits until the map names another primary or the suspicion clears, and fails without effect at the deadline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -376,13 +376,14 @@ fn by_shard(map: &CompactMap, collection: CollectionView<'_>, writes: Vec<Client
 }
 
 /// Drops each write that a later one of its key replaces. Under one id, the later write would count as a repeat.
-fn last_of_each_key(writes: Vec<ClientWrite>) -> Vec<ClientWrite> {
-    if writes.is_sorted_by(|earlier, later| earlier.key < later.key) {
-        return writes;
+fn last_of_each_key(mut writes: Vec<ClientWrite>) -> Vec<ClientWrite> {
+    if writes.len() > 1 {
+        let mut seen = HashSet::with_capacity(writes.len());
+        writes.reverse();
+        writes.retain(|write| seen.insert(write.key.clone()));
+        writes.reverse();
     }
-    let by_key: BTreeMap<Key, ClientWrite> =
-        writes.into_iter().map(|write| (write.key.clone(), write)).collect();
-    by_key.into_values().collect()
+    writes
 }
 
 /// Leaves only the refused writes in `pending`, and returns the last refusal. Adds those that are done to `written`.

@@ -36,13 +36,30 @@ impl Write {
 
 /// A write in the log. In JSON, it is a [`Write`] with one more field, which nodes of 0.1.17 ignore.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "FlatEntry")]
 pub struct LogEntry {
     /// The write.
     #[serde(flatten)]
     pub write: Write,
     /// The attempt that it came from, if its client sent an id.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<WriteId>,
+}
+
+/// The fields of a [`LogEntry`]. To deserialize a flattened field, serde would first buffer each entry on the heap.
+#[derive(Deserialize)]
+struct FlatEntry {
+    position: Position,
+    key: Key,
+    #[serde(with = "super::encoding")]
+    value: Option<Value>,
+    id: Option<WriteId>,
+}
+
+impl From<FlatEntry> for LogEntry {
+    fn from(FlatEntry { position, key, value, id }: FlatEntry) -> Self {
+        Self { write: Write { position, key, value }, id }
+    }
 }
 
 impl LogEntry {

@@ -120,7 +120,7 @@ impl WriterTable {
     pub(super) fn record(&mut self, id: WriteId, key: &str, position: Position, max_writers: usize) {
         // The primary that accepted this entry may have remembered more than this table. Its call's earlier keys are then missing
         // here, so the call has to stay forgotten.
-        if !self.calls.contains_key(&id.writer) && id.sequence <= self.horizon {
+        if id.sequence <= self.horizon && !self.calls.contains_key(&id.writer) {
             return;
         }
         let new_call = || LastCall { sequence: id.sequence, attempt: 0, position, keys: Some(Vec::new()) };
