@@ -98,6 +98,14 @@ class Raw(SidecarTest):
         self.assertEqual(api.call("POST", "raw/write-missing", encode_rows(id, {"a": b"2", "b": b"[\n2]"})), {"written": 1, "skipped": ["a"]})
         self.assertEqual(api.indexed(), {"a": 1, "b": [2]})
 
+    def test_key_that_serde_json_reserves_is_read_like_any_other(self) -> None:
+        value = {"$serde_json::private::RawValue": "[1]", "n": 2}
+        api, id = self.new_collection("reserved", {"a": value})
+        api.call("POST", "raw/write-missing", encode_rows(id, {"b": json.dumps(value).encode()}))
+        self.assertEqual(api.get("a"), value)
+        self.assertEqual(api.rows(), {"a": value, "b": value})
+        self.assertEqual(api.indexed(), {"a": value, "b": value})
+
 
 class BrokenProgram(SidecarTest):
     @classmethod

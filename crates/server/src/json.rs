@@ -4,11 +4,13 @@
 //! Others do parse the text: a sidecar's program, and `vector-node` 0.1.0. One value that they can't parse would fail every
 //! search of its shard. So this module rejects the JSON that common parsers reject.
 
-use serde_json::value::RawValue;
+mod text;
+
+pub use text::JsonText;
 
 /// Maximum nesting depth, including the value itself. serde_json reads 127 levels, and a request uses three of them.
 const MAX_DEPTH: usize = 124;
-/// serde_json refuses to read an object that starts with this key. An update can make any key the first.
+/// `serde_json::Value` misreads an object with this key. Programs read the top level into a map or a struct, which doesn't.
 const RESERVED_KEY: &str = "\"$serde_json::private::RawValue\"";
 /// A number without an exponent and with fewer characters than this is within the range of `f64`.
 const SAFE_NUMBER_CHARS: usize = 300;
@@ -28,7 +30,7 @@ enum Refusal {
 ///
 /// # Errors
 /// A message that names the request's `field`.
-pub fn compact(json: &RawValue, field: &str) -> Result<String, String> {
+pub fn compact(json: JsonText<&str>, field: &str) -> Result<String, String> {
     compact_text(json.get()).map_err(|refusal| match refusal {
         Refusal::TooDeep => format!("`{field}` is nested more than {MAX_DEPTH} levels deep"),
         Refusal::LoneSurrogate => format!(
@@ -57,7 +59,7 @@ fn compact_text(mut rest: &str) -> Result<String, Refusal> {
             b'{' | b'[' if depth == MAX_DEPTH => return Err(Refusal::TooDeep),
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            b':' if ends_with_reserved_key(&out) => return Err(Refusal::ReservedKey),
+            b':' if depth > 1 && ends_with_reserved_key(&out) => return Err(Refusal::ReservedKey),
             b'-' | b'0'..=b'9' if !is_in_range(token) => {
                 let more = if token.len() > SHOWN_CHARS { "..." } else { "" };
                 return Err(Refusal::OutOfRange(format!("{token:.SHOWN_CHARS$}{more}")));
@@ -115,6 +117,7 @@ mod tests {
             r#"{"z":-131.63087202006076,"a":170141183460469231731687303715884118073,"z":1.50}"#,
             r#"{"a":[1E+2,-0,1e-999,1.7976931348623157e308,true,null],"b \" }":"c:\\user\\"}"#,
             r#"{"a":"$serde_json::private::RawValue"}"#,
+            r#"{"$serde_json::private::RawValue":"x"}"#,
             &nested(MAX_DEPTH),
         ] {
             assert_eq!(stored(json).as_deref(), Ok(json));
@@ -136,7 +139,6 @@ mod tests {
             (r#"{"\udc00":1}"#, Refusal::LoneSurrogate),
             (r#"{"a":-1e999}"#, Refusal::OutOfRange("-1e999".to_owned())),
             (&format!("{{\"a\":{}}}", "9".repeat(400)), Refusal::OutOfRange("9".repeat(SHOWN_CHARS) + "...")),
-            (r#"{"t":1,"$serde_json::private::RawValue":"x"}"#, Refusal::ReservedKey),
             (r#"{"a":{"t":1,"$serde_json::private::RawValue":"x"}}"#, Refusal::ReservedKey),
             (r#"{"a":[{"\u0024serde_json::private::RawValue" :1}]}"#, Refusal::ReservedKey),
         ] {

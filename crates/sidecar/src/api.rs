@@ -16,9 +16,8 @@ use axum::{Json, Router};
 use ruvector_cluster_data_node::node::{DataNode, MAX_VALUE_BYTES};
 use ruvector_cluster_data_node::unstable::add_memory_shares;
 use ruvector_cluster_server::http::{self, ApiError, KeyName, Operation, ResponseBudget, Vocabulary};
-use ruvector_cluster_server::json;
+use ruvector_cluster_server::json::{self, JsonText};
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::protocol::encoded_bytes;
@@ -100,7 +99,7 @@ async fn parse<T: DeserializeOwned, U: Send + 'static>(
 }
 
 /// Returns the text of a value or a query for the program. It shares its size limit with `key`.
-fn compact(json: &RawValue, field: &str, key: &str) -> Result<String, ApiError> {
+fn compact(json: JsonText<&str>, field: &str, key: &str) -> Result<String, ApiError> {
     let text = json::compact(json, field).map_err(ApiError::malformed)?;
     match key.len() + encoded_bytes(&text) {
         0..=MAX_VALUE_BYTES => Ok(text),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_backup::kind::{Kind, Layout, Page, Row};
 use ruvector_cluster_protocol::wire::CollectionConfig;
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 /// The node also ends a page at 16 MiB of rows.
@@ -26,7 +26,7 @@ struct PageJson {
 #[derive(Serialize, Deserialize)]
 struct RowJson {
     key: String,
-    value: Box<RawValue>,
+    value: JsonText,
 }
 
 impl Kind for JsonRows {
@@ -48,7 +48,7 @@ impl Kind for JsonRows {
 
     fn rows_of_scroll(&self, body: &[u8]) -> anyhow::Result<Page> {
         let PageJson { rows, lost, next_cursor } = serde_json::from_slice(body)?;
-        let row = |RowJson { key, value }| Row { key, value: value.get().to_owned().into() };
+        let row = |RowJson { key, value }| Row { key, value: String::from(value).into() };
         Ok(Page { rows: rows.into_iter().map(row).collect(), lost, next: next_cursor })
     }
 

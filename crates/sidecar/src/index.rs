@@ -40,6 +40,7 @@ use ruvector_cluster_data_node::unstable::{Permits, Tenant, release_core};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_row_file::RowFile;
+use ruvector_cluster_server::json::JsonText;
 use serde_json::value::RawValue;
 
 use crate::program::{CallError, Link};
@@ -78,7 +79,7 @@ pub(crate) struct Index {
 
 /// The outcome of a query that must not be retried. Its text is fit for the query's client.
 pub(crate) enum Reply {
-    Result(Box<RawValue>),
+    Result(JsonText),
     Refused(String),
     Failed(String),
     /// The query has a partition, but the program doesn't filter.
@@ -279,13 +280,15 @@ impl Index {
             }
         };
         match answer {
-            Ok(Answer { result }) => match partition.map(|own| isolation::check_result(&result, own)) {
-                None | Some(Ok(())) => Reply::Result(result),
-                Some(Err(why)) => {
-                    log(why);
-                    Reply::Failed(why.to_owned())
+            Ok(Answer { result }) => {
+                match partition.map(|own| isolation::check_result(result.borrowed(), own)) {
+                    None | Some(Ok(())) => Reply::Result(result),
+                    Some(Err(why)) => {
+                        log(why);
+                        Reply::Failed(why.to_owned())
+                    }
                 }
-            },
+            }
             Err(ref error @ CallError::Refused(ref why)) => {
                 let shown = isolation::describe(error, separator);
                 if shown != *why {

@@ -6,8 +6,8 @@
 //! Caveat: a hit's other fields are opaque. They may quote a value, in which any text can look like a key.
 
 use ruvector_cluster_protocol::hashing::{Partition, Separator};
+use ruvector_cluster_server::json::JsonText;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::program::CallError;
 
@@ -25,7 +25,7 @@ struct Hit {
 }
 
 /// Checks that `result` has only keys of `partition`. The error quotes nothing.
-pub(crate) fn check_result(result: &RawValue, partition: &Partition) -> Result<(), &'static str> {
+pub(crate) fn check_result(result: JsonText<&str>, partition: &Partition) -> Result<(), &'static str> {
     // A number, a boolean or null can't name a key.
     if !result.get().starts_with(['[', '{', '"']) {
         return Ok(());

@@ -5,6 +5,7 @@ use std::path::Path;
 use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_server::json::JsonText;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -51,7 +52,7 @@ pub(crate) enum Request<'a> {
     },
     Validate {
         config: &'a RawValue,
-        values: &'a [&'a RawValue],
+        values: &'a [JsonText<&'a str>],
     },
 }
 
@@ -59,7 +60,7 @@ pub(crate) enum Request<'a> {
 pub(crate) struct Put<'a> {
     pub(crate) key: &'a str,
     pub(crate) stamp: String,
-    pub(crate) value: &'a RawValue,
+    pub(crate) value: JsonText<&'a str>,
 }
 
 /// What a program declares in its first line.
@@ -93,7 +94,7 @@ pub(crate) struct Applied {
 /// The response to `query`.
 #[derive(Deserialize)]
 pub(crate) struct Answer {
-    pub(crate) result: Box<RawValue>,
+    pub(crate) result: JsonText,
 }
 
 /// Why a line is not the expected response.
@@ -238,7 +239,7 @@ mod tests {
 
     #[test]
     fn errors_are_told_apart_from_garbage() {
-        let answer = |line: &str| decode::<Answer>(line.as_bytes()).map(|answer| answer.result.to_string());
+        let answer = |line: &str| decode::<Answer>(line.as_bytes()).map(|answer| String::from(answer.result));
         assert_eq!(answer(r#"{"result":null,"error":null,"took":3}"#).unwrap(), "null");
         assert_eq!(answer(r#"{"error":"no"}"#), Err(Unexpected::Error("no".to_owned())));
         assert_eq!(answer(r#"{"error":{"code":1}}"#), Err(Unexpected::Error(r#"{"code":1}"#.to_owned())));

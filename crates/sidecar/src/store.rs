@@ -143,7 +143,7 @@ impl ShardStore for Rows {
             },
         };
         Ok(match view.store().0.query(view, query)? {
-            Reply::Result(result) => Found::Result(Box::<str>::from(result).into()),
+            Reply::Result(result) => Found::Result(result.into()),
             Reply::Refused(why) => Found::Refused(why),
             Reply::Failed(why) => Found::Failed(why),
             Reply::Undeclared => Found::Undeclared,

@@ -1,23 +1,26 @@
 //! Reads and writes JSON objects without parsing their values, so that numbers keep every digit and keys keep their order.
 
 use std::fmt;
+use std::marker::PhantomData;
 
-use serde::de::{Deserializer as _, MapAccess, Visitor};
+use ruvector_cluster_server::json::JsonText;
+use serde::de::{Deserialize, Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// The entries of an object, in order.
-pub(crate) type Entries<'a> = Vec<(String, &'a RawValue)>;
-
-/// Returns the entries of an object. A repeated key is kept: in a filter, dropping one of its conditions would widen the filter.
-pub(crate) fn entries(json: &RawValue) -> Option<Entries<'_>> {
-    parse_entries(json.get()).ok()
+/// Returns the entries of an object in a filter. A repeated key is kept: dropping one of its conditions would widen the filter.
+pub(crate) fn entries(json: &RawValue) -> Option<Vec<(String, &RawValue)>> {
+    in_order(json.get()).ok()
 }
 
-/// Like [`entries`], for text that may not be JSON.
-pub(crate) fn parse_entries(text: &str) -> serde_json::Result<Entries<'_>> {
-    struct Object;
-    impl<'de> Visitor<'de> for Object {
-        type Value = Entries<'de>;
+/// Like [`entries`], for metadata or a record, whose text may not be JSON.
+pub(crate) fn parse_entries(text: &str) -> serde_json::Result<Vec<(String, JsonText<&str>)>> {
+    in_order(text)
+}
+
+fn in_order<'a, V: Deserialize<'a>>(text: &'a str) -> serde_json::Result<Vec<(String, V)>> {
+    struct Object<V>(PhantomData<V>);
+    impl<'de, V: Deserialize<'de>> Visitor<'de> for Object<V> {
+        type Value = Vec<(String, V)>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("an object")
@@ -28,7 +31,7 @@ pub(crate) fn parse_entries(text: &str) -> serde_json::Result<Entries<'_>> {
         }
     }
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let entries = deserializer.deserialize_map(Object)?;
+    let entries = deserializer.deserialize_map(Object(PhantomData))?;
     deserializer.end().map(|()| entries)
 }
 

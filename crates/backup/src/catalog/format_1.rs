@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use bytes::Buf;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
+use ruvector_cluster_server::json::JsonText;
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -193,6 +194,6 @@ impl<'a> Record<'a> {
     fn is_valid_after(&self, last_id: &[u8]) -> bool {
         self.id > last_id
             && str::from_utf8(self.id).is_ok()
-            && (self.metadata.is_empty() || serde_json::from_slice::<&RawValue>(self.metadata).is_ok())
+            && (self.metadata.is_empty() || serde_json::from_slice::<JsonText<&str>>(self.metadata).is_ok())
     }
 }

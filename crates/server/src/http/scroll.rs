@@ -4,11 +4,11 @@ use ruvector_cluster_data_node::node::{DataNode, ShardStore};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::CollectionId;
 use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue, to_raw_value};
 
 use super::cursor::key_of_cursor;
 use super::round::ROUND_BYTES;
 use super::{ApiError, MAX_ROWS, Reservation, Round, Share, Values};
+use crate::json::JsonText;
 
 /// The number of rows in a page, unless the request sets `limit`.
 const DEFAULT_LIMIT: usize = 100;
@@ -16,7 +16,7 @@ const DEFAULT_LIMIT: usize = 100;
 const JSON_BYTES: usize = ROUND_BYTES - (4 << 10);
 
 /// The JSON of a page's rows, the keys of its lost rows, and the key to continue after unless all are read.
-type Encoded = (Vec<Box<RawValue>>, Vec<Key>, Option<Key>);
+type Encoded = (Vec<JsonText>, Vec<Key>, Option<Key>);
 
 /// What a round asks of each shard: its first `limit` rows whose key is greater than `after`, and not greater than `upto`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -151,8 +151,8 @@ impl Scroll {
         let (mut rows, mut lost, mut bytes, mut previous) = (Vec::new(), Vec::new(), 0, None);
         for (key, row) in page {
             let json = match &row.value {
-                Some(value) => to_raw_value(&json_of(&key, value)?),
-                None => to_raw_value(&key),
+                Some(value) => JsonText::of(&json_of(&key, value)?),
+                None => JsonText::of(&key),
             };
             let json = json.map_err(|error| ApiError::damaged(error.to_string()))?;
             bytes += json.get().len() + ",".len();

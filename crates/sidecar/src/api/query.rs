@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_server::http::{
     ApiError, Batch, List, MAX_ROWS, in_partition, partition_field, requested_options,
 };
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -30,7 +31,7 @@ struct QueryBody {
 
 #[derive(Serialize)]
 struct QueryResponse {
-    results: Vec<Box<RawValue>>,
+    results: Vec<JsonText>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shards_missing: Option<Vec<ShardId>>,
     /// The first keys that the indexes lack, because no copy has their rows intact.
@@ -80,7 +81,7 @@ pub(super) async fn query(
             .map(|keys| Batch::of_keys("keys", KEY, "read", keys))
             .transpose()?
             .map(|batch| batch.keys().to_vec());
-        Ok((Query::Program(compact(&query, "query", "")?), partition, options, top))
+        Ok((Query::Program(compact(JsonText::from(&*query), "query", "")?), partition, options, top))
     };
     let (query, partition, options, top) = parse(&headers, body, take).await?;
     let node = in_partition(&service.node, partition.as_deref())?;
@@ -99,7 +100,8 @@ pub(super) async fn query(
     reservation.grow_to(results.iter().map(String::len).sum())?;
     let shards_missing = options.partial.then_some(missing);
     let body = move || {
-        let results = results.into_iter().map(RawValue::from_string).collect::<Result<Vec<_>, _>>();
+        let results =
+            results.into_iter().map(|text| serde_json::from_str(&text)).collect::<Result<Vec<JsonText>, _>>();
         let results = results.map_err(|error| ApiError::damaged(error.to_string()))?;
         let results = if let Some(count) = top { lowest(&results, count)? } else { results };
         Ok(QueryResponse { results, shards_missing, lost })
@@ -151,7 +153,7 @@ fn error_of(errors: &[ShardError], answered: usize) -> Option<ApiError> {
 }
 
 /// Merges lists of hits, and keeps the `count` with the lowest scores. Keys break ties.
-fn lowest(results: &[Box<RawValue>], count: usize) -> Result<Vec<Box<RawValue>>, ApiError> {
+fn lowest(results: &[JsonText], count: usize) -> Result<Vec<JsonText>, ApiError> {
     let unfit = |error| {
         ApiError::invalid(format!(
             "`top` needs each shard's result to be a list of objects with `key` and `score`: {}",
@@ -160,12 +162,12 @@ fn lowest(results: &[Box<RawValue>], count: usize) -> Result<Vec<Box<RawValue>>,
     };
     let mut hits = Vec::new();
     for result in results {
-        for json in serde_json::from_str::<Vec<&RawValue>>(result.get()).map_err(unfit)? {
+        for json in serde_json::from_str::<Vec<JsonText<&str>>>(result.get()).map_err(unfit)? {
             hits.push((serde_json::from_str::<Hit>(json.get()).map_err(unfit)?, json));
         }
     }
     hits.sort_by(|(a, _), (b, _)| a.score.total_cmp(&b.score).then_with(|| a.key.cmp(&b.key)));
-    Ok(hits.into_iter().take(count).map(|(_, json)| json.to_owned()).collect())
+    Ok(hits.into_iter().take(count).map(|(_, json)| json.owned()).collect())
 }
 
 #[cfg(test)]

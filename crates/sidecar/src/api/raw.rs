@@ -4,7 +4,7 @@ use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_server::http::raw::{RawQuery, RawReply, RawService};
 use ruvector_cluster_server::http::{ApiError, Batch, KeyName, ResponseBudget};
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 use super::rows::validated;
 use super::{KEY, Service, compact};
@@ -40,7 +40,7 @@ impl RawService for Service {
     }
 
     fn checked_value(&self, key: &str, value: &[u8]) -> Result<Value, ApiError> {
-        let json: &RawValue = serde_json::from_slice(value)
+        let json: JsonText<&str> = serde_json::from_slice(value)
             .map_err(|error| ApiError::malformed(format!("the value is not JSON: {error}")))?;
         Ok(compact(json, "value", key)?.into())
     }

@@ -12,9 +12,9 @@ use ruvector_cluster_server::http::{
     ApiError, Batch, List, Round, Scroll, count_shards, cursor_of, delete_keys, in_partition,
     partition_field, read_row, reject_body, requested_epoch, requested_options, with_epoch,
 };
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use serde_json::value::RawValue;
 
 use super::{KEY, Service, compact, parse};
 use crate::isolation::{UNDECLARED, describe};
@@ -34,7 +34,7 @@ struct WriteBody {
 #[serde(expecting = "an object with `key` and `value`")]
 pub(super) struct RowJson {
     key: String,
-    value: Box<RawValue>,
+    value: JsonText,
 }
 
 #[derive(Deserialize)]
@@ -48,7 +48,7 @@ struct ScrollBody {
 
 #[derive(Serialize)]
 struct ScrollResponse {
-    rows: Vec<Box<RawValue>>,
+    rows: Vec<JsonText>,
     next_cursor: Option<String>,
     /// The keys in this page whose rows no copy has intact.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -62,11 +62,11 @@ pub(super) struct RowPath {
 
 impl RowJson {
     fn of(key: &str, value: &Value) -> Result<Self, ApiError> {
-        Ok(Self { key: key.to_owned(), value: json_of(key, value)?.to_owned() })
+        Ok(Self { key: key.to_owned(), value: json_of(key, value)?.owned() })
     }
 }
 
-fn json_of<'a>(key: &str, value: &'a Value) -> Result<&'a RawValue, ApiError> {
+fn json_of<'a>(key: &str, value: &'a Value) -> Result<JsonText<&'a str>, ApiError> {
     serde_json::from_slice(value)
         .map_err(|error| ApiError::damaged(format!("the stored value of {key:?} is not JSON: {error}")))
 }
@@ -79,7 +79,7 @@ pub(super) async fn write(
     let take = |WriteBody { rows, partition }| {
         let mut batch = Batch::new("rows", KEY, "written", rows.count)?;
         for RowJson { key, value } in rows.items {
-            batch.push(&key, || Ok(Some(compact(&value, "value", &key)?.into())))?;
+            batch.push(&key, || Ok(Some(compact(value.borrowed(), "value", &key)?.into())))?;
         }
         Ok((batch, partition))
     };
@@ -116,12 +116,12 @@ pub(super) async fn validated(service: &Service, batch: Batch) -> Result<Batch, 
 fn validate(node: &DataNode<Rows>, batch: &Batch) -> Result<(), ApiError> {
     let (collection, options) = (node.collection_id(), node.store_options());
     let keys: Vec<&Key> = batch.rows().map(|(key, _)| key).collect();
-    let values: Vec<&RawValue> =
+    let values: Vec<JsonText<&str>> =
         batch.rows().map(|(key, value)| json_of(key, value)).collect::<Result<_, _>>()?;
     let (mut start, mut max_keys, mut refusal) = (0, MAX_BATCH_KEYS, None);
     while start < values.len() {
         let mut bytes = 0;
-        let fits = |value: &&&RawValue| {
+        let fits = |value: &&JsonText<&str>| {
             let fits = bytes < BATCH_BYTES;
             bytes += encoded_bytes(value.get());
             fits

@@ -60,7 +60,10 @@ impl Samples {
 /// Converts JSON as the sidecar's routes do.
 fn compact_all(all: &[Box<RawValue>], field: &str) -> Result<Vec<Box<RawValue>>, String> {
     all.iter()
-        .map(|json| RawValue::from_string(json::compact(json, field)?).map_err(|error| error.to_string()))
+        .map(|json| {
+            RawValue::from_string(json::compact(json.as_ref().into(), field)?)
+                .map_err(|error| error.to_string())
+        })
         .collect()
 }
 

@@ -87,7 +87,8 @@ impl Subject {
         let (mut connection, config) =
             (self.link.connect().map_err(broken("protocol", "`connect`"))?, samples.config());
         for (at, value) in samples.values.iter().enumerate() {
-            let validated = connection.call::<Done>(&Request::Validate { config, values: &[value] });
+            let validated =
+                connection.call::<Done>(&Request::Validate { config, values: &[value.as_ref().into()] });
             validated.map_err(broken("validate", &format!("`validate` of the sample values[{at}]")))?;
         }
         match connection.call::<Done>(&Request::Validate { config: RawValue::NULL, values: &[] }) {
@@ -154,9 +155,11 @@ impl OpenIndex {
         let (mut put, mut remove) = (Vec::new(), Vec::new());
         for (key, version) in batch {
             match version {
-                Some(version) => {
-                    put.push(Put { key, stamp: version.stamp(), value: &samples.values[version.value] })
-                }
+                Some(version) => put.push(Put {
+                    key,
+                    stamp: version.stamp(),
+                    value: samples.values[version.value].as_ref().into(),
+                }),
                 None => remove.push(key.as_str()),
             }
         }
@@ -180,7 +183,7 @@ impl OpenIndex {
             let Answer { result } =
                 self.connection.call(&Request::query(query, partition)).map_err(broken("results", &what))?;
             if let Some(partition) = partition
-                && let Err(why) = check_result(&result, partition)
+                && let Err(why) = check_result(result.borrowed(), partition)
             {
                 let (prefix, result) = (partition.prefix(), result.get());
                 let why =

@@ -10,6 +10,7 @@ use prometheus_client::metrics::counter::Counter;
 use ruvector_cluster_data_node::unstable::{Permit, Permits, Tenant};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_server::json::JsonText;
 use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 
@@ -109,7 +110,7 @@ impl Indexes {
         &self,
         collection: CollectionId,
         config: &RawValue,
-        values: &[&RawValue],
+        values: &[JsonText<&str>],
     ) -> Result<(), CallError> {
         let unsent = |why: String| CallError::Unsent(Failure::Broke(why));
         let link = self.program.link().map_err(unsent)?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_data_node::node::{Row, SearchFault, StoreFault};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_protocol::ids::Position;
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 use tokio::time::Instant;
 
 use super::Index;
@@ -217,7 +217,8 @@ impl Caller<'_> {
         self.publish_unsent();
         let (mut put, mut remove, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
         for Change { key, row, .. } in batch {
-            match row.as_ref().map(|row| (row.position, serde_json::from_slice::<&RawValue>(&row.value))) {
+            match row.as_ref().map(|row| (row.position, serde_json::from_slice::<JsonText<&str>>(&row.value)))
+            {
                 Some((position, Ok(value))) => put.push(Put { key, stamp: stamp_of(position), value }),
                 None => remove.push(&**key),
                 // Another kind of data node has written it.

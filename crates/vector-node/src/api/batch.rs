@@ -5,9 +5,8 @@ use ruvector_cluster_data_node::node::{DataNode, MAX_VALUE_BYTES};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_server::http::{ApiError, Batch, KeyName, List, partition_field};
-use ruvector_cluster_server::json;
+use ruvector_cluster_server::json::{self, JsonText};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use super::Store;
 use super::effect::Effect;
@@ -35,7 +34,7 @@ pub(super) struct RawPoint {
     id: String,
     vector: Components,
     #[serde(default)]
-    metadata: Option<Box<RawValue>>,
+    metadata: Option<JsonText>,
 }
 
 /// # Errors
@@ -43,7 +42,9 @@ pub(super) struct RawPoint {
 pub(super) fn of_points(request: RawWriteRequest, options: &StoreOptions) -> Result<Batch, ApiError> {
     let mut batch = Batch::new("points", ID, "written", request.points.count)?;
     for RawPoint { id, vector, metadata } in request.points.items {
-        batch.push(&id, || value_of(&id, vector, metadata.as_deref(), options).map(Some))?;
+        batch.push(&id, || {
+            value_of(&id, vector, metadata.as_ref().map(JsonText::borrowed), options).map(Some)
+        })?;
     }
     Ok(batch)
 }
@@ -67,7 +68,7 @@ pub(super) async fn write<S: Store>(
 }
 
 /// Returns the text to store for the metadata in the request's `field`.
-pub(super) fn compact_metadata(metadata: &RawValue, field: &str) -> Result<String, String> {
+pub(super) fn compact_metadata(metadata: JsonText<&str>, field: &str) -> Result<String, String> {
     if !metadata.get().starts_with('{') {
         return Err(format!("`{field}` must be a JSON object or null"));
     }
@@ -77,7 +78,7 @@ pub(super) fn compact_metadata(metadata: &RawValue, field: &str) -> Result<Strin
 pub(super) fn value_of(
     id: &str,
     vector: Components,
-    metadata: Option<&RawValue>,
+    metadata: Option<JsonText<&str>>,
     options: &StoreOptions,
 ) -> Result<Value, ApiError> {
     let vector = vector.validate(options)?;
@@ -99,7 +100,7 @@ pub(super) fn id_at(body: &[u8], index: usize) -> Option<String> {
     #[derive(Deserialize)]
     struct Points<'a> {
         #[serde(borrow)]
-        points: List<&'a RawValue>,
+        points: List<JsonText<&'a str>>,
     }
     #[derive(Deserialize)]
     struct Named {

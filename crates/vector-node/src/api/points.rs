@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_server::http::{ApiError, Batch, List, Scroll, cursor_of, partition_field};
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -80,7 +81,7 @@ pub(super) struct PointJson {
     pub(super) vector: Option<VectorJson>,
     /// `Some(None)` if the metadata were requested, and the point has none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) metadata: Option<Option<Box<RawValue>>>,
+    pub(super) metadata: Option<Option<JsonText>>,
 }
 
 impl PointJson {
@@ -190,7 +191,7 @@ struct ScrollBody {
 
 #[derive(Serialize)]
 struct ScrollResponse {
-    points: Vec<Box<RawValue>>,
+    points: Vec<JsonText>,
     next_cursor: Option<String>,
     /// The ids in this page whose points no copy has intact.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -4,7 +4,7 @@ use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_server::http::raw::{RawQuery, RawReply, RawService};
 use ruvector_cluster_server::http::{ApiError, Batch, KeyName, ResponseBudget, Window};
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 use super::batch::{ID, value_of};
 use super::points::WHOLE;
@@ -46,11 +46,11 @@ impl<S: Store> RawService for Service<S> {
 
     fn checked_value(&self, id: &str, value: &[u8]) -> Result<Value, ApiError> {
         let (vector, metadata) =
-            value::decode::<Box<RawValue>>(value).map_err(|error| ApiError::malformed(error.to_string()))?;
+            value::decode::<JsonText>(value).map_err(|error| ApiError::malformed(error.to_string()))?;
         value_of(
             id,
             Components::from(vector),
-            metadata.as_deref().filter(|json| json.get() != "null"),
+            metadata.as_ref().map(JsonText::borrowed).filter(|json| json.get() != "null"),
             &self.options,
         )
     }

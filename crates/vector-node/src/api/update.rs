@@ -17,6 +17,7 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_data_node::unstable::MAX_LOST_KEYS;
 use ruvector_cluster_server::http::{ApiError, List, Scroll, Values, off_runtime, partition_field};
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
@@ -47,10 +48,10 @@ struct UpdateBody {
     filter: Nullable<Box<RawValue>>,
     #[serde(default, deserialize_with = "even_null")]
     all: Nullable<bool>,
-    set: Option<Box<RawValue>>,
+    set: Option<JsonText>,
     unset: Option<List<String>>,
     #[serde(default, deserialize_with = "even_null")]
-    replace: Option<Box<RawValue>>,
+    replace: Option<JsonText>,
     allow_absent_fields: Option<bool>,
     dry_run: Option<bool>,
     #[serde(default, deserialize_with = "partition_field")]
@@ -86,7 +87,8 @@ pub(super) async fn update<S: Store>(
                          dry_run,
                      }| {
         let selection = Selection::parse(partition.as_deref(), ids, filter, all, "updated")?;
-        let change = Change::parse(set.as_deref(), unset, replace.as_deref())?;
+        let set = set.as_ref().map(JsonText::borrowed);
+        let change = Change::parse(set, unset, replace.as_ref().map(JsonText::borrowed))?;
         let absent_fields = AbsentFields::requested(allow_absent_fields, change.paths());
         Ok((effect.and(dry_run), partition, selection, absent_fields, change))
     };

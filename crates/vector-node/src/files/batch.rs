@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_server::http::KeyName;
+use ruvector_cluster_server::json::JsonText;
 use ruvector_cluster_server::refusal::Refusal;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
 use super::made_up_ids::MadeUp;
 use super::point::{BadRow, Location, Point};
@@ -41,7 +41,7 @@ struct EncodedPoint<'a> {
     id: &'a str,
     vector: EncodedVector<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    metadata: Option<&'a RawValue>,
+    metadata: Option<JsonText<&'a str>>,
 }
 
 /// Returns a batch's `body` with only the points that have one of `ids`, and the number of the other points. Returns `None` if there
@@ -49,7 +49,7 @@ struct EncodedPoint<'a> {
 pub(super) fn body_with_only(body: &[u8], ids: &[String]) -> Option<(Vec<u8>, usize)> {
     #[derive(Serialize, Deserialize)]
     struct Body {
-        points: Vec<Box<RawValue>>,
+        points: Vec<JsonText>,
     }
     #[derive(Deserialize)]
     struct Named {
@@ -108,7 +108,8 @@ impl Batch {
                 EncodedVector::Base64(STANDARD.encode(bytes.as_flattened()))
             }
         };
-        let encoded = EncodedPoint { id: &point.id, vector, metadata: point.metadata.as_deref() };
+        let encoded =
+            EncodedPoint { id: &point.id, vector, metadata: point.metadata.as_ref().map(JsonText::borrowed) };
         let json = serde_json::to_vec(&encoded)?;
         if point.has_made_up_id {
             self.made_up.push(MadeUp::of(&point));

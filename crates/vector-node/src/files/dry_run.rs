@@ -1,7 +1,5 @@
 //! Runs `import --dry-run`, which reads the whole file and needs no cluster.
 
-use serde_json::value::RawValue;
-
 use super::bad_rows::BadRows;
 use super::expected::Expected;
 use super::input::Offset;
@@ -36,7 +34,7 @@ pub(super) fn run(points: Points, offset: &Offset, bad_rows: Option<&BadRows>) -
 
 fn describe(point: &Point) -> String {
     let metadata =
-        point.metadata.as_deref().map_or("no metadata", RawValue::get).replace(['\r', '\n', '\t'], "");
+        point.metadata.as_ref().map_or("no metadata", |json| json.get()).replace(['\r', '\n', '\t'], "");
     let partition =
         point.partition.as_ref().map(|name| format!("partition {:?}, ", excerpt(name))).unwrap_or_default();
     format!(

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use http::StatusCode;
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -76,7 +77,7 @@ struct Line<'a> {
     #[serde(borrow)]
     vector: &'a RawValue,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    metadata: Option<&'a RawValue>,
+    metadata: Option<JsonText<&'a str>>,
 }
 
 /// Refuses a file name that promises another format. Returns a note if its extension leaves a doubt.

@@ -8,8 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_backup::kind::{Kind, Layout, Page, Row};
 use ruvector_cluster_protocol::wire::CollectionConfig;
+use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 /// The fields of `GET /v1/info` that are also fields of a config.
@@ -38,7 +38,7 @@ struct PointJson<'a> {
     #[serde(borrow)]
     vector: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    metadata: Option<&'a RawValue>,
+    metadata: Option<JsonText<&'a str>>,
 }
 
 impl Kind for Vectors {
@@ -84,7 +84,7 @@ fn row_of(PointJson { id, vector, metadata }: PointJson<'_>) -> anyhow::Result<R
     let components = STANDARD.decode(&*vector).ok().filter(|bytes| bytes.len().is_multiple_of(4));
     let components = components.with_context(|| format!("the vector of {id:?} is not base64"))?;
     let dimensions = u32::try_from(components.len() / 4)?.to_le_bytes();
-    let metadata = metadata.map_or("", RawValue::get).as_bytes();
+    let metadata = metadata.map_or("", |json| json.get()).as_bytes();
     Ok(Row { key: id, value: [&[VALUE_FORMAT][..], &dimensions, &components, metadata].concat().into() })
 }
 

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, anyhow, bail, ensure};
 use ruvector_cluster_protocol::hashing::{Partition, Separator};
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 use super::UsageError;
 use super::columns::{Columns, find};
@@ -105,14 +105,20 @@ fn complete_id(point: &mut Point, separator: Separator) -> anyhow::Result<()> {
 fn partition_in(point: &Point, column: &str) -> anyhow::Result<String> {
     let name = match &point.partition {
         Some(name) => Some(name.clone()),
-        None => of_fields(&point.metadata.as_deref().and_then(json::entries).unwrap_or_default(), column)?,
+        None => {
+            let metadata = point.metadata.as_ref().map_or("{}", |json| json.get());
+            of_fields(&json::parse_entries(metadata)?, column)?
+        }
     };
     name.filter(|name| !name.is_empty())
         .with_context(|| format!("the row has no value for --partition-column `{}`", excerpt(column)))
 }
 
 /// Returns the partition in an object's field, if it has that field.
-pub(super) fn of_fields(entries: &[(String, &RawValue)], column: &str) -> anyhow::Result<Option<String>> {
+pub(super) fn of_fields(
+    entries: &[(String, JsonText<&str>)],
+    column: &str,
+) -> anyhow::Result<Option<String>> {
     let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
     find(&names, &[column]).map(|at| of_json(entries[at].1.get())).transpose()
 }
@@ -143,7 +149,7 @@ mod tests {
         std::fs::write(file.path(), text)?;
         let (points, _) = input::open(file.path(), None, None, columns)?;
         let describe = |point: anyhow::Result<Point>| match point {
-            Ok(point) => point.id + point.metadata.as_deref().map_or("", RawValue::get),
+            Ok(point) => point.id + point.metadata.as_ref().map_or("", |json| json.get()),
             Err(error) => error.downcast_ref::<BadRow>().unwrap().to_string(),
         };
         Ok(source.complete_ids(points, "/".parse().ok())?.map(describe).collect())

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 /// The limit of a record: four times the 8 MiB that a node stores for a point, to allow for escapes and whitespace. It is half
 /// of a request's limit.
@@ -25,18 +25,13 @@ pub(super) struct Point {
     /// All components are finite.
     pub(super) vector: Vec<f32>,
     /// JSON values are as they are in the file.
-    pub(super) metadata: Option<Box<RawValue>>,
+    pub(super) metadata: Option<JsonText>,
     /// The row as a text file has it, for `--bad-rows`. Otherwise it is empty.
     pub(super) text: Vec<u8>,
 }
 
 impl Point {
-    pub(super) fn new(
-        location: Location,
-        id: String,
-        vector: Vec<f32>,
-        metadata: Option<Box<RawValue>>,
-    ) -> Self {
+    pub(super) fn new(location: Location, id: String, vector: Vec<f32>, metadata: Option<JsonText>) -> Self {
         Self { location, id, has_made_up_id: false, partition: None, vector, metadata, text: Vec::new() }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 use super::columns::{Choice, Columns};
 use super::fields::Fields;
@@ -23,7 +23,7 @@ pub(super) struct Roles {
 }
 
 impl Roles {
-    pub(super) fn find(entries: &[(String, &RawValue)], columns: &Columns) -> anyhow::Result<Self> {
+    pub(super) fn find(entries: &[(String, JsonText<&str>)], columns: &Columns) -> anyhow::Result<Self> {
         let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
         if let Some(name) = first_repeated(names.iter().copied()) {
             bail!("the record has the field `{}` twice", excerpt(name));
@@ -43,7 +43,7 @@ impl Roles {
 
 /// `row` counts the file's records from 0.
 pub(super) fn to_point(
-    entries: &[(String, &RawValue)],
+    entries: &[(String, JsonText<&str>)],
     columns: &Columns,
     fields: &mut Fields,
     (location, row): (Location, u64),
@@ -67,7 +67,7 @@ pub(super) fn typed_metadata<'a>(
     columns: &Columns,
     fields: &mut Fields,
     location: Location,
-) -> anyhow::Result<Option<Box<RawValue>>> {
+) -> anyhow::Result<Option<JsonText>> {
     let mut converted = Vec::new();
     for (name, choice, json) in values {
         let json = if name == METADATA && choice == Choice::Infer && json.starts_with('"') {
@@ -95,7 +95,7 @@ pub(super) fn parse_metadata(text: &str) -> anyhow::Result<String> {
 }
 
 /// Returns a remedy if an object without a vector looks like a whole table, rather than one record.
-fn remedy_for_table(fields: &[(String, &RawValue)]) -> Option<String> {
+fn remedy_for_table(fields: &[(String, JsonText<&str>)]) -> Option<String> {
     let has = |wanted: &str| fields.iter().any(|(name, _)| name == wanted);
     let has_only_objects = fields.len() > 1 && fields.iter().all(|(_, value)| value.get().starts_with('{'));
     if has_only_objects || (has("columns") && has("data")) {
@@ -115,21 +115,21 @@ fn remedy_for_table(fields: &[(String, &RawValue)]) -> Option<String> {
 pub(super) fn metadata_of(
     mut fields: Vec<(&str, &str)>,
     columns: &Columns,
-) -> anyhow::Result<Option<Box<RawValue>>> {
+) -> anyhow::Result<Option<JsonText>> {
     let given = fields
         .iter()
         .position(|(name, _)| *name == METADATA && !columns.has_plain_metadata())
         .map(|at| fields.remove(at).1);
-    let given = given.filter(|text| *text != "null").map(serde_json::from_str::<&RawValue>).transpose()?;
+    let given =
+        given.filter(|text| *text != "null").map(serde_json::from_str::<JsonText<&str>>).transpose()?;
     ensure!(
         given.is_none_or(|given| given.get().starts_with('{')),
         "`metadata` must be a JSON object or null: correct it, or pass --column-type metadata=text"
     );
     if fields.is_empty() {
-        return Ok(given.map(ToOwned::to_owned));
+        return Ok(given.map(JsonText::owned));
     }
-    let own =
-        given.map_or(Some(Vec::new()), json::entries).context("`metadata` must be a JSON object or null")?;
+    let own = json::parse_entries(given.map_or("{}", |given| given.get()))?;
     let own_names: BTreeSet<&str> = own.iter().map(|(name, _)| name.as_str()).collect();
     if let Some((name, _)) = fields.iter().find(|(name, _)| own_names.contains(name)) {
         bail!(
@@ -138,7 +138,7 @@ pub(super) fn metadata_of(
         );
     }
     let all = own.iter().map(|(name, value)| (name.as_str(), value.get())).chain(fields.iter().copied());
-    Ok(Some(RawValue::from_string(json::object(all))?))
+    Ok(Some(serde_json::from_str(&json::object(all))?))
 }
 
 pub(super) fn first_repeated<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<&'a str> {

@@ -11,8 +11,8 @@ use std::fmt;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use ruvector_cluster_server::json::JsonText;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use super::point::excerpt;
 
@@ -105,7 +105,7 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 pub(super) fn is_json(text: &str) -> bool {
-    serde_json::from_str::<&RawValue>(text).is_ok()
+    serde_json::from_str::<JsonText<&str>>(text).is_ok()
 }
 
 /// Whether JSON would write a number so. A hash such as 12e3456 is beyond the range of a float.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 use super::number::Number;
 
@@ -30,8 +30,8 @@ pub(crate) enum Term {
 
 impl Term {
     /// Converts a JSON value. A string that is not Unicode text counts as nested, so no operand equals it.
-    pub(crate) fn of(value: &RawValue) -> Self {
-        match value.get() {
+    pub(crate) fn of<'a>(value: impl Into<JsonText<&'a str>>) -> Self {
+        match value.into().get() {
             "null" => Self::Null,
             "true" => Self::Bool(true),
             "false" => Self::Bool(false),
@@ -44,7 +44,7 @@ impl Term {
 
 /// Calls `visit` with the path and the value of each term, until it breaks. Text that is not a JSON object has no terms. Of two
 /// equal keys in an object, the last one counts.
-pub(crate) fn walk(metadata: &[u8], mut visit: impl FnMut(&str, &RawValue) -> ControlFlow<()>) {
+pub(crate) fn walk(metadata: &[u8], mut visit: impl FnMut(&str, JsonText<&str>) -> ControlFlow<()>) {
     if let Ok(text) = std::str::from_utf8(metadata) {
         walk_object(text, &mut String::new(), 1, &mut visit).continue_value();
     }
@@ -54,17 +54,17 @@ fn walk_object(
     object: &str,
     path: &mut String,
     depth: usize,
-    visit: &mut impl FnMut(&str, &RawValue) -> ControlFlow<()>,
+    visit: &mut impl FnMut(&str, JsonText<&str>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     if !object.starts_with('{') || depth > MAX_PATH_KEYS {
         return ControlFlow::Continue(());
     }
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(object).unwrap_or_default();
+    let fields: BTreeMap<String, JsonText<&str>> = serde_json::from_str(object).unwrap_or_default();
     let parent_bytes = path.len();
     for (key, value) in fields.into_iter().filter(|(key, _)| parent_bytes + key.len() <= MAX_PATH_BYTES) {
         path.push_str(&key);
         let is_array = value.get().starts_with('[');
-        let elements: Option<Vec<&RawValue>> =
+        let elements: Option<Vec<JsonText<&str>>> =
             is_array.then(|| serde_json::from_str(value.get()).ok()).flatten();
         for value in std::iter::once(value).chain(elements.into_iter().flatten()) {
             visit(path, value)?;
@@ -81,13 +81,13 @@ fn walk_object(
 /// object, and one that lacks the field is enough. Other elements don't count.
 pub(crate) fn lacks(json: &[u8], path: &str) -> bool {
     // Anything but an object has no fields.
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).unwrap_or_default();
+    let fields: BTreeMap<String, JsonText<&str>> = serde_json::from_slice(json).unwrap_or_default();
     let lacks_below = |(dot, _): (usize, &str)| {
         let Some(value) = fields.get(&path[..dot]) else { return true };
-        let lacks_rest = |value: &RawValue| lacks(value.get().as_bytes(), &path[dot + 1..]);
-        match serde_json::from_str::<Vec<&RawValue>>(value.get()) {
+        let lacks_rest = |value: JsonText<&str>| lacks(value.get().as_bytes(), &path[dot + 1..]);
+        match serde_json::from_str::<Vec<JsonText<&str>>>(value.get()) {
             Ok(elements) => elements.into_iter().filter(|one| one.get().starts_with('{')).any(lacks_rest),
-            Err(_) => lacks_rest(value),
+            Err(_) => lacks_rest(*value),
         }
     };
     // Keys may contain dots, so the field must be missing however the path is divided.

@@ -143,7 +143,7 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
-    let reserved = r#"{"page":{"$serde_json::private::RawValue":"text","title":"t"}}"#;
+    let reserved = r#"{"page":{"$serde_json::private::RawValue":"text","title":"t"},"x":1}"#;
     let odd = [
         ("reserved", value::encode(&[1.0, 0.0, 0.0], reserved).unwrap()),
         ("not json", value::encode(&[2.0, 0.0, 0.0], "{").unwrap()),
@@ -162,7 +162,7 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
         let payload = Payload { with: With::default(), max_bytes: usize::MAX, defers: false };
         let scroll = Query(Request::Scroll { after: None, upto: None, limit: 9, filter, payload });
         let Reply::Page(page) = store.try_search(&scroll).unwrap().0 else { panic!("not a page") };
-        assert_eq!(page.rows.iter().map(|point| &*point.key).collect::<Vec<_>>(), ["plain"]);
+        assert_eq!(page.rows.iter().map(|point| &*point.key).collect::<Vec<_>>(), ["plain", "reserved"]);
         for (key, value) in &odd {
             assert_eq!(store.get(key).unwrap().as_ref(), Some(value), "{key}");
         }

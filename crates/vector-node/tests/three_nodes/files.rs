@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
+use ruvector_cluster_server::raw::MissingRow;
 use serde_json::json;
 
 use super::{Cluster, IdPoint, NODES, point};
@@ -202,4 +203,36 @@ async fn second_file_without_ids_does_not_replace_the_first() {
     assert_eq!(stored("1001").await, point(2).vector);
     import("table.csv", indexed("7"), &["--id-column", ""], 0).await;
     assert_eq!(stored("7").await, [9.0; 8]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_that_serde_json_reserves_is_read_like_any_other() {
+    let cluster = Cluster::start().await;
+    let metadata = r#"{"$serde_json::private::RawValue":"[1]","n":1.50}"#;
+    let line = format!("{{\"id\":\"a\",\"vector\":{:?},\"metadata\":{metadata}}}\n", [1.0; 8]);
+    fs::write(cluster.dir.path().join("in.jsonl"), &line).unwrap();
+    run(&cluster, &["import", "in.jsonl"], Stdio::null(), 0).await;
+    assert_eq!(run(&cluster, &["export", "-"], Stdio::null(), 0).await.0, line);
+
+    // As a backup and its restore do.
+    let page = cluster.read_page("d1", super::shard_of_key("a", super::SHARDS as u32).0, None).await;
+    let restored = MissingRow { key: "b".into(), value: page.rows[0].1.clone(), lost_at: None };
+    assert_eq!(cluster.write_missing("d2", vec![restored]).await.1["written"], 1);
+
+    let assert_read = async |metadata: &str| {
+        let vector = [1.0; 8];
+        for (path, body) in [
+            ("/v1/get", json!({"ids": ["a", "b"]})),
+            ("/v1/scroll", json!({"filter": {"n": 1.5}})),
+            ("/v1/search", json!({"vector": vector, "k": 2, "with": ["metadata"]})),
+            ("/v1/search", json!({"vector": vector, "k": 2, "with": ["metadata"], "filter": {"n": 1.5}})),
+        ] {
+            let response = cluster.http.post(cluster.url("d3", path)).json(&body).send().await.unwrap();
+            let text = response.text().await.unwrap();
+            assert_eq!(text.matches(metadata).count(), 2, "{path}: {text}");
+        }
+    };
+    assert_read(metadata).await;
+    cluster.query("d2", "/v1/update", &json!({"ids": ["a", "b"], "set": {"m": 2}})).await;
+    assert_read(&metadata.replace('}', r#","m":2}"#)).await;
 }

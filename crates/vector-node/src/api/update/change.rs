@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ruvector_cluster_server::http::{ApiError, List};
-use serde_json::value::RawValue;
+use ruvector_cluster_server::json::JsonText;
 
 use crate::api::batch::compact_metadata;
 use crate::filter::terms;
@@ -35,9 +35,9 @@ pub(super) struct Edit {
 
 impl Change {
     pub(super) fn parse(
-        set: Option<&RawValue>,
+        set: Option<JsonText<&str>>,
         unset: Option<List<String>>,
-        replace: Option<&RawValue>,
+        replace: Option<JsonText<&str>>,
     ) -> Result<Self, ApiError> {
         let change = match (replace, set.is_some() || unset.is_some()) {
             (None, false) => {
@@ -99,7 +99,7 @@ impl Change {
             Self::Edit(edit) if old.is_empty() && edit.set.is_empty() => return Ok(String::new()),
             Self::Edit(edit) => edit,
         };
-        let old: &RawValue = serde_json::from_slice(if old.is_empty() { b"{}" } else { old })?;
+        let old: JsonText<&str> = serde_json::from_slice(if old.is_empty() { b"{}" } else { old })?;
         let old = json::parse_entries(old.get())?;
         let new: BTreeMap<&str, &str> =
             edit.set.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -113,7 +113,7 @@ impl Change {
 }
 
 impl Edit {
-    fn parse(set: Option<&RawValue>, unset: Option<List<String>>) -> Result<Self, String> {
+    fn parse(set: Option<JsonText<&str>>, unset: Option<List<String>>) -> Result<Self, String> {
         let text = set.map_or(Ok("{}".to_owned()), |json| compact(json, "set"))?;
         let entries = json::parse_entries(&text).map_err(|error| error.to_string())?;
         let set: Vec<_> = entries.into_iter().map(|(name, value)| (name, value.get().to_owned())).collect();
@@ -140,7 +140,7 @@ impl Edit {
         if dotted.peek().is_none() && !self.unset.iter().any(|name| name.contains('.')) {
             return None;
         }
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(old).unwrap_or_default();
+        let fields: BTreeMap<String, JsonText<&str>> = serde_json::from_slice(old).unwrap_or_default();
         // A row of a flattened table lacks the keys of its empty cells, and may get them.
         let is_flattened = fields.keys().any(|key| key.contains('.'));
         let has_parent =
@@ -157,7 +157,7 @@ impl Edit {
 }
 
 /// Refuses a long text before it is parsed into fields, which take over ten times its size.
-fn compact(json: &RawValue, field: &str) -> Result<String, String> {
+fn compact(json: JsonText<&str>, field: &str) -> Result<String, String> {
     let text = compact_metadata(json, field)?;
     if text.len() > MAX_TEXT_BYTES { Err(too_large(text.len())) } else { Ok(text) }
 }

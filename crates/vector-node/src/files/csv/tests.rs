@@ -8,10 +8,7 @@ use super::*;
 /// Returns each point as `line id vector metadata`.
 fn read_with(text: &[u8], columns: Columns) -> Result<Vec<String>, String> {
     let describe = |Point { location, id, vector, metadata, .. }| {
-        format!(
-            "{location} {id} {vector:?} {}",
-            metadata.as_deref().map_or("", serde_json::value::RawValue::get)
-        )
+        format!("{location} {id} {vector:?} {}", metadata.as_ref().map_or("", |json| json.get()))
     };
     let read = || -> anyhow::Result<_> {
         Csv::new(text, columns)?.into_iter().flatten().map(|point| point.map(describe)).collect()
