@@ -11,6 +11,8 @@
 //! [`create`](ShardHandler::create) or [`delete`](ShardHandler::delete), or lists copies in [`held`](ShardHandler::held). It must
 //! then also implement [`forward`](ShardHandler::forward), [`copy`](ShardHandler::copy), [`admit`](ShardHandler::admit) and
 //! [`hand_over`](ShardHandler::hand_over). Their defaults fail for such a handler, which aborts the migration and keeps the data.
+//! A handler must create its copies in `create`, and delete them only in `delete`. One that does so in
+//! [`assigned`](ShardHandler::assigned) looks like a handler without data, so its shards move without their data.
 //!
 //! Some of the handler's methods take a [`Duty`], which holds the assignment and a cancellation token. A call of such a method is
 //! a *task*. These rules apply:
@@ -46,7 +48,6 @@ mod shard;
 mod tests;
 mod work;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -196,27 +197,16 @@ pub trait ShardHandler: Send + Sync + 'static {
     /// shard until it is assigned again. Must be fast.
     async fn session_ended(&self) {}
 
-    /// Creates an empty copy at this epoch, or keeps the existing one. Called on a replica of a shard that is being initialized
-    /// (`founding`), and on a migration's target in `preparing`. Once this returns, the copy must accept forwarded writes.
-    ///
-    /// The copy and its epoch must be durable before this returns. A target keeps a partly filled copy, so that the transfer
-    /// resumes.
-    ///
-    /// # Errors
-    /// See [`DutyError`].
-    ///
-    /// # Implementing
-    /// Write `async fn create(&self, duty: &Duty) -> Result<(), DutyError>`, like the other tasks.
-    fn create<'life0, 'life1, 'async_trait>(
-        &'life0 self,
-        _duty: &'life1 Duty,
-    ) -> Pin<Box<dyn Future<Output = Result<(), DutyError>> + Send + 'async_trait>>
-    where
-        'life0: 'async_trait,
-        'life1: 'async_trait,
-        Self: 'async_trait,
-    {
-        omission::succeed()
+    omission::detectable_default! {
+        /// Creates an empty copy at this epoch, or keeps the existing one. Called on a replica of a shard that is being initialized
+        /// (`founding`), and on a migration's target in `preparing`. Once this returns, the copy must accept forwarded writes.
+        ///
+        /// The copy and its epoch must be durable before this returns. A target keeps a partly filled copy, so that the transfer
+        /// resumes.
+        ///
+        /// # Errors
+        /// See [`DutyError`].
+        create
     }
 
     /// Initializes a shard on its primary. Creates the local empty copy, and returns the nodes that have a copy, including this
@@ -278,25 +268,14 @@ pub trait ShardHandler: Send + Sync + 'static {
         omission::succeed_without_data(self, duty, "hand_over")
     }
 
-    /// Deletes a retiring copy. A copy with a higher epoch than the assignment's must be kept.
-    ///
-    /// The deletion must be durable before this returns.
-    ///
-    /// # Errors
-    /// See [`DutyError`]. The call is retried.
-    ///
-    /// # Implementing
-    /// Write `async fn delete(&self, duty: &Duty) -> Result<(), DutyError>`, like the other tasks.
-    fn delete<'life0, 'life1, 'async_trait>(
-        &'life0 self,
-        _duty: &'life1 Duty,
-    ) -> Pin<Box<dyn Future<Output = Result<(), DutyError>> + Send + 'async_trait>>
-    where
-        'life0: 'async_trait,
-        'life1: 'async_trait,
-        Self: 'async_trait,
-    {
-        omission::succeed()
+    omission::detectable_default! {
+        /// Deletes a retiring copy. A copy with a higher epoch than the assignment's must be kept.
+        ///
+        /// The deletion must be durable before this returns.
+        ///
+        /// # Errors
+        /// See [`DutyError`]. The call is retried.
+        delete
     }
 
     /// Returns the state of an assigned shard. Must be fast: it is called several times a second for each shard.

@@ -6,6 +6,9 @@
 //! A handler stores data if it lists copies, or implements `create` or `delete`. The migration must fail long before `delete` is
 //! due, and Rust can't ask whether a method is implemented. So the defaults of those two methods are not `async`: they leave a mark
 //! as soon as they are called. An `async` implementation does nothing until it is polled, which the probe never does.
+//!
+//! Caveat: a handler that stores data in `assigned` alone has the same methods and results as one that only logs its assignments,
+//! whose migrations must succeed. No rule can tell them apart. It has no `delete` though, so the source's data stay on its disk.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -27,6 +30,28 @@ thread_local! {
     /// Set by [`succeed`].
     static WAS_DEFAULT: Cell<bool> = const { Cell::new(false) };
 }
+
+/// Declares a task whose default is [`succeed`]. The signature is what `async_trait` makes of an `async fn`.
+macro_rules! detectable_default {
+    ($(#[$docs:meta])* $method:ident) => {
+        $(#[$docs])*
+        ///
+        /// # Implementing
+        #[doc = concat!("Write `async fn ", stringify!($method), "(&self, duty: &Duty) -> Result<(), DutyError>`.")]
+        fn $method<'life0, 'life1, 'async_trait>(
+            &'life0 self,
+            _duty: &'life1 Duty,
+        ) -> std::pin::Pin<Box<dyn Future<Output = Result<(), DutyError>> + Send + 'async_trait>>
+        where
+            'life0: 'async_trait,
+            'life1: 'async_trait,
+            Self: 'async_trait,
+        {
+            omission::succeed()
+        }
+    };
+}
+pub(super) use detectable_default;
 
 /// The default of `create` and `delete`.
 pub(super) fn succeed() -> Task<'static> {
