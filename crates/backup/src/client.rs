@@ -23,7 +23,7 @@ use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::write_id::Writers;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, TOKEN_VARIABLE};
-use ruvector_cluster_server::raw::BINARY;
+use ruvector_cluster_server::raw::{BINARY, MissingRows, WRITE_MISSING};
 use ruvector_cluster_server::refusal::Refusal;
 
 use crate::UsageError;
@@ -222,10 +222,25 @@ impl Client {
         self.request(Method::POST, path, json.into()).await.map(|(body, _)| body)
     }
 
-    /// Like [`Client::write`], for a binary body.
-    pub(crate) async fn write_bytes(&self, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+    /// Returns the id of the collection, after [`Client::pin_collection`].
+    #[must_use]
+    pub fn pinned_id(&self) -> CollectionId {
+        self.pinned.map_or(CollectionId::DEFAULT, CollectionId)
+    }
+
+    /// Writes those of the rows that are missing. Returns the body of the response, which is a `WrittenRows`.
+    ///
+    /// # Errors
+    /// If the node rejects the request, or the retries end.
+    pub async fn write_missing(&self, request: &MissingRows) -> Result<Bytes, RequestError> {
         let binary = Self { content_type: BINARY, ..self.clone() };
-        binary.write(path, body).await
+        let path = self.path(WRITE_MISSING);
+        let body = Bytes::from(request.encode());
+        match binary.write(&path, body.clone()).await {
+            // The request is sent again as a whole. Its written rows are no longer missing, so they are skipped.
+            Err(RequestError::PartlyFenced { .. }) => binary.write(&path, body).await,
+            result => result,
+        }
     }
 
     /// Whether a node lacks the raw routes, and no node that responds has them.

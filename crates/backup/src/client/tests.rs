@@ -130,7 +130,9 @@ async fn old_node_is_recognized_by_its_capabilities_or_its_routes() {
             .route("/v1/raw/write-missing", post(async || problem(400, "malformed")));
         let client = client_of(node, 0).await;
         assert_eq!(client.lacks_raw_rows().await, is_old, "{info} {has_pieces}");
-        let written = client.write_bytes("/v1/raw/write-missing", Bytes::new()).await;
+        let written = client
+            .write_missing(&MissingRows { collection_id: CollectionId::DEFAULT, rows: Vec::new() })
+            .await;
         let expected: u16 = if is_old { 404 } else { 400 };
         assert!(matches!(written, Err(RequestError::Rejected { status, .. }) if status == expected));
     }

@@ -3,14 +3,13 @@
 use std::cell::Cell;
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::NodeStatus;
 use ruvector_cluster_server::raw::{
     Key, MissingRow, MissingRows, PIECES, Piece, Pieces, READ, ReadPiece, RowPage, RowState, STATES, States,
-    StatesRequest, WRITE_MISSING, WrittenRows,
+    StatesRequest, WrittenRows,
 };
 
 use crate::client::{Client, RequestError};
@@ -88,15 +87,6 @@ impl<'a> Nodes<'a> {
             .preferring(node.filter(|node| node.status == NodeStatus::Alive).map(|node| node.addr.as_str()))
     }
 
-    /// A partly fenced request is sent again as a whole. Its written rows are no longer missing, so they are skipped.
-    async fn write_conditionally(&self, body: Bytes) -> Result<Bytes, RequestError> {
-        let path = self.client.path(WRITE_MISSING);
-        match self.next_client().write_bytes(&path, body.clone()).await {
-            Err(RequestError::PartlyFenced { .. }) => self.next_client().write_bytes(&path, body).await,
-            result => result,
-        }
-    }
-
     async fn write_ordinarily(&self, rows: Vec<MissingRow>) -> anyhow::Result<()> {
         let rows: Vec<Row> =
             rows.into_iter().map(|row| Row { key: row.key.to_string(), value: row.value }).collect();
@@ -170,7 +160,7 @@ impl Destination for Nodes<'_> {
     async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>> {
         let request = MissingRows { collection_id: self.id, rows };
         if self.writes.get() != Writes::Ordinary {
-            match self.write_conditionally(request.encode().into()).await {
+            match self.next_client().write_missing(&request).await {
                 Ok(body) => {
                     return Ok(serde_json::from_slice::<WrittenRows>(&body).context(UNEXPECTED)?.skipped);
                 }

@@ -78,8 +78,8 @@ pub(super) struct Batch {
     /// In the order of the request.
     pub(super) locations: Vec<Location>,
     ids: Vec<String>,
-    /// The points that must not replace another.
-    pub(super) made_up: Vec<MadeUp>,
+    /// In the order of the request. `Some` for a point that must not replace another.
+    pub(super) made_up: Vec<Option<MadeUp>>,
 }
 
 impl Batch {
@@ -100,7 +100,7 @@ impl Batch {
         self.locations.len() >= MAX_POINTS || self.bytes >= FULL_BYTES || self.text_bytes >= FULL_TEXT_BYTES
     }
 
-    fn push(&mut self, point: Point, encoding: Encoding) -> serde_json::Result<()> {
+    fn push(&mut self, point: Point, encoding: Encoding) -> anyhow::Result<()> {
         let vector = match encoding {
             Encoding::Array => EncodedVector::Array(&point.vector),
             Encoding::Base64 => {
@@ -111,9 +111,7 @@ impl Batch {
         let encoded =
             EncodedPoint { id: &point.id, vector, metadata: point.metadata.as_ref().map(JsonText::borrowed) };
         let json = serde_json::to_vec(&encoded)?;
-        if point.has_made_up_id {
-            self.made_up.push(MadeUp::of(&point));
-        }
+        self.made_up.push(point.has_made_up_id.then(|| MadeUp::of(&point)).transpose()?);
         self.bytes += json.len();
         self.points.push(json);
         self.text_bytes += point.text.len();
@@ -136,6 +134,7 @@ impl Batch {
     pub(super) fn remove_refused(&mut self, refusal: Refusal) -> Option<anyhow::Error> {
         let index = refusal.refused_index.filter(|index| *index < self.points.len())?;
         self.points.remove(index);
+        self.made_up.remove(index);
         let row = BadRow { location: self.locations.remove(index), text: self.texts.remove(index) };
         let refused = RefusedPoint { id: self.ids.remove(index), cause: refusal.cause };
         Some(anyhow::Error::new(refused).context(row))

@@ -91,7 +91,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
 /// A batch that was sent, but is not yet counted as written.
 struct Request {
     batch: Batch,
-    response: AbortOnDropHandle<Result<Option<usize>, RequestError>>,
+    response: AbortOnDropHandle<anyhow::Result<Option<usize>>>,
 }
 
 /// Writes the points of a file.
@@ -191,25 +191,35 @@ impl Import {
     }
 
     fn send(&self, batch: Batch) -> Request {
-        let (client, body) = (self.client.clone(), batch.body());
-        let task = tokio::spawn(write_batch(client, body));
+        let client = self.client.clone();
+        let partition = self.partitions.name().map(str::to_owned);
+        let made_up = batch.made_up.clone();
+        let body = batch.body();
+        let task = tokio::spawn(async move {
+            let written = made_up_ids::write_unused(&client, partition.as_deref(), &made_up).await?;
+            if written == made_up.len() {
+                return Ok(Some(written));
+            }
+            anyhow::Ok(write_batch(client, body).await?)
+        });
         Request { batch, response: AbortOnDropHandle::new(task) }
     }
 
     /// Waits for the oldest request. It remains in `in_flight` if its outcome stays unknown, or if it is sent again. Cancel safe.
     async fn complete_oldest(&mut self) -> anyhow::Result<()> {
         let Some(Request { batch, response }) = self.in_flight.front_mut() else { return Ok(()) };
-        let confirmed = match response.await? {
+        let confirmed = match response.await?.map_err(anyhow::Error::downcast::<RequestError>) {
             Ok(confirmed) => confirmed,
             // The node validates a batch before it writes any point.
-            Err(RequestError::Rejected { status, detail, refusal })
+            Err(Ok(RequestError::Rejected { status, detail, refusal }))
                 if matches!(status.as_u16(), 400 | 413 | 422) =>
             {
                 let batch = std::mem::take(batch);
                 self.in_flight.pop_front();
                 return self.resend_without_refused(batch, refusal, detail);
             }
-            Err(error) => return Err(error.into()),
+            Err(Ok(failed)) => return Err(failed.into()),
+            Err(Err(conflict)) => return Err(conflict),
         };
         let written = batch.locations.len();
         ensure!(
@@ -426,6 +436,24 @@ mod tests {
         let points = json_lines::points(Cursor::new(lines(1)), Columns::default());
         import.write_all(Box::new(points)).await.unwrap();
         assert_eq!(import.progress.points(), 1);
+    }
+
+    #[tokio::test]
+    async fn point_that_another_import_writes_after_the_check_is_not_replaced() {
+        let points = Arc::new(Mutex::new(json!([])));
+        let stored = Arc::clone(&points);
+        let scroll = async move || Json(json!({"points": *stored.lock().unwrap()}));
+        let write_missing = async move || {
+            *points.lock().unwrap() = json!([{"id": "0", "vector": "AAAAAA=="}]);
+            Json(json!({"written": 0, "skipped": ["0"]}))
+        };
+        let (node, written) = recording_node();
+        let node = node.route("/v1/scroll", post(scroll)).route("/v1/raw/write-missing", post(write_missing));
+        let mut import = Import::new(client_of(node, 60_000).await, None, Progress::start("imported"));
+        let point = Columns::default().numbered_point(Location::Row(0), 0, vec![1.0]);
+        let error = import.write_all(Box::new(std::iter::once(Ok(point)))).await.map(drop).unwrap_err();
+        assert!(error.to_string().contains("belongs to another point"), "{error}");
+        assert!(written.lock().unwrap().is_empty());
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use ruvector_cluster_backup::kind::{Kind, Layout, Page, Row};
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use ruvector_cluster_server::json::JsonText;
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 const CONFIG_FIELDS: [&str; 4] = ["dimensions", "metric", "index", "quantization"];
 /// With 384 dimensions, a page has 4 MB. The node also ends a page at 16 MiB of points.
 const PAGE_POINTS: usize = 2_000;
-/// The format of [values](vector_node::value) on all nodes that are too old to serve pieces.
+/// The format of [values](vector_node::value) on all nodes.
 const VALUE_FORMAT: u8 = 1;
 
 pub(super) struct Vectors;
@@ -83,9 +84,14 @@ fn point_of(row: &Row) -> Option<PointJson<'_>> {
 fn row_of(PointJson { id, vector, metadata }: PointJson<'_>) -> anyhow::Result<Row> {
     let components = STANDARD.decode(&*vector).ok().filter(|bytes| bytes.len().is_multiple_of(4));
     let components = components.with_context(|| format!("the vector of {id:?} is not base64"))?;
+    Ok(Row { key: id, value: value_of(&components, metadata)? })
+}
+
+/// Returns the bytes that a node stores for a point. `components` are little-endian `f32`.
+pub(super) fn value_of(components: &[u8], metadata: Option<JsonText<&str>>) -> anyhow::Result<Bytes> {
     let dimensions = u32::try_from(components.len() / 4)?.to_le_bytes();
     let metadata = metadata.map_or("", |json| json.get()).as_bytes();
-    Ok(Row { key: id, value: [&[VALUE_FORMAT][..], &dimensions, &components, metadata].concat().into() })
+    Ok([&[VALUE_FORMAT][..], &dimensions, components, metadata].concat().into())
 }
 
 #[cfg(test)]
