@@ -5,6 +5,7 @@
 mod batch;
 mod body;
 mod compat;
+mod contention;
 mod delete;
 mod effect;
 mod points;

@@ -24,6 +24,7 @@ use serde_json::value::RawValue;
 
 use super::batch::{self, ID};
 use super::body::{Changed, parse_request};
+use super::contention::Contention;
 use super::effect::Effect;
 use super::selection::{AbsentFields, Nullable, Selection, even_null, next_page, reject_mistaken_filter};
 use super::shards::{Shards, Store};
@@ -32,10 +33,9 @@ use super::vocabulary::Names;
 use super::{DeleteResponse, Service};
 use crate::filter::Filter;
 use crate::query::With;
+use crate::value;
 
-/// How often a delete by filter reads a page again, if its points keep being overwritten.
-const MAX_RECHECKS: usize = 3;
-/// How often it repeats deletes whose outcome is unknown.
+/// How often a delete by filter repeats deletes whose outcome is unknown.
 const MAX_RETRIES: usize = 2;
 /// The deletes per shard that share one deadline. A shard takes this many in one write, and on a slow disk,
 /// each write waits for seconds.
@@ -151,48 +151,67 @@ async fn count_matching<S: Store>(
     }
 }
 
-/// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after
-/// its page was read may no longer match, so it is kept, and the page is read again.
+/// Deletes the matching points page by page, and counts them in `deleted`.
 async fn delete_matching<S: Store>(
     shards: &mut Shards<'_, S>,
     filter: Option<&Filter>,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
     shards.node.fence_earlier_attempts(None).await?;
-    let (mut after, mut rechecks) = (None, 0);
+    let mut after = None;
     loop {
-        let (page, last) = next_page(shards, after.clone(), filter).await?;
-        let mut kept = 0;
+        let (page, last) = next_page(shards, after, filter).await?;
         for points in page.chunks(DELETES_PER_SHARD * shards.count_of_shards()) {
-            let ids: Vec<Key> = points.iter().map(|point| point.key.clone()).collect();
-            if filter.is_none() {
+            if let Some(filter) = filter {
+                delete_while_matching(shards, filter, points.to_vec(), deleted).await?;
+            } else {
+                let ids = points.iter().map(|point| point.key.clone()).collect();
                 delete_keys(shards.node, ids, None).await?;
                 *deleted += points.len();
-                continue;
             }
-            delete_unchanged(shards, points).await?;
-            let remaining = shards.get(ids.into_iter().collect(), With::default()).await;
-            let remaining = remaining.inspect_err(|_| *deleted += points.len())?.len();
-            *deleted += points.len() - remaining;
-            kept += remaining;
         }
-        if kept > 0 && rechecks < MAX_RECHECKS {
-            rechecks += 1;
-            continue;
-        }
-        (after, rechecks) = (last, 0);
+        after = last;
         if after.is_none() {
             return Ok(());
         }
     }
 }
 
-/// Deletes the points that still have their stamps.
-async fn delete_unchanged<S: Store>(shards: &Shards<'_, S>, points: &[Write]) -> Result<(), RequestError> {
+/// Deletes `points`, which matched `filter` when they were read. One that has changed since is read again, and is kept only if it
+/// no longer matches.
+async fn delete_while_matching<S: Store>(
+    shards: &mut Shards<'_, S>,
+    filter: &Filter,
+    mut points: Vec<Write>,
+    deleted: &mut usize,
+) -> Result<(), ApiError> {
+    let matches = |point: &Write| match point.value.as_deref().map(value::parts) {
+        Some(Ok((_, metadata))) => filter.matches(&point.key, metadata),
+        Some(Err(_)) | None => filter.matches_id(&point.key) == Some(true),
+    };
+    let mut contention = Contention::default();
+    loop {
+        let skipped = BTreeSet::from_iter(delete_unchanged(shards, &points).await?);
+        let skipped_count = skipped.len();
+        *deleted += points.len() - skipped_count;
+        let changed = shards.get(skipped, With { vector: false, metadata: true }).await?;
+        // A repeated write skips the points that its first attempt has deleted.
+        *deleted += skipped_count - changed.len();
+        points = changed.into_values().filter(matches).collect();
+        let Some(first) = points.first() else { return Ok(()) };
+        contention.allow_retry(&first.key)?;
+    }
+}
+
+/// Deletes the points that still have their stamps. Returns the ids of the others.
+async fn delete_unchanged<S: Store>(
+    shards: &Shards<'_, S>,
+    points: &[Write],
+) -> Result<Vec<Key>, RequestError> {
     let mut retries = 0;
     loop {
-        let stamped = points.iter().map(|point| (point.key.clone(), point.position)).collect();
-        match shards.node.try_delete_unchanged(stamped).await {
+        let stamped = points.iter().map(|point| (point.key.clone(), point.position, None)).collect();
+        match shards.node.try_write_unchanged(stamped).await {
             // One slow write must not end a long delete. The stamps make a repetition harmless.
             Err(RequestError::Failed(GatewayError::Unknown)) if retries < MAX_RETRIES => retries += 1,
             done => return done,

@@ -7,12 +7,11 @@
 mod change;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::HeaderMap;
-use ruvector_cluster_data_node::node::{GatewayError, MAX_VALUE_BYTES, RequestError};
+use ruvector_cluster_data_node::node::{MAX_VALUE_BYTES, RequestError};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_data_node::unstable::MAX_LOST_KEYS;
@@ -21,11 +20,11 @@ use ruvector_cluster_server::json::JsonText;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
-use tokio::time::Instant;
 
 use super::Service;
 use super::batch::{ID, checked_ids};
 use super::body::{Changed, parse_request};
+use super::contention::Contention;
 use super::effect::Effect;
 use super::points::{WHOLE, parse_filter};
 use super::selection::{AbsentFields, Nullable, Selection, even_null, next_page, reject_mistaken_filter};
@@ -36,8 +35,6 @@ use change::Change;
 
 /// A shard takes this many points in one write. Their ids also fit into one filter, even if each byte is escaped.
 const POINTS_AT_A_TIME: usize = 256;
-/// How long the node repeats the update of points that other writes keep changing.
-const RETRY_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`, `filter` or `all`, and with `set`, `unset` or `replace`")]
@@ -169,14 +166,12 @@ impl<S: Store> Update<'_, S> {
 
     /// Updates those of the points that exist and match, and returns their ids.
     async fn change_points(&mut self, mut pending: Vec<Key>) -> Result<BTreeSet<Key>, ApiError> {
-        let (mut updated, mut deadline) = (BTreeSet::new(), None);
+        let mut updated = BTreeSet::new();
+        let mut contention = Contention::default();
         loop {
             pending = self.attempt(pending, &mut updated).await?;
             let Some(first) = pending.first() else { return Ok(updated) };
-            if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR) {
-                let why = format!("other writes keep changing a point {}", ID.in_parentheses(first));
-                return Err(RequestError::from(GatewayError::Unavailable(why)).into());
-            }
+            contention.allow_retry(first)?;
         }
     }
 

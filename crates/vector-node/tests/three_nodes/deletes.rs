@@ -74,6 +74,28 @@ async fn delete_by_filter_keeps_points_that_are_overwritten_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_by_filter_that_succeeds_leaves_no_point_that_updates_keep_changing() {
+    let cluster = Cluster::start_for_load().await;
+    let ids = Vec::from_iter((0..20).map(|n| point(n).id));
+    let keep_updating = async |node: &str| {
+        for count in 0_u64.. {
+            let update = json!({"ids": ids, "set": {node: count}});
+            if cluster.post(node, "/v1/update", &update).await.1["updated"] == 0 {
+                break;
+            }
+        }
+    };
+    let delete = async || {
+        cluster.query("d3", "/v1/delete", &json!({"filter": {"n": {"$exists": true}}})).await;
+        assert_eq!(cluster.query("d1", "/v1/count", &json!({})).await, json!({"count": 0}));
+    };
+    for _ in 0..10 {
+        cluster.write("d1", (0..20).map(point).collect()).await;
+        tokio::join!(keep_updating("d1"), keep_updating("d2"), keep_updating("d3"), delete());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dry_runs_and_narrowed_requests_change_nothing() {
     let cluster = Cluster::start().await;
     cluster.write("d1", (0..5).map(point).collect()).await;
