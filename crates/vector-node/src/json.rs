@@ -5,19 +5,14 @@ use std::marker::PhantomData;
 
 use ruvector_cluster_server::json::JsonText;
 use serde::de::{Deserialize, Deserializer as _, MapAccess, Visitor};
-use serde_json::value::RawValue;
 
-/// Returns the entries of an object in a filter. A repeated key is kept: dropping one of its conditions would widen the filter.
-pub(crate) fn entries(json: &RawValue) -> Option<Vec<(String, &RawValue)>> {
-    in_order(json.get()).ok()
-}
-
-/// Like [`entries`], for metadata or a record, whose text may not be JSON.
+/// Returns the entries of metadata or of a record, whose text may not be JSON.
 pub(crate) fn parse_entries(text: &str) -> serde_json::Result<Vec<(String, JsonText<&str>)>> {
     in_order(text)
 }
 
-fn in_order<'a, V: Deserialize<'a>>(text: &'a str) -> serde_json::Result<Vec<(String, V)>> {
+/// Returns the entries of an object, including those with a repeated key.
+pub(crate) fn in_order<'a, V: Deserialize<'a>>(text: &'a str) -> serde_json::Result<Vec<(String, V)>> {
     struct Object<V>(PhantomData<V>);
     impl<'de, V: Deserialize<'de>> Visitor<'de> for Object<V> {
         type Value = Vec<(String, V)>;

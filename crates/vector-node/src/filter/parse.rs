@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::number::is_long_integer;
 use super::terms::{MAX_PATH_BYTES, MAX_PATH_KEYS, Term};
 use super::{Candidate, Condition, NullRule, Parsed};
-use crate::json::entries;
+use crate::json::in_order;
 
 const MAX_BYTES: usize = 1 << 20;
 /// The maximum nesting of `$and`, `$or` and `$not`.
@@ -294,4 +294,9 @@ fn inside(place: &str, key: &str) -> String {
 
 fn elements(json: &RawValue) -> Option<Vec<&RawValue>> {
     serde_json::from_str(json.get()).ok()
+}
+
+/// Returns the entries of an object. A repeated key is kept, since dropping one of its conditions would widen the filter.
+fn entries(json: &RawValue) -> Option<Vec<(String, &RawValue)>> {
+    in_order(json.get()).ok()
 }
