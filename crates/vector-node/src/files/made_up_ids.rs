@@ -101,8 +101,8 @@ pub(super) async fn check(
     }
 }
 
-/// Writes the `points` of a batch whose ids are unused, and returns their number. The others pass [`check`], so an ordinary write of
-/// the batch may follow. A refusal has the point's index in `points`.
+/// Writes the `points` of a batch whose ids are unused, and returns their number. The others pass [`check`], so an ordinary
+/// write of the batch may follow. A refusal has the point's index in `points`.
 pub(super) async fn write_unused(
     client: &Client,
     partition: Option<&str>,
