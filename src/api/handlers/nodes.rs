@@ -28,7 +28,7 @@ use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
 use crate::driver::aside;
-use crate::engine::admission::nodes::plan_maintenance;
+use crate::engine::admission::nodes::{check_removal, plan_maintenance};
 use crate::engine::coordinator::maintenance::stop_safety;
 use crate::engine::coordinator::release;
 use crate::engine::health::collections::RELEASE_WARNING;
@@ -174,13 +174,13 @@ pub(crate) async fn delete(
     write: Write<NoBody>,
 ) -> HandlerResult {
     let node = node_id(&id)?;
-    let state = app.published();
+    let state = app.linearizable_state().await?;
     let is_match = |wanted| state.node(&node).is_some_and(|row| row.revision == wanted);
-    let mut body = json!({});
-    if state.copies_of(&node) == 0 && state.holds_data(&node) {
-        let warning = "had brought copies along. The cluster has forgotten them, and their shards may start on other copies";
-        body["warnings"] = json!([format!("{node} {warning}.")]);
+    let is_retry = App::recorded_outcome(&state, write.key.as_ref())?.is_some();
+    if !is_retry {
+        check_removal(&state, &node)?;
     }
+    let mut body = json!({});
     if let Some(leader_view) = app.leader_view().filter(|_| write.if_match.is_none_or(is_match)) {
         for command in release::before_removal(&state, &leader_view, &node) {
             app.propose_for(&write.caller, None, Op::Collection(command)).await?;

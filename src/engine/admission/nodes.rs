@@ -1,6 +1,6 @@
-//! Admits the registration and the maintenance of a data node.
+//! Admits the registration, the maintenance and the removal of a data node.
 
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, check_host_port};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, check_host_port};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
 
@@ -183,6 +183,28 @@ pub(crate) fn plan_maintenance(
     let is_enforced = state.command_version() >= DRAIN_OUTLASTS_MAINTENANCE;
     let if_match = if_match.or(row.map(|row| row.revision).filter(|_| !is_enforced));
     Ok(Command::SetIntent { node: node.clone(), if_match, wish: Wish::Maintain { duration_ms } })
+}
+
+/// Refuses to remove a node that may have the only copy of some rows, although no shard is assigned to it. Apply checks the
+/// assigned copies.
+pub(crate) fn check_removal(state: &Metadata, node: &NodeId) -> Result<(), Rejection> {
+    let refuse = |detail| Err(Rejection { code: RejectionCode::HoldsShards, detail });
+    let mut brought = state.all_brought().filter(|(_, copy)| copy.node == *node).map(|(shard, _)| shard);
+    if state.adopts_shards() {
+        // An attached server's unused copies can't be discarded, so only a shard that waits for one keeps the server.
+        let is_awaited = |shard: &ShardId| state.shard(*shard).is_some_and(|row| state.has_claim(row, node));
+        if let Some(shard) = brought.find(is_awaited) {
+            return refuse(format!(
+                "shard {shard} waits for the copy that {node} brought along: see `shards explain {shard}`"
+            ));
+        }
+    } else if let Some(shard) = brought.next() {
+        return refuse(format!(
+            "{node} brought a copy of shard {shard} along, which may be the only one of its rows: see `health`, or give up \
+             its copies with `nodes discard {node} --accept-data-loss`"
+        ));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -55,3 +55,24 @@ async fn operator_chooses_among_brought_copies_and_discards_the_others() {
     assert_eq!(discard(json!({"accept_data_loss": true}), 200).await.body["id"], "b");
     assert!(!world.get("/v1/health").await.to_string().contains("copies_brought_along"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn down_node_is_removed_only_after_its_brought_copies_are_discarded() {
+    let flags = ["--replication-factor", "1", "--failure-timeout", "1h"];
+    let options = Options { count: 1, flags: Vec::new(), ..Options::default() }.shards(1).flags(&flags);
+    let cluster = ControlCluster::start_with(options).await;
+    let world = World { api: cluster.api(0), cluster };
+    tokio::join!(world.join_with("a", &[0]), world.join_with("b", &[0]));
+    world.until("/v1/health", |health| health.to_string().contains("a, b each brought a copy")).await;
+    let stop =
+        json!({"incarnation": 1, "installed_revision": 0, "partial": true, "trouble": {"stopped": true}});
+    world.heartbeat("b", stop, 200).await;
+    world.until("/v1/nodes/b", |node| node["status"] == "down").await;
+
+    let refused = call(&world.api, "DELETE", "/v1/nodes/b", None, 409).await;
+    assert_eq!(refused.body["code"], "holds_shards");
+    assert_says(&refused.body["detail"], "`nodes discard b --accept-data-loss`");
+    assert_eq!(world.get("/v1/shards/0").await["primary"], json!(null));
+    world.run("nodes discard b --accept-data-loss --yes");
+    call(&world.api, "DELETE", "/v1/nodes/b", None, 200).await;
+}
