@@ -87,6 +87,9 @@ pub(crate) struct NodeReport {
     /// Present if the node reports which of its copies serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) serving: Option<Serving>,
+    /// Whether the node had stopped serving when it sent this heartbeat, which therefore counts all its writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_stopped: bool,
     #[serde(skip)]
     pub(crate) details: Details,
 }
@@ -165,6 +168,7 @@ impl NodeReport {
                 .serving
                 .take()
                 .map(|report| Serving::new(report, beat.installed_revision, state.shard_id_bound())),
+            has_stopped: beat.trouble.stopped,
             details: Details {
                 storage: Some(Arc::new(storage)),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
@@ -194,6 +198,7 @@ impl NodeReport {
             errors,
             damaged,
             serving,
+            has_stopped: _,
             details,
         } = self;
         let Details { storage, collections, index_version, version: _, ignores_auto: _ } = details;

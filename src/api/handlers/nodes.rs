@@ -176,12 +176,13 @@ pub(crate) async fn delete(
     let node = node_id(&id)?;
     let state = app.linearizable_state().await?;
     let is_match = |wanted| state.node(&node).is_some_and(|row| row.revision == wanted);
+    let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
     let is_retry = App::recorded_outcome(&state, write.key.as_ref())?.is_some();
     if !is_retry {
-        check_removal(&state, &node)?;
+        check_removal(&state, &leader_view, &node)?;
     }
     let mut body = json!({});
-    if let Some(leader_view) = app.leader_view().filter(|_| write.if_match.is_none_or(is_match)) {
+    if write.if_match.is_none_or(is_match) {
         for command in release::before_removal(&state, &leader_view, &node) {
             app.propose_for(&write.caller, None, Op::Collection(command)).await?;
             body["warnings"] =

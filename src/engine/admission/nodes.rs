@@ -5,7 +5,9 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
 
 use super::Refusal;
+use crate::engine::coordinator::release;
 use crate::engine::health::must_stop;
+use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::attached::KNOWS_ATTACHED;
 use crate::engine::metadata::collections::{
     CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS,
@@ -187,8 +189,13 @@ pub(crate) fn plan_maintenance(
 
 /// Refuses to remove a node that may have the only copy of some rows, although no shard is assigned to it. Apply checks the
 /// assigned copies.
-pub(crate) fn check_removal(state: &Metadata, node: &NodeId) -> Result<(), Rejection> {
+pub(crate) fn check_removal(state: &Metadata, view: &LeaderView, node: &NodeId) -> Result<(), Rejection> {
     let refuse = |detail| Err(Rejection { code: RejectionCode::HoldsShards, detail });
+    if let Some(row) = state.node(node)
+        && release::blocking_shard(state, view, row).is_some()
+    {
+        return refuse(release::blocking_detail(row));
+    }
     let mut brought = state.all_brought().filter(|(_, copy)| copy.node == *node).map(|(shard, _)| shard);
     if state.adopts_shards() {
         // An attached server's unused copies can't be discarded, so only a shard that waits for one keeps the server.

@@ -3,8 +3,9 @@
 //!
 //! Heartbeats lag behind writes. So a release deletes no copy, and a drain ends only once its node has stopped serving the
 //! released shards, and still reports them as empty. A released shard that has rows is assigned only to their node.
+//! The last report of a node that has crashed or is cut off proves nothing.
 
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HeldShard, Intent};
 
 use crate::engine::leader_view::LeaderView;
@@ -26,8 +27,11 @@ fn is_supported(state: &Metadata) -> bool {
 fn is_empty(state: &Metadata, view: &LeaderView, row: &ShardRow) -> bool {
     let checkpoint = state.checkpoint(row.id);
     let is_empty_on = |node: &NodeId| match view.held(node, row.id) {
-        Some(held) => !has_rows(held) && !held.filling && held.position >= checkpoint.n,
-        None => row.founding || (!state.is_alive(node) && checkpoint == Position::default()),
+        Some(held) => {
+            let is_current = row.founding || !has_vanished(state, view, node);
+            is_current && !has_rows(held) && !held.filling && held.position >= checkpoint.n
+        }
+        None => row.founding,
     };
     // Other nodes need not count their rows, nor report checkpoints.
     let counts_rows = |node: &NodeId| row.founding || state.is_fenced_by_copies(node);
@@ -35,6 +39,11 @@ fn is_empty(state: &Metadata, view: &LeaderView, row: &ShardRow) -> bool {
         && state.cuts_of(row.id).is_empty()
         && state.split_of(row.id).is_none()
         && row.in_sync.iter().all(|node| counts_rows(node) && is_empty_on(node))
+}
+
+/// Whether the node is down without a report of its stop. It may have acknowledged writes after its last heartbeat.
+fn has_vanished(state: &Metadata, view: &LeaderView, node: &NodeId) -> bool {
+    !state.is_alive(node) && !view.report(node).has_stopped
 }
 
 fn has_rows(held: &HeldShard) -> bool {
@@ -75,17 +84,46 @@ fn has_fresh_report(state: &Metadata, view: &LeaderView, node: &NodeRow) -> bool
 }
 
 /// Returns a released shard that has rows on `node`. They were written just before the release.
-pub(crate) fn written_shard(state: &Metadata, view: &LeaderView, node: &NodeId) -> Option<ShardId> {
+fn written_shard(state: &Metadata, view: &LeaderView, node: &NodeId) -> Option<ShardId> {
     let with_rows = view.nodes.get(node)?.held.values().filter(|held| has_rows(held));
     with_rows.map(|held| held.id).find(|shard| state.shard(*shard).is_some_and(ShardRow::is_released))
 }
 
 /// Whether the node's drain must not end yet, because its released copies may have rows.
 pub(super) fn delays_drain(state: &Metadata, view: &LeaderView, node: &NodeRow) -> bool {
-    state.shard_counts_in(CollectionId::DEFAULT).unassigned > 0
-        && state.shards().any(ShardRow::is_released)
-        && (!(has_final_report(view, node) || node.is_down())
-            || written_shard(state, view, &node.id).is_some())
+    let is_reporting = !node.is_down() && !has_final_report(view, node);
+    (is_reporting && first_released(state).is_some()) || blocking_shard(state, view, node).is_some()
+}
+
+fn first_released(state: &Metadata) -> Option<ShardId> {
+    if state.shard_counts_in(CollectionId::DEFAULT).unassigned == 0 {
+        return None;
+    }
+    state.shards().find(|row| row.is_released()).map(|row| row.id)
+}
+
+/// Returns a released shard that has rows on the draining node, or may have because the node vanished before it reported on them.
+pub(crate) fn blocking_shard(state: &Metadata, view: &LeaderView, node: &NodeRow) -> Option<ShardId> {
+    if node.intent != Intent::Draining || state.is_named_only(&node.id) {
+        return None;
+    }
+    let released = first_released(state)?;
+    let is_unknown = has_vanished(state, view, &node.id) && !has_final_report(view, node);
+    written_shard(state, view, &node.id).or(is_unknown.then_some(released))
+}
+
+/// Says why a [`blocking_shard`] keeps the node, and what to do.
+pub(crate) fn blocking_detail(node: &NodeRow) -> String {
+    let id = &node.id;
+    if node.is_down() {
+        format!(
+            "`default` may have been written to while it was being released: start {id}, so that it reports its rows"
+        )
+    } else {
+        format!(
+            "`default` was written to while it was being released: `nodes undrain {id}` serves those rows again"
+        )
+    }
 }
 
 /// Whether the node has listed its copies since it last lost a primary role.

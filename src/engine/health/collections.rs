@@ -16,9 +16,8 @@ use crate::engine::metadata::{Metadata, ShardRow, view};
 use crate::engine::placement::Room;
 use crate::engine::text::some;
 
-/// What an operator must know before erasing the disk of a node whose drain or removal has released `default`.
-pub(crate) const RELEASE_WARNING: &str = "It was released, since it was empty at its nodes' last reports. If one has crashed or \
-                                          is cut off, its disk may have later writes.";
+/// What a drain or removal says if it has released `default`.
+pub(crate) const RELEASE_WARNING: &str = "It was released, since it was empty.";
 
 /// Returns a collection. Its soft fields are null without `leader_view`.
 pub(crate) fn describe(

@@ -169,11 +169,10 @@ fn stuck_shards(state: &Metadata, leader_view: &LeaderView, node: &NodeId) -> Ve
     if !stuck.is_empty() {
         return stuck;
     }
-    if let Some(shard) = release::written_shard(state, leader_view, node) {
-        let detail = format!(
-            "`default` was written to while it was being released: `nodes undrain {node}` serves those rows again"
-        );
-        return vec![BlockedShard { shard, detail }];
+    if let Some(row) = state.node(node)
+        && let Some(shard) = release::blocking_shard(state, leader_view, row)
+    {
+        return vec![BlockedShard { shard, detail: release::blocking_detail(row) }];
     }
     Vec::new()
 }

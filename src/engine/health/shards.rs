@@ -72,7 +72,7 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Issue> {
         return Some(finding.remedy(advice, Remedy::ListNodes));
     }
     let stray = match state.has_named_only_nodes() && affected.rows().any(|row| row.id.is_default()) {
-        true => " If `default` is empty and not needed, `nodes remove` of its nodes releases it.",
+        true => " If `default` is empty and not needed, start and drain its nodes, which releases it.",
         false => "",
     };
     let advice = format!(

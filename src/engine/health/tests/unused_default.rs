@@ -3,6 +3,7 @@
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 
+use crate::engine::admission::nodes::check_removal;
 use crate::engine::coordinator::release;
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::health::{drain_plan, drains};
@@ -91,6 +92,8 @@ fn removal_releases_default_only_if_its_node_is_down_and_no_write_is_known() {
     let releases =
         |world: &World| !release::before_removal(&world.metadata, &world.leader_view, &id("x")).is_empty();
     assert!(!releases(&world));
+    world.nodes.get_mut(&id("x")).unwrap().trouble.stopped = true;
+    world.tick();
     world.kill("x");
     world.run_ms(10_000);
     assert!(releases(&world) && !try_release(&mut world));
@@ -99,4 +102,37 @@ fn removal_releases_default_only_if_its_node_is_down_and_no_write_is_known() {
     assert!(!releases(&world));
     world.lead();
     assert!(!releases(&world));
+}
+
+#[test]
+fn default_is_not_released_on_the_last_report_of_a_crashed_node() {
+    let mut world = with_strays(&["x"]);
+    world.kill("x");
+    world.run_ms(10_000);
+    let is_kept = |world: &mut World| {
+        release::before_removal(&world.metadata, &world.leader_view, &id("x")).is_empty()
+            && !try_release(world)
+    };
+    assert!(is_kept(&mut world));
+    world.wish("x", Wish::Drain);
+    assert!(is_kept(&mut world));
+    world.lead();
+    assert!(is_kept(&mut world), "a new leader has no report at all");
+}
+
+#[test]
+fn node_that_crashes_during_the_release_is_kept_until_it_reports_again() {
+    let mut world = with_strays(&["x"]);
+    world.wish("x", Wish::Drain);
+    world.run_ms(1_000);
+    world.kill("x");
+    assert!(try_release(&mut world));
+    world.run_ms(10_000);
+    assert_eq!(intent(&world, "x"), Intent::Draining);
+    let refused = check_removal(&world.metadata, &world.leader_view, &id("x")).unwrap_err();
+    assert!(refused.detail.contains("start x"), "{refused}");
+
+    world.join_capable("x");
+    world.tick_until(|world| intent(world, "x") == Intent::Drained);
+    check_removal(&world.metadata, &world.leader_view, &id("x")).unwrap();
 }

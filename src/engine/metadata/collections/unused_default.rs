@@ -3,7 +3,7 @@
 //! A data node that can hold `default` brings it into use. If all such nodes leave while it is empty, the leader *releases* its
 //! shards (`coordinator/release.rs`), and it is unused again.
 
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
@@ -30,7 +30,12 @@ impl Metadata {
 
     /// Iterates over the data nodes that are able to hold `default`.
     pub(crate) fn nodes_of_default(&self) -> impl Iterator<Item = &NodeRow> {
-        self.nodes().filter(|row| !self.tables.named_only.contains(&row.id))
+        self.nodes().filter(|row| !self.is_named_only(&row.id))
+    }
+
+    /// Whether the node holds only named collections.
+    pub(crate) fn is_named_only(&self, node: &NodeId) -> bool {
+        self.tables.named_only.contains(node)
     }
 
     /// Whether data nodes are registered, and none of them holds `default` or is about to.
