@@ -14,7 +14,7 @@ mod values;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ruvector_cluster_process::arguments::{host_port, is_https};
+use ruvector_cluster_process::arguments::{address_list, host_port, is_https};
 use ruvector_cluster_process::filter;
 use ruvector_cluster_protocol::ids::{NodeId, check_host_port};
 use ruvector_cluster_raft::Timing;
@@ -226,8 +226,8 @@ fn peer_advertise(
 
 fn seeds(values: &Values) -> Result<Vec<String>, ConfigError> {
     let mut seeds: Vec<String> = Vec::new();
-    let listed = values.text("seeds").unwrap_or_default().split(|c: char| c == ',' || c.is_whitespace());
-    for seed in listed.filter(|seed| !seed.is_empty()) {
+    let listed = address_list(values.text("seeds").unwrap_or_default());
+    for seed in listed.map_err(|why| values.refuse("seeds", why))? {
         let seed = node_address(values, "seeds", seed)?;
         if !seeds.iter().any(|s| s == seed) {
             seeds.push(seed.to_owned());

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster_process::arguments::host_port;
+use ruvector_cluster_process::arguments::{address_list, host_port};
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::check_host_port;
 use ruvector_cluster_security::{
@@ -77,8 +77,9 @@ impl Target {
         let of_file = || access.map_or(DEFAULT_URL.to_owned(), |access| access.urls.join(","));
         let text = self.url.clone().unwrap_or_else(of_file);
         let source = if self.url.is_some() { "--url" } else { "`urls` in the access file" };
-        let urls = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|url| !url.is_empty());
-        match urls.map(address).collect::<Result<Vec<_>, _>>() {
+        let urls =
+            address_list(&text).map_err(|why| Failure::new(Exit::Usage, format!("{source}: {why}")))?;
+        match urls.into_iter().map(address).collect::<Result<Vec<_>, _>>() {
             Ok(addresses) if !addresses.is_empty() => Ok(addresses),
             Ok(_) => Err(Failure::new(Exit::Usage, format!("{source}: lists no control node"))),
             Err(why) => Err(Failure::new(Exit::Usage, format!("{source}: {why}"))),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ruvector_cluster_process::arguments;
 use ruvector_cluster_process::typo::nearest;
+use ruvector_cluster_security::has_credentials;
 
 use super::environment::check_names;
 use super::error::ConfigError;
@@ -97,6 +98,8 @@ impl Values {
 
     /// Creates an error that names the option as the operator typed it.
     pub fn refuse(&self, key: &'static str, why: impl fmt::Display) -> ConfigError {
+        let is_secret = self.text(key).is_some_and(has_credentials);
+        let why = if is_secret { arguments::HAS_CREDENTIALS.to_owned() } else { why.to_string() };
         let flag = || format!("--{key}");
         let spec = OPTIONS.iter().find(|s| s.key == key);
         let key = match (self.0.get(key).map(|v| &v.origin), spec) {
@@ -104,7 +107,7 @@ impl Values {
             (Some(Origin::File(path)), Some(spec)) => format!("{} in {}", spec.file_key(), path.display()),
             _ => flag(),
         };
-        ConfigError { key, why: why.to_string() }
+        ConfigError { key, why }
     }
 
     /// Returns a required option.

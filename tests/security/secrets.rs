@@ -41,15 +41,20 @@ fn content_of_an_access_file_is_never_printed() {
 
 #[test]
 fn password_in_a_url_is_never_printed() {
-    for value in [format!("http://ann:{PASSWORD}@127.0.0.1:1"), format!("ann:{PASSWORD}@127.0.0.1:1")] {
+    let separated = [",", " ", "\"", "'", "@"].map(|separator| [PASSWORD; 3].join(separator));
+    let passwords = separated.iter().map(String::as_str).chain([PASSWORD]);
+    let addresses = passwords.map(|password| format!("ann:{password}@127.0.0.1:1"));
+    for value in addresses.flat_map(|address| [format!("http://{address}"), address]) {
         for line in [
             "ruvector-cluster status",
             "ruvector-cluster status --help",
+            "ruvector-cluster status SECRET",
             "ruvector-cluster dev --seeds SECRET",
             "ruvector-cluster dev --listen SECRET",
             "vector-node export -",
             "vector-node export - --url SECRET",
             "vector-node --advertise SECRET",
+            "vector-node --coordinators SECRET",
         ] {
             assert_hidden(line, "RUVECTOR_CLUSTER_URL", &value);
         }

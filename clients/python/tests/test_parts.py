@@ -84,11 +84,11 @@ class Seeds(unittest.TestCase):
 
     def test_secret_in_the_wrong_place_is_not_quoted(self) -> None:
         token = "rvc_" + "0123456789abcdef" * 4
-        for seeds in ["http://ann:secret@h:1", "ann:secret,2@h:1", [b"ann:secret@h:1"], token, f'{{"token": "{token}"}}']:
+        for seeds in ["http://ann:secret@h:1", "ann:secret,2@h:1", [b"ann:secret, 'secret\"@h:1"], token, f'{{"token": "{token}"}}']:
             with self.assertRaises(ConfigError) as caught:
                 parse_seeds(seeds)  # type: ignore[arg-type]
             self.assertNotRegex(str(caught.exception), "secret|0123456789")
-        for path in [f"Bearer {token}", "c2VjcmV0" * 80]:
+        for path in ["http://ann:c2VjcmV0 c2VjcmV0@h:1", f"Bearer {token}", "c2VjcmV0" * 80]:
             with self.assertRaises(ConfigError) as caught:
                 Access.read(path)
             self.assertNotRegex(str(caught.exception), "c2VjcmV0|0123456789")

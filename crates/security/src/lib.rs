@@ -56,7 +56,7 @@ pub use error::SecurityError;
 pub use https::{Https, SendError, send};
 pub use own_certificate::OwnCertificate;
 pub use peer_client::{PeerClient, ReceiveWindow};
-pub use redact::redact;
+pub use redact::{has_credentials, redact};
 pub use roles::{Identity, Need, Role};
 pub use roster::{Denied, Proof, Roster};
 pub use scope::ScopedToken;

@@ -19,7 +19,7 @@ pub fn redact(text: &str) -> Cow<'_, str> {
     if !text.contains('@') && !text.contains(PREFIX) {
         return text.into();
     }
-    let text = without_tokens(text);
+    let text = without_url_passwords(&without_tokens(text));
     let mut shown = String::new();
     for word in text.split_inclusive(|c: char| c.is_whitespace() || c == '"') {
         for (index, part) in word.split_inclusive("://").enumerate() {
@@ -34,6 +34,42 @@ pub fn redact(text: &str) -> Cow<'_, str> {
         }
     }
     shown.into()
+}
+
+/// Returns whether an argument is a URL or a `HOST:PORT` with a user name or a password, or a list with such an item.
+///
+/// [`redact`] can't always find the start of a password that has spaces. So no error may quote such an argument, or a part of it.
+pub fn has_credentials(argument: &str) -> bool {
+    let Some((before, after)) = argument.rsplit_once('@') else { return false };
+    let host = after.split([',', '/', ' ']).next().unwrap_or_default();
+    let is_address = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let is_json = argument.ends_with('}');
+    is_address || (!is_json && before.split("://").skip(1).any(|rest| user_of(rest).is_some()))
+}
+
+/// Hides everything from the colon after a URL's user to the last `@`, before the next URL or line.
+fn without_url_passwords(text: &str) -> String {
+    let mut shown = String::new();
+    for line in text.split_inclusive('\n') {
+        let mut parts = line.split_inclusive("://");
+        shown += parts.next().unwrap_or_default();
+        for part in parts {
+            match part.rsplit_once('@').and_then(|(before, host)| Some((user_of(before)?, host))) {
+                Some((user, host)) => shown += &format!("{user}:{HIDDEN}@{host}"),
+                None => shown += part,
+            }
+        }
+    }
+    shown
+}
+
+/// Returns the user, if the text after a URL's scheme starts with `USER:PASSWORD` rather than with a host.
+fn user_of(text: &str) -> Option<&str> {
+    let (user, rest) = text.split_once(':')?;
+    let after_digits = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+    let is_port = after_digits.len() < rest.len() && !after_digits.starts_with(char::is_alphabetic);
+    let is_name = !user.contains(|c: char| c.is_whitespace() || "/[\",".contains(c));
+    (is_name && !is_port && !rest.starts_with(' ')).then_some(user)
 }
 
 fn without_tokens(text: &str) -> String {
@@ -90,10 +126,28 @@ mod tests {
             ("at http://ann:secret@n1:7000/v1: failed", "at http://ann:***@n1:7000/v1: failed"),
             ("'ann:secret@n1:7000'", "'ann:***@n1:7000'"),
             ("\"ann:secret@[::1]:7000\"", "\"ann:***@[::1]:7000\""),
+            ("cannot read http://ann:a, b'c\"d@e f@n1: no file", "cannot read http://ann:***@n1: no file"),
             ("s3://KEY:se/cr@et=@bucket/a", "s3://KEY:***@bucket/a"),
             ("http://a:1,https://:1234@b,http://c:x@d", "http://a:1,https://:***@b,http://c:***@d"),
         ] {
             assert_eq!(redact(text), shown);
+        }
+    }
+
+    #[test]
+    fn arguments_with_credentials_are_recognized() {
+        for argument in
+            ["ann:a b@n1:7000", "b@[::1]:7000/ui", "--url=a:1,http://ann:a,b@n1", "ann:a\"b@n1:1,n2:1"]
+        {
+            assert!(has_credentials(argument), "{argument}");
+        }
+        for argument in [
+            "@7",
+            "user:ann@example.com",
+            "http://d1:7100/v1/collections/@7",
+            r#"{"a":"s3://b:c","to":"a@b","n":1}"#,
+        ] {
+            assert!(!has_credentials(argument), "{argument}");
         }
     }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 
-use ruvector_cluster_process::arguments::{host_port, size_bytes};
+use ruvector_cluster_process::arguments::{HAS_CREDENTIALS, host_port, size_bytes};
 use ruvector_cluster_protocol::ids::check_host_port;
 
 /// The environment variable for `--memory-limit`.
@@ -143,8 +143,11 @@ pub fn advertised_address(addr: &str) -> Result<String, String> {
 /// to.
 ///
 /// # Errors
-/// If nobody can connect to the IP address.
+/// If it has credentials, or nobody can connect to the IP address.
 pub fn coordinator(addr: &str) -> Result<String, String> {
+    if addr.contains('@') {
+        return Err(HAS_CREDENTIALS.to_owned());
+    }
     let addr = addr.trim().trim_end_matches("/ui/").trim_end_matches("/ui");
     if host_port(addr).parse::<SocketAddr>().is_ok() {
         check_host_port(host_port(addr))?;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ruvector_cluster_process::arguments::{duration_ms, host_port};
+use ruvector_cluster_process::arguments::{address_list, duration_ms, host_port};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, check_host_port};
 
 use crate::UsageError;
@@ -58,8 +58,7 @@ impl Endpoint {
 }
 
 fn split_urls(text: &str) -> Result<Vec<String>, String> {
-    let urls = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|url| !url.is_empty());
-    let urls: Vec<String> = urls.map(str::to_owned).collect();
+    let urls: Vec<String> = address_list(text)?.into_iter().map(str::to_owned).collect();
     urls.iter().try_for_each(|url| check_host_port(host_port(url)))?;
     if urls.is_empty() { Err("expected at least one HOST:PORT".to_owned()) } else { Ok(urls) }
 }
