@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import io
 import json
 import random
 import unittest
+from contextlib import redirect_stderr
 from datetime import datetime, timezone
+from unittest.mock import patch
 
 from ruvector_cluster import Access, ClusterError, ConfigError, MigrationChanged, NodeRemoved, OtherChange, ShardMap
+from ruvector_cluster._cli.options import parse_options
 from ruvector_cluster.changes import Changes, read_event
 from ruvector_cluster.decode import BadShape, decode
 from ruvector_cluster.judge import retry_after_s
@@ -92,6 +96,12 @@ class Seeds(unittest.TestCase):
             with self.assertRaises(ConfigError) as caught:
                 Access.read(path)
             self.assertNotRegex(str(caught.exception), "c2VjcmV0|0123456789")
+
+    def test_command_line_prints_no_part_of_a_password(self) -> None:
+        for argument in ["s3://ann:secret, secret@bucket/a.parquet", "--unknown=ann:secret 'secret@h:1"]:
+            with patch("sys.argv", ["", "import", "--dry-run", "a.parquet", argument]), redirect_stderr(io.StringIO()) as said:
+                self.assertRaises(SystemExit, parse_options)
+            self.assertNotIn("secret", said.getvalue())
 
     def test_invalid_seeds_are_named_with_a_remedy(self) -> None:
         for seeds, told in [
