@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from dataclasses import dataclass
 from typing import NoReturn, Optional
@@ -78,7 +79,7 @@ def parse_options() -> Options:
     add("--dry-run", action="store_true", help="checks all rows and prints the first points, without a cluster")
     options = Options(**vars(parser.parse_args()))
     # Later errors quote the path.
-    if any(re.search(r"://.*@|@[^/]+:[0-9]+(/|$)", path) for path in options.files):
+    if any(re.search(r"://.*@|@[^/]+:[0-9]+(/|$)", path) for path in options.files if not os.path.exists(path)):
         command.error("a path is a URL with a user name or a password: download the file, and give its path")
     if options.url is None and options.access is None and not options.dry_run:
         command.error(str(argparse.ArgumentError(url, "is required without an access file")))
