@@ -30,11 +30,14 @@ fn in_sync(shard: &Value) -> usize {
     shard["in_sync"].as_array().map_or(0, Vec::len)
 }
 
-/// Waits for the error that names the minimum. No write may succeed meanwhile.
 async fn assert_refuses_writes(node: &DataNode) {
-    let body = json!({"points": [{"id": "refused", "vector": [1, 2, 3, 4]}]});
+    assert_refuses(node, "/v1/vectors", json!({"points": [{"id": "refused", "vector": [1, 2, 3, 4]}]})).await;
+}
+
+/// Waits for the error that names the minimum. The request may not succeed meanwhile.
+async fn assert_refuses(node: &DataNode, path: &str, body: Value) {
     wait_for("the refusal", DEADLINE, async || {
-        let response = node.api().post("/v1/vectors", &body).await?;
+        let response = node.api().post(path, &body).await?;
         assert_ne!(response.status, 200, "{}", response.body);
         let text = response.body.to_string();
         (response.status == 503 && text.contains("min_in_sync is 2")).then_some(()).ok_or(text)
@@ -56,6 +59,9 @@ async fn disk_that_is_lost_while_two_nodes_are_away_loses_no_write() {
     nodes[1].kill();
     wait_for_shard(&cluster, |shard| shard["complete"]["acknowledged_upto"].is_object()).await;
     assert_refuses_writes(&nodes[0]).await;
+    // These find nothing to change. That may be the effect of an earlier attempt, which only this disk has.
+    assert_refuses(&nodes[0], "/v1/update", json!({"ids": ["absent"], "set": {"a": 1}})).await;
+    assert_refuses(&nodes[0], "/v1/delete", json!({"filter": {"$id": "absent"}})).await;
     assert_has_vectors(&nodes[0], 16).await;
 
     nodes[0].kill();
@@ -93,6 +99,8 @@ async fn rolled_back_primary_waits_for_a_complete_copy_even_if_an_outdated_one_r
     })
     .await;
     assert_refuses_writes(&nodes[0]).await;
+    let count = nodes[0].api().post("/v1/count", &json!({})).await;
+    assert!(!count.as_ref().is_ok_and(|response| response.status == 200), "the primary lacks 8 vectors");
     nodes[1].spawn();
     cluster.wait_for_healthy(3).await;
     assert_has_vectors(&nodes[0], 16).await;

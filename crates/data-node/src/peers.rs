@@ -142,6 +142,9 @@ pub(crate) struct SearchCall<Q> {
     /// The search doesn't wait long for a copy that can't serve yet. Older builds ignore this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) partial: bool,
+    /// The result decides what a request writes, so only a shard that takes writes may respond. Older builds ignore this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) for_write: bool,
     /// The name that the client used. Absent for `default`, unless that was an alias.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fence: Option<NameFence>,

@@ -177,6 +177,8 @@ pub struct Status {
     pub begins: bool,
     /// Whether the copy serves as primary.
     pub serving: bool,
+    /// Whether it serves with enough in-sync copies for a write. All that it has stored is then on that many disks.
+    pub takes_writes: bool,
 }
 
 /// The replication state of one shard on this node, whether or not the node holds a copy.
@@ -329,6 +331,7 @@ impl Replica {
                 && !leads
                 && (!self.ops.is_empty() || self.is_set_back()),
             serving: self.has_authority(),
+            takes_writes: self.has_authority() && !self.is_below_min_in_sync(),
         }
     }
 

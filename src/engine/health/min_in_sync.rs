@@ -61,8 +61,8 @@ fn awaited_comparisons(short: &[&ShardRow]) -> String {
         return String::new();
     }
     format!(
-        " Some primaries have restarted, and admit no other copy until they have compared their writes with {}. Only if \
-         such a node's disk is permanently lost, start it with an empty one, or use `nodes remove`.",
+        " Some primaries have restarted, and serve only stale reads until they have compared their writes with {}. New data \
+         nodes don't help. Only if such a node's disk is permanently lost, start it with an empty one, or use `nodes remove`.",
         some(awaited)
     )
 }

@@ -81,6 +81,10 @@ pub(crate) fn summary<'a>(
     let count = MAX_EXAMINED.min(state.shard_counts().unavailable as usize);
     let unavailable = shards.filter(|row| may_be_forced(state, row)).take(count);
     let newest = unavailable.filter_map(|row| {
+        // A complete copy has every acknowledged write, even while it is being filled.
+        if let Some(node) = row.complete_copies().iter().find(|node| state.is_alive(node)) {
+            return Some(format!("{node} for shard {}", row.id));
+        }
         let node = candidates(state, view, row).into_iter().next()?.node;
         Some(match &unreported(state, view, row)[..] {
             [] => format!("{node} for shard {}", row.id),
@@ -89,6 +93,13 @@ pub(crate) fn summary<'a>(
     });
     let named = some(newest.take(MAX_NAMED));
     (!named.is_empty()).then(|| format!("the newest copy on a live node: {named}"))
+}
+
+/// Returns a complete copy that the primary was filling. It has no position, but is newer than any outdated copy that has one.
+fn filling_complete_copy(shard: &ShardDetails) -> Option<&NodeId> {
+    let complete = shard.complete.as_ref()?;
+    let filling = shard.partial_copies.iter().filter(|copy| !copy.damaged);
+    filling.map(|copy| &copy.node).find(|node| complete.nodes.contains(node))
 }
 
 /// Returns sentences that compare the shard's copies. There are none unless the shard is unavailable.
@@ -100,6 +111,10 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
         (epoch, write) => format!("{} (epoch {epoch}, write {write})", copy.node),
     };
     let mut sentences = Vec::new();
+    if let Some(node) = filling_complete_copy(shard) {
+        sentences.push(format!("The copy on {node} was being filled, but has every acknowledged write."));
+        return sentences;
+    }
     if let [newest, others @ ..] = &shard.candidates[..] {
         sentences.push(format!("The newest copy on a live node is on {}.", describe(newest)));
         if !others.is_empty() {
@@ -159,6 +174,9 @@ pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
 pub(crate) fn newer_than<'a>(shard: &'a ShardDetails, chosen: &NodeId) -> Option<&'a NodeId> {
     if shard.unreported.contains(chosen) {
         return None;
+    }
+    if let Some(node) = filling_complete_copy(shard) {
+        return (node != chosen).then_some(node);
     }
     let own = shard.candidates.iter().find(|copy| copy.node == *chosen).map(position).unwrap_or_default();
     shard.candidates.first().filter(|newest| position(newest) > own).map(|newest| &newest.node)

@@ -48,10 +48,11 @@ impl ShardRow {
         self.complete.is_some() && (self.lost || !self.in_sync.iter().any(is_alive))
     }
 
-    /// Returns whether the primary has restarted, and lets no other copy join until it has compared itself with a complete one.
+    /// Returns whether the primary has restarted, and neither serves nor lets another copy join until it has compared itself with a complete one.
     pub(crate) fn awaits_comparison(&self) -> bool {
         let Some(complete) = &self.complete else { return false };
-        !self.lost && complete.read_upto.is_some() && complete.acknowledged_upto.is_none()
+        let may_lack_writes = |last| complete.acknowledged_upto.is_none_or(|upto| last < upto);
+        !self.lost && complete.read_upto.is_some_and(may_lack_writes)
     }
 }
 

@@ -278,6 +278,8 @@ fn restored_shard(row: &ShardRow, raise: Raise) -> ShardRow {
         in_sync,
         in_sync_version: row.in_sync_version.saturating_add(1),
         complete: None,
+        // It may have been written to after the backup.
+        is_unwritten: false,
         lost: !row.founding,
         migration: None,
         revision: raise.now,

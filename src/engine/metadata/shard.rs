@@ -29,6 +29,9 @@ pub struct ShardRow {
     /// The replicas outside `in_sync` that have every acknowledged write, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete: Option<Box<CompleteCopies>>,
+    /// Whether the shard has been below its minimum since it was created, and so can't have accepted a write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unwritten: bool,
     /// Whether the shard is initializing: from its first assignment until the primary's first accepted in-sync set.
     pub founding: bool,
     /// Whether the primary's copy, the last one in sync, is gone. The shard is unavailable until `force-primary`, or until the
@@ -54,6 +57,7 @@ impl ShardRow {
             in_sync_version: 0,
             min_in_sync: None,
             complete: None,
+            is_unwritten: false,
             founding: false,
             lost: false,
             migration: None,

@@ -44,6 +44,8 @@ pub(crate) struct Scope {
     pub(crate) caller: Caller,
     /// The attempt that the request's writes belong to.
     pub(crate) write_id: Option<WriteId>,
+    /// The request reads rows to decide what it writes (`markers.rs`).
+    pub(crate) selects_rows: bool,
 }
 
 impl Scope {

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, ShardId};
 
+use super::fence::Scope;
 use super::limits::SearchThreads;
 use crate::copies::{Blocking, Outcome};
 use crate::peers::{Consistency, ReadCall};
@@ -25,6 +26,19 @@ pub(super) struct ScopedQuery<Q> {
     pub(super) query: Q,
     pub(super) collection: CollectionId,
     pub(super) partition: Option<Partition>,
+    /// The result decides what its request writes.
+    pub(super) for_write: bool,
+}
+
+impl<Q> ScopedQuery<Q> {
+    pub(super) fn new(query: Q, scope: &Scope) -> Self {
+        Self {
+            query,
+            collection: scope.id(),
+            partition: scope.partition.clone(),
+            for_write: scope.selects_rows,
+        }
+    }
 }
 
 /// Reads the last write of a key, if this node's copy may serve the call.
@@ -55,6 +69,7 @@ pub(super) async fn search<S: ShardStore>(
     consistency: Consistency,
     max_wait: Option<Duration>,
 ) -> Outcome<(S::Found, Vec<Key>)> {
+    let for_write = scoped.for_write;
     let search = move |store: &Kept<S>| {
         let run = || store.search_part(cut_count, scoped.partition.as_ref(), &scoped.query);
         logged(shard, store, store.searches.measure::<S, _>(run))
@@ -72,9 +87,15 @@ pub(super) async fn search<S: ShardStore>(
         }
     };
     let mut searching = pin!(async {
-        match consistency {
+        let outcome = match consistency {
             Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
             Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+        };
+        match outcome {
+            Outcome::Done { epoch, .. } if for_write && !takes_writes(copies, shard, epoch) => {
+                Outcome::Unavailable
+            }
+            outcome => outcome,
         }
     });
     let Some(max_wait) = max_wait else { return searching.await };
@@ -88,6 +109,12 @@ pub(super) async fn search<S: ShardStore>(
             Err(_) => {}
         }
     }
+}
+
+/// Whether all that this node has served as the primary in `epoch` is on as many disks as a write needs. A shard falls below its
+/// minimum only with a new epoch, so it doesn't matter when in the epoch this is asked.
+fn takes_writes<S: ShardStore>(copies: &NodeCopies<S>, shard: ShardId, epoch: Epoch) -> bool {
+    copies.status(shard).is_some_and(|status| status.epoch == epoch && status.takes_writes)
 }
 
 /// Returns the result of a read or search, and logs its error.

@@ -3,6 +3,9 @@
 //! A primary knows only the attempts that have written to its shard. If a repeat skips a row, a late first attempt could still
 //! change that row after the call has returned. So a repeat of such a request first logs a marker (`replica/writers.rs`) in each shard
 //! that it could change. A first attempt needs none.
+//!
+//! Such a request also acknowledges the rows that it finds already changed. A shard below its minimum may have those on one disk,
+//! so it refuses the request's searches (`search.rs`).
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::map::CompactMap;

@@ -3,6 +3,7 @@
 //! Only the primary enforces the setting. Its refusal carries no reason, because released nodes must be able
 //! to decode it. So the gateway looks for the reason in its map, after the write has failed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::ShardId;
@@ -10,6 +11,7 @@ use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::wire::MinInSync;
 use tokio::time::timeout;
 
+use super::request_error::GatewayError;
 use super::{Attempts, Gateway};
 use crate::store::ShardStore;
 
@@ -24,6 +26,19 @@ impl<S: ShardStore> Gateway<S> {
     /// Returns the reason to stop retrying refused writes, if `shard` lacks copies.
     pub(super) fn lasting_shortfall(&self, shard: ShardId, attempts: &Attempts) -> Option<String> {
         self.shortfall(shard).filter(|_| attempts.have_lasted(RETRY_FOR))
+    }
+
+    /// Fails if a search decides what its request writes, and one of its `pending` shards keeps lacking copies.
+    pub(super) fn check_minimums(
+        &self,
+        pending: &BTreeSet<ShardId>,
+        attempts: &Attempts,
+    ) -> Result<(), GatewayError> {
+        if !attempts.scope.selects_rows {
+            return Ok(());
+        }
+        let shortfall = pending.iter().find_map(|shard| self.lasting_shortfall(*shard, attempts));
+        shortfall.map_or(Ok(()), |why| Err(GatewayError::Unavailable(why)))
     }
 
     /// Returns the reason for an unknown outcome, if `shard` has just lost the copies that a write needs.

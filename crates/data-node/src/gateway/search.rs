@@ -287,8 +287,7 @@ impl<S: ShardStore> Gateway<S> {
         };
         let _permit = held.take(tenant)?;
         let mut timer = SearchTimer::start(self, scope.id());
-        let scoped =
-            Arc::new(ScopedQuery { query, collection: scope.id(), partition: scope.partition.clone() });
+        let scoped = Arc::new(ScopedQuery::new(query, scope));
         let (mut found, mut sources) = (Vec::new(), Vec::new());
         // A node that has stopped would skip every shard.
         let may_skip = || options.partial && !self.lease.has_stopped();
@@ -314,6 +313,7 @@ impl<S: ShardStore> Gateway<S> {
             let next_step = routes.next_step(&pending);
             if next_step != NextStep::Continue && !options.partial {
                 self.check_not_lost(&scoped.query, &pending, &mut routes.damage)?;
+                self.check_minimums(&pending, &attempts)?;
             }
             match next_step {
                 NextStep::Continue => {}
@@ -401,12 +401,23 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         call: SearchCall<S::Query>,
     ) -> Result<Vec<ReadOutcome<S::Found>>, RequestError> {
-        let SearchCall { query, partition, shards, cuts, if_warm, consistency, partial, fence, .. } = call;
+        let SearchCall {
+            query,
+            partition,
+            shards,
+            cuts,
+            if_warm,
+            consistency,
+            partial,
+            for_write,
+            fence,
+            ..
+        } = call;
         let options =
             SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None, piece: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
         let collection = fence.as_ref().map_or(CollectionId::DEFAULT, |fence| fence.collection);
-        let scoped = Arc::new(ScopedQuery { query, collection, partition });
+        let scoped = Arc::new(ScopedQuery { query, collection, partition, for_write });
         let ids: Vec<ShardId> = shards.iter().map(|(shard, _)| *shard).collect();
         self.collections()
             .fenced_for(&ids, fence.as_ref(), || {
@@ -467,6 +478,7 @@ impl<S: ShardStore> Gateway<S> {
             if_warm: if_warm.clone(),
             consistency: options.consistency(),
             partial: options.partial,
+            for_write: scoped.for_write,
             fence: fence.cloned(),
             layout: self.peers.layout_hash(),
             authority: self.peers.authority_of(&attempts.scope.caller),

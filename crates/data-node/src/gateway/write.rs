@@ -326,6 +326,7 @@ impl<S: ShardStore> Gateway<S> {
         let identify = |write: &ClientWrite| ClientWrite {
             id: attempts.scope.write_id,
             origin: Some(in_flight.origin),
+            is_selected: attempts.scope.selects_rows,
             ..write.clone()
         };
         let identified: Vec<ClientWrite> = writes.iter().map(identify).collect();

@@ -35,7 +35,7 @@ pub async fn write_missing<S: ShardStore>(
 ) -> Result<Vec<Key>, RequestError> {
     let begun = tokio::time::Instant::now();
     let keys: Vec<Key> = rows.iter().map(|row| row.key.clone()).collect();
-    node.fence_earlier_attempts(Some(&keys)).await?;
+    node.inner.gateway.fence_earlier_attempts(&node.scope, Some(&keys)).await?;
     // No row has the default position, and on the wire it stands for `None`.
     let (unstamped, rows): (Vec<_>, Vec<_>) =
         rows.into_iter().partition(|row| row.lost_at == Some(Position::default()));

@@ -17,15 +17,18 @@ impl<S: ShardStore> DataNode<S> {
         self
     }
 
-    /// Keeps the earlier attempts of this handle's call from writing to the shards of `keys`. With `None`, it covers all shards of
-    /// the handle's collection or partition. It does nothing for a first attempt, or without an id.
+    /// Returns the handle for a request that reads rows to decide what it writes, such as an update or a delete by filter. Such a
+    /// request may succeed without a write. So its searches fail like writes while a shard is below its `min_in_sync`, and the earlier
+    /// attempts of its call can't write any more.
     ///
-    /// Call this before a request reads the rows that decide what it writes. A request that always writes all its keys doesn't need it.
+    /// It may change the shards of `keys`. With `None`, those are all shards of the handle's collection or partition.
     ///
     /// # Errors
     /// The same as for [`DataNode::try_write`].
-    pub async fn fence_earlier_attempts(&self, keys: Option<&[Key]>) -> Result<(), RequestError> {
+    pub async fn for_selected_rows(mut self, keys: Option<&[Key]>) -> Result<Self, RequestError> {
+        self.scope.selects_rows = true;
         // Boxed, so that this rare path doesn't enlarge the future of every request.
-        Box::pin(self.inner.gateway.fence_earlier_attempts(&self.scope, keys)).await
+        Box::pin(self.inner.gateway.fence_earlier_attempts(&self.scope, keys)).await?;
+        Ok(self)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct WriteCall {
     pub(crate) kind: Option<String>,
     /// The epoch that the writes were routed by.
     pub(crate) epoch: Option<Epoch>,
-    /// The writes, in order. All have the same `if_missing`, `id` and `origin`. A marker is the only write of its call.
+    /// The writes, in order. All have the same `if_missing`, `id`, `origin` and `is_selected`. A marker is the only write of its call.
     pub(crate) writes: Vec<ClientWrite>,
     /// The name that the client used. Absent for `default`, unless that was an alias.
     pub(crate) fence: Option<NameFence>,
@@ -50,6 +50,8 @@ struct WireCall {
     id: Option<WriteId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<Origin>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    selected: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     marker_cuts: Option<usize>,
 }
@@ -71,11 +73,12 @@ impl From<WriteCall> for WireCall {
         debug_assert!(writes.iter().all(|write| write.if_missing == is_for_missing_rows));
         let id = writes.first().and_then(|write| write.id);
         let origin = writes.first().and_then(|write| write.origin);
+        let selected = writes.first().is_some_and(|write| write.is_selected);
         let marker_cuts =
             writes.pop_if(|write| write.marker_cuts.is_some()).and_then(|marker| marker.marker_cuts);
         let (writes, if_missing) =
             if is_for_missing_rows { (None, Some(writes)) } else { (Some(writes), None) };
-        Self { layout, kind, epoch, writes, if_missing, fence, authority, id, origin, marker_cuts }
+        Self { layout, kind, epoch, writes, if_missing, fence, authority, id, origin, selected, marker_cuts }
     }
 }
 
@@ -83,8 +86,19 @@ impl TryFrom<WireCall> for WriteCall {
     type Error = &'static str;
 
     fn try_from(wire: WireCall) -> Result<Self, Self::Error> {
-        let WireCall { layout, kind, epoch, writes, if_missing, fence, authority, id, origin, marker_cuts } =
-            wire;
+        let WireCall {
+            layout,
+            kind,
+            epoch,
+            writes,
+            if_missing,
+            fence,
+            authority,
+            id,
+            origin,
+            selected,
+            marker_cuts,
+        } = wire;
         let mut writes: Vec<ClientWrite> = match (writes, if_missing) {
             (Some(writes), None) => writes,
             (None, Some(writes)) => {
@@ -98,6 +112,7 @@ impl TryFrom<WireCall> for WriteCall {
         for write in &mut writes {
             write.id = id;
             write.origin = origin;
+            write.is_selected = selected;
         }
         Ok(Self { layout, kind, epoch, writes, fence, authority })
     }

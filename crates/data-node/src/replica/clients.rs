@@ -137,7 +137,7 @@ impl Replica {
     pub(super) fn has_authority(&self) -> bool {
         let lead =
             self.lead.as_ref().filter(|lead| lead.opened && !lead.handed && lead.yielding.to.is_none());
-        lead.is_some_and(|lead| lead.epoch == self.known_epoch())
+        lead.is_some_and(|lead| lead.epoch == self.known_epoch() && lead.is_verified)
             && self.may_serve(self.out.now_ms)
             && !self.is_bound()
             && !self.awaits_complete_copies()
@@ -242,8 +242,9 @@ impl Replica {
         held.is_repeat = matches!(verdict, Verdict::Repeat(_));
         match verdict {
             Verdict::New => {}
+            Verdict::OnlyAttempt if write.is_selected => {}
             Verdict::Repeat(position) => return self.try_repeat(held, position),
-            Verdict::Fenced => {
+            Verdict::Fenced | Verdict::OnlyAttempt => {
                 let next_sequence = lead.writers.next_sequence();
                 self.out.reply(held.ticket, Reply::Refused(Refusal::Fenced { next_sequence }));
                 return true;

@@ -207,6 +207,8 @@ pub struct ClientWrite {
     pub id: Option<WriteId>,
     /// The gateway that it came through.
     pub origin: Option<Origin>,
+    /// Whether its request has chosen the key by reading rows. No two attempts of such a request have the same id.
+    pub is_selected: bool,
     /// Set for a marker: the number of cuts that its shard must have.
     pub marker_cuts: Option<usize>,
 }
@@ -214,7 +216,16 @@ pub struct ClientWrite {
 impl ClientWrite {
     /// Creates a write without a condition.
     pub fn new(key: Key, value: Option<Value>) -> Self {
-        Self { key, value, if_stamp: None, if_missing: false, id: None, origin: None, marker_cuts: None }
+        Self {
+            key,
+            value,
+            if_stamp: None,
+            if_missing: false,
+            id: None,
+            origin: None,
+            is_selected: false,
+            marker_cuts: None,
+        }
     }
 
     /// Creates a marker for a shard with `cut_count` cuts. It changes no row. With an id, it fences the earlier attempts of its call

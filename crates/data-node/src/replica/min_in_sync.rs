@@ -57,7 +57,7 @@ impl Replica {
         let lead = self.lead.as_ref().filter(|lead| lead.is_reconciled(&self.node))?;
         let seal = Seal { position: self.copy.as_ref()?.last(), verified: lead.is_verified };
         let is_news = complete.read_upto < Some(seal.position)
-            || (seal.verified && complete.acknowledged_upto.is_none());
+            || (seal.verified && complete.acknowledged_upto.is_none_or(|upto| seal.position < upto));
         (is_news && self.is_below_min_in_sync()).then_some(seal)
     }
 

@@ -1,11 +1,11 @@
-//! Keeps a restarted primary from acknowledging writes before it has made sure that it has all earlier ones.
+//! Keeps a restarted primary from serving before it has made sure that it has all acknowledged writes.
 //!
 //! A disk may have been rolled back while its node was stopped, and checkpoints lag behind writes (`rollback.rs`). So a copy is
 //! *unverified* from the start of its process, until it has been compared with a *witness*: another copy that is in sync or complete.
 //! If only one disk was rolled back, the longer of the two logs has every acknowledged write.
 //!
-//! An unverified primary contacts only witnesses. So no outdated or new copy joins, and a shard whose minimum is above 1 accepts no
-//! write until a witness has responded. If that has a longer log, the primary yields to it.
+//! An unverified primary contacts only witnesses. So no outdated or new copy joins, and a shard whose minimum is above 1 serves only
+//! stale reads until a witness has responded. If that has a longer log, the primary yields to it.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};

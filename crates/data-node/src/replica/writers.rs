@@ -75,6 +75,9 @@ pub(super) enum Verdict {
     Repeat(Position),
     /// The write's attempt has been superseded, or the table can't tell whether the write is in the log.
     Fenced,
+    /// The write is of its call's first attempt, and no other attempt has written. The table has forgotten the call's keys, so the
+    /// write is new unless that attempt was sent twice.
+    OnlyAttempt,
 }
 
 impl WriterTable {
@@ -103,6 +106,7 @@ impl WriterTable {
         match &call.keys {
             Some(keys) if keys.binary_search(&hash_of_key(key)).is_ok() => Verdict::Repeat(call.position),
             Some(_) => Verdict::New,
+            None if id.attempt == 1 => Verdict::OnlyAttempt,
             None => Verdict::Fenced,
         }
     }
@@ -264,6 +268,7 @@ mod tests {
         assert_eq!(log.table.horizon, 0);
         assert_eq!(log.table.check(WriteId::new(100, 1, 2), "small"), Verdict::Repeat(at(1)));
         assert_eq!(log.table.check(WriteId::new(0, 10, 2), "0"), Verdict::Fenced);
+        assert_eq!(log.table.check(WriteId::new(0, 10, 1), "next"), Verdict::OnlyAttempt);
         assert_eq!(log.table.check(WriteId::new(7, 10, 2), "0"), Verdict::Repeat(at(log.n)));
     }
 

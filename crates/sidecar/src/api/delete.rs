@@ -54,7 +54,7 @@ pub(super) async fn delete(service: Service, headers: HeaderMap, body: Bytes) ->
 
 /// Deletes the rows of the handle's partition in one pass over its keys, and counts them in `deleted`.
 async fn delete_partition(node: &DataNode<Rows>, deleted: &mut usize) -> Result<(), ApiError> {
-    node.fence_earlier_attempts(None).await?;
+    let node = &node.clone().for_selected_rows(None).await?;
     let mut after = None;
     loop {
         let (mut keys, mut ends) = (Vec::new(), Vec::new());

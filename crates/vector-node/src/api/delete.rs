@@ -105,8 +105,7 @@ pub(super) async fn many<S: Store>(
         Selection::Ids(ids) => batch::write(ids, &service.node, requested_epoch(&headers)?, effect).await?,
         Selection::Matching(filter) => {
             let mut deleted = 0;
-            let done =
-                by_filter(service.primaries(), filter.as_ref(), &absent_fields, effect, &mut deleted).await;
+            let done = by_filter(&service, filter.as_ref(), &absent_fields, effect, &mut deleted).await;
             lost = done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;
             (deleted, None)
         }
@@ -118,7 +117,7 @@ pub(super) async fn many<S: Store>(
 /// Deletes the matching points, and counts them in `deleted`. A dry run only counts them. Returns the lost points that may
 /// match, and are kept.
 async fn by_filter<S: Store>(
-    mut shards: Shards<'_, S>,
+    service: &Service<S>,
     filter: Option<&Filter>,
     absent_fields: &AbsentFields,
     effect: Effect,
@@ -126,9 +125,12 @@ async fn by_filter<S: Store>(
 ) -> Result<Vec<Key>, ApiError> {
     let mut lost = Vec::new();
     if let Some(filter) = filter {
+        let mut shards = service.primaries();
         reject_mistaken_filter(&mut shards, filter, absent_fields, "deleted").await?;
         lost = shards.undecided_lost(filter).await?;
     }
+    let service = service.for_selected_points(effect, None).await?;
+    let mut shards = service.primaries();
     match effect {
         Effect::Real => delete_matching(&mut shards, filter, deleted).await?,
         Effect::DryRun => *deleted = count_matching(&mut shards, filter).await?,
@@ -157,7 +159,6 @@ async fn delete_matching<S: Store>(
     filter: Option<&Filter>,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
-    shards.node.fence_earlier_attempts(None).await?;
     let mut after = None;
     loop {
         let (page, last) = next_page(shards, after, filter).await?;

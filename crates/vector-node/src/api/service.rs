@@ -4,12 +4,14 @@ use axum::extract::FromRequestParts;
 use axum::http::Uri;
 use axum::http::request::Parts;
 use ruvector_cluster_data_node::node::{DataNode, RequestError, SearchOptions};
+use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_server::http::{
     ApiError, Operation, ResponseBudget, for_caller, in_partition, known_parameters, named_collection,
     operation_of, requested_options, with_write_id,
 };
 
 use super::classify;
+use super::effect::Effect;
 use super::shards::{Shards, Store};
 use super::vocabulary::{CHANGE_PARAMETERS, Names, READ_PARAMETERS};
 use crate::store::StoreOptions;
@@ -32,6 +34,19 @@ impl<S: Store> Service<S> {
     pub(super) fn in_partition(&self, name: Option<&str>) -> Result<Self, ApiError> {
         let node = in_partition(&self.node, name)?;
         Ok(Self { node, options: self.options.clone(), responses: self.responses.clone() })
+    }
+
+    /// Returns the service for an update or a delete that reads what it changes: the points `ids`, or else any.
+    pub(super) async fn for_selected_points(
+        &self,
+        effect: Effect,
+        ids: Option<&[Key]>,
+    ) -> Result<Self, ApiError> {
+        let mut service = self.clone();
+        if effect == Effect::Real {
+            service.node = service.node.for_selected_rows(ids).await?;
+        }
+        Ok(service)
     }
 
     /// Returns the shards, to be queried with the consistency that the request asks for.

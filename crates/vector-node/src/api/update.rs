@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::HeaderMap;
-use ruvector_cluster_data_node::node::{MAX_VALUE_BYTES, RequestError};
+use ruvector_cluster_data_node::node::MAX_VALUE_BYTES;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_data_node::unstable::MAX_LOST_KEYS;
@@ -91,10 +91,9 @@ pub(super) async fn update<S: Store>(
     };
     let (effect, partition, selection, absent_fields, change) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
-    let mut update =
-        Update { service: &service, change, filter: None, effect, updated: 0, lost: BTreeSet::new() };
+    let mut update = Update { service, change, filter: None, effect, updated: 0, lost: BTreeSet::new() };
     let missing = match selection {
-        Selection::Ids(ids) => update.by_ids(checked_ids(&ids, &service.node)?).await.map(Some),
+        Selection::Ids(ids) => update.by_ids(checked_ids(&ids, &update.service.node)?).await.map(Some),
         Selection::Matching(filter) => {
             update.by_filter(filter, &absent_fields).await.map(|()| None).map_err(ApiError::without_repeat)
         }
@@ -110,8 +109,8 @@ pub(super) async fn update<S: Store>(
 }
 
 /// An update in progress.
-struct Update<'a, S: Store> {
-    service: &'a Service<S>,
+struct Update<S: Store> {
+    service: Service<S>,
     change: Change,
     filter: Option<Filter>,
     effect: Effect,
@@ -120,12 +119,12 @@ struct Update<'a, S: Store> {
     lost: BTreeSet<Key>,
 }
 
-impl<S: Store> Update<'_, S> {
+impl<S: Store> Update<S> {
     /// Returns the ids without a point, in the order of the request.
     async fn by_ids(&mut self, mut ids: Vec<Key>) -> Result<Vec<Key>, ApiError> {
         let (mut distinct, mut missing) = (BTreeSet::new(), Vec::new());
         ids.retain(|id| distinct.insert(id.clone()));
-        self.fence_earlier_attempts(Some(&ids)).await?;
+        self.service = self.service.for_selected_points(self.effect, Some(&ids)).await?;
         for ids in ids.chunks(POINTS_AT_A_TIME) {
             let updated = self.change_points(ids.to_vec()).await?;
             missing.extend(ids.iter().filter(|id| !updated.contains(*id)).cloned());
@@ -138,13 +137,16 @@ impl<S: Store> Update<'_, S> {
         filter: Option<Filter>,
         absent_fields: &AbsentFields,
     ) -> Result<(), ApiError> {
-        let (mut shards, mut after) = (self.service.primaries(), None);
         if let Some(filter) = &filter {
+            let mut shards = self.service.primaries();
             reject_mistaken_filter(&mut shards, filter, absent_fields, "updated").await?;
             self.lost.extend(shards.undecided_lost(filter).await?);
         }
         self.filter = filter;
-        self.fence_earlier_attempts(None).await?;
+        let service = self.service.for_selected_points(self.effect, None).await?;
+        self.service = service.clone();
+        let mut shards = service.primaries();
+        let mut after = None;
         loop {
             let (page, last) = next_page(&mut shards, after, self.filter.as_ref()).await?;
             for points in page.chunks(POINTS_AT_A_TIME) {
@@ -154,13 +156,6 @@ impl<S: Store> Update<'_, S> {
             if after.is_none() {
                 return Ok(());
             }
-        }
-    }
-
-    async fn fence_earlier_attempts(&self, ids: Option<&[Key]>) -> Result<(), RequestError> {
-        match self.effect {
-            Effect::Real => self.service.node.fence_earlier_attempts(ids).await,
-            Effect::DryRun => Ok(()),
         }
     }
 

@@ -108,8 +108,8 @@ fn proposal_from_before_the_minimum_rose_is_stale() {
     assert_eq!(propose_alone(&mut world, version, None).as_deref(), Some("stale_version"));
 }
 
-#[test]
-fn new_shard_waits_for_a_second_copy_while_two_of_three_nodes_are_away() {
+/// Returns a cluster whose shard was created on d1, while the two other nodes were down.
+fn created_alone() -> World {
     let mut world = World::founded(1, 3);
     for node in ["d1", "d2", "d3"] {
         start(&mut world, node);
@@ -120,7 +120,38 @@ fn new_shard_waits_for_a_second_copy_while_two_of_three_nodes_are_away() {
         world.apply(Command::Coordinate { changes: vec![down] });
     }
     world.tick_until(|world| row(world).was_opened());
+    world
+}
+
+fn with_new_store(register: Register) -> Op {
+    register_with_minimums(Register { store_id: "new".to_owned(), ..register })
+}
+
+#[test]
+fn new_shard_waits_for_a_second_copy_while_two_of_three_nodes_are_away() {
+    let mut world = created_alone();
     assert_eq!((row(&world).in_sync.len(), minimum(&world)), (1, 2));
+    assert!(row(&world).is_unwritten);
+    start(&mut world, "d2");
+    world.tick_until(|world| row(world).in_sync.len() > 1);
+    assert!(!row(&world).is_unwritten);
+}
+
+#[test]
+fn shard_that_never_took_a_write_initializes_again_on_an_empty_disk() {
+    let mut world = created_alone();
+    stop(&mut world, &id("d1"));
+    world.register("d1", "d1", with_new_store);
+    assert!(row(&world).founding && !row(&world).lost);
+    world.tick_until(|world| row(world).was_opened());
+}
+
+#[test]
+fn shard_that_took_writes_on_one_disk_is_not_unwritten() {
+    let mut world = created_alone();
+    set(&mut world, &json!({"min_in_sync": 1}));
+    set(&mut world, &json!({"min_in_sync": 2}));
+    assert!(!row(&world).is_unwritten);
 }
 
 #[test]
@@ -223,8 +254,7 @@ fn behind_the_seal() -> Alone {
 #[test]
 fn copy_behind_the_seal_takes_over_once_the_primary_returns_with_an_empty_disk() {
     let Alone { mut world, primary, complete, .. } = behind_the_seal();
-    let replaced = |register| register_with_minimums(Register { store_id: "new".to_owned(), ..register });
-    world.register(primary.as_str(), primary.as_str(), replaced);
+    world.register(primary.as_str(), primary.as_str(), with_new_store);
     world.tick_until(|world| row(world).primary.as_ref() == Some(&complete));
     assert!(!row(&world).lost && row(&world).learners.contains(&primary));
 }
@@ -236,6 +266,19 @@ fn forcing_a_copy_behind_the_seal_keeps_the_old_primary_complete() {
     assert_eq!(row(&world).in_sync, [complete]);
     assert_eq!(row(&world).complete_copies(), [primary]);
     assert_eq!(row(&world).complete.as_ref().unwrap().read_upto, None);
+}
+
+#[test]
+fn forced_copy_that_has_restarted_is_known_to_await_a_comparison() {
+    let Alone { mut world, complete, .. } = behind_the_seal();
+    world.apply(Command::ForcePrimary { shard: SHARD, node: complete });
+    let bound = row(&world).complete.as_ref().unwrap().acknowledged_upto.unwrap();
+    let position = Position { n: bound.n - 1, ..bound };
+    for verified in [false, true] {
+        let version = row(&world).in_sync_version;
+        assert_eq!(propose_alone(&mut world, version, Some(Seal { position, verified })), None);
+        assert_eq!(row(&world).awaits_comparison(), !verified);
+    }
 }
 
 #[test]

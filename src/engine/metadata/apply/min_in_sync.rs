@@ -40,8 +40,8 @@ impl ShardRow {
     pub(super) fn seal(&mut self, seal: Seal) {
         let Some(complete) = &mut self.complete else { return };
         complete.read_upto = complete.read_upto.max(Some(seal.position));
-        // The first bound stays, since it is the lowest: nothing was acknowledged after it.
-        if seal.verified && complete.acknowledged_upto.is_none() {
+        // The lowest bound stays: nothing was acknowledged after it.
+        if seal.verified && complete.acknowledged_upto.is_none_or(|upto| seal.position < upto) {
             complete.acknowledged_upto = Some(seal.position);
         }
     }
@@ -152,15 +152,15 @@ impl Tx<'_> {
             let state = &*self.state;
             let Some(row) = state.shard(id).filter(|row| row.primary.is_some()) else { continue };
             let before = self.before.shards.get(&id).map_or(row, |before| &**before);
+            let is_new = before.primary.is_none() && row.founding;
             let minimum = state.due_minimum(row, || {
                 let collection = state.collection_of(id);
                 let nodes =
                     *node_counts.entry(collection).or_insert_with(|| state.nodes_for_auto(collection));
                 // A new shard has accepted no write yet, so it can wait for a second copy without interrupting anyone.
-                let is_new = before.primary.is_none() && row.founding;
                 nodes >= MinInSync::AUTO_FROM as usize && (row.in_sync.len() > 1 || is_new)
             });
-            if minimum as usize == row.minimum() && row.complete.is_none() {
+            if minimum as usize == row.minimum() && row.complete.is_none() && !row.is_unwritten {
                 continue;
             }
             let mut new = ShardRow { min_in_sync: (minimum > 1).then_some(minimum), ..row.clone() };
@@ -174,6 +174,9 @@ impl Tx<'_> {
                 new.complete = None;
             }
             new.trim_complete();
+            let starts_empty = is_new && !before.is_released() && state.brought_copies(id).is_empty();
+            let has_enough = !new.founding && new.in_sync.len() >= new.minimum();
+            new.is_unwritten = (row.is_unwritten || starts_empty) && minimum > 1 && is_obeyed && !has_enough;
             self.put_shard(new);
         }
     }

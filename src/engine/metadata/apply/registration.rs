@@ -145,8 +145,9 @@ impl Tx<'_> {
             return Err(BroughtReason::LastCopy { node: known.id.clone(), shard }.into());
         }
         let held = self.state.shards_of(&known.id).filter_map(|id| self.state.shard(id));
-        let has_rows =
-            |shard: &ShardRow| !shard.founding || self.state.brought_copy(shard.id, &known.id).is_some();
+        let has_rows = |shard: &ShardRow| {
+            !(shard.founding || shard.is_unwritten) || self.state.brought_copy(shard.id, &known.id).is_some()
+        };
         let is_last = |shard: &ShardRow| shard.in_sync == [known.id.clone()] && shard.complete.is_none();
         let mut last = held.filter(|shard| has_rows(shard) && !shard.lost && is_last(shard));
         let Some(first) = last.next() else { return Ok(()) };

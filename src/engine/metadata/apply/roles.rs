@@ -239,8 +239,14 @@ impl Tx<'_> {
     /// it was the primary, another in-sync copy is promoted, preferably a live one.
     ///
     /// Returns whether it was the last in-sync copy. In that case the roles stay unchanged, the shard is marked as lost, and its
-    /// migration is aborted.
+    /// migration is aborted. A shard that has never accepted a write loses nothing, and initializes again instead.
     pub(super) fn lose_copy(&mut self, shard: &mut ShardRow, node: &NodeId, why: &str) -> bool {
+        if shard.is_unwritten && shard.in_sync == [node.clone()] {
+            self.make_only_primary(shard, node, why);
+            shard.founding = true;
+            self.reset_checkpoint(shard);
+            return false;
+        }
         if shard.primary.as_ref() == Some(node) {
             let Some(successor) = self.successor(shard) else {
                 if let Some(migration) = self.migration_of(shard) {

@@ -198,6 +198,8 @@ impl Tx<'_> {
         self.make_only_primary(&mut shard, node, "an operator forced a primary");
         // A node without a full copy may have nothing on disk, so the shard initializes again.
         shard.founding |= !has_copy;
+        // The chosen copy may have been brought along.
+        shard.is_unwritten = false;
         self.start_from_chosen(&mut shard, node);
         self.reset_checkpoint(&shard);
         self.put_shard(shard);

@@ -57,6 +57,10 @@ fn check_minimum(state: &Metadata, row: &ShardRow, findings: &mut Findings) {
     let is_possible = state.command_version() >= KNOWS_SHARD_MINIMUMS
         && (2..=state.replication_factor_of(row.id)).contains(&row.minimum());
     findings.require(row.min_in_sync.is_none() || is_possible, 27, || format!("invalid minimum: {row:?}"));
+    let takes_writes = !row.founding && row.in_sync.len() >= row.minimum();
+    findings.require(!(row.is_unwritten && takes_writes), 27, || {
+        format!("takes writes while unwritten: {row:?}")
+    });
     let Some(complete) = &row.complete else { return };
     let is_outside = |node| row.replicas.contains(node) && !row.in_sync.contains(node);
     let holds = !complete.nodes.is_empty()

@@ -124,3 +124,20 @@ fn release_0_1_17_reads_an_entry_as_a_write() {
     let released = serde_json::to_string(&write).unwrap();
     assert_eq!(serde_json::from_str::<wire::LogEntry>(&released).unwrap(), write.into());
 }
+
+#[test]
+fn only_a_first_attempt_that_selects_its_rows_goes_on_after_its_keys_are_forgotten() {
+    let mut world = opened(1, 1);
+    let primary = world.coordinator.primary.clone();
+    let writers =
+        &mut world.nodes.get_mut(&primary).unwrap().replica.as_mut().unwrap().lead.as_mut().unwrap().writers;
+    for writer in 7..12 {
+        for key in 0..16_000 {
+            writers.record(WriteId::new(writer, 10, 1), &key.to_string(), Position::default(), 100);
+        }
+    }
+    let is_fenced = |reply| matches!(reply, Some(Reply::Refused(Refusal::Fenced { .. })));
+    assert!(is_fenced(reply_to(&mut world, attempt(1))), "a proxy may have sent this attempt twice");
+    assert!(is_fenced(reply_to(&mut world, ClientWrite { is_selected: true, ..attempt(2) })));
+    assert_eq!(reply_to(&mut world, ClientWrite { is_selected: true, ..attempt(1) }), written(1, 1));
+}
