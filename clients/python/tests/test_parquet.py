@@ -24,6 +24,7 @@ from ruvector_cluster import Point
 from ruvector_cluster._cli import main
 from ruvector_cluster._cli.dataset import Dataset
 from ruvector_cluster._cli.options import parse_options
+from ruvector_cluster._cli.unused_ids import write_unused
 from support.shared import SharedCluster
 
 
@@ -171,6 +172,20 @@ class Import(SharedCluster):
             self.save(vector=[[1.0, 1.0]] * 1_500 + [[1.0, last]])
             self.assertEqual(self.command()[0], code)
         self.assertEqual(self.vectors.get(1_500), Point("1500", (1, 1)))
+
+    def test_a_point_that_another_import_writes_after_the_check_is_not_replaced(self) -> None:
+        def after_another_import(*args: Any) -> int:
+            self.vectors.put("1", [9, 9])
+            return write_unused(*args)
+
+        self.save(vector=[[1.0, 1.0], [2.0, 2.0]], title=["a", "b"])
+        with mock.patch("ruvector_cluster._cli.importing.write_unused", after_another_import):
+            self.assertRegex(self.command()[1], "the collection has another point '1'")
+        self.assertEqual(list(self.vectors.scroll()), [Point("0", (1, 1), {"title": "a"}), Point("1", (9, 9))])
+
+    def test_a_refused_row_without_an_id_is_named_beyond_the_first_block(self) -> None:
+        self.save(vector=[[1.0, 1.0]] * 1_500 + [[1.0]])
+        self.assertRegex(self.command()[1], r"row 1500 \(id .*imported 1[0-9]{3} points")
 
     def test_a_directory_is_one_table_with_its_partitions(self) -> None:
         rows = [{"year": 2020, "zip": "01067", "_to": "a/b=ü"}, {"year": 2021, "zip": "10115", "_to": None}]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import struct
 from binascii import a2b_base64, b2a_base64
 from json.encoder import encode_basestring_ascii
 from typing import Any, Callable, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat, Union
@@ -15,6 +16,8 @@ from .paths import encoded
 from .scalars import is_missing, plain, plain_cell, to_json
 
 _MAX_ID_BYTES = 512
+_VALUE_FORMAT = 1
+_METADATA_MEMBER = b',"metadata":'
 
 
 class Row(NamedTuple):
@@ -44,6 +47,19 @@ def point_row(point: Union[Point, PackedPoint]) -> Row:
     else:
         vector, components, is_packed = vector_json(point.vector)
     return Row(id, b'{"id":%b,"vector":%b%b}' % (encode_basestring_ascii(id).encode(), vector, metadata), components, is_packed)
+
+
+def stored_value(point: Point) -> bytes:
+    """Validates a point, and returns the bytes that a node stores for it. Raises ConfigError."""
+    _, metadata = _id_and_metadata(point)
+    raw = packed(point.vector)
+    if raw is None:
+        components = floats(point.vector)
+        try:
+            raw = struct.pack(f"<{len(components)}f", *components)
+        except OverflowError as error:
+            raise ConfigError("a component of the vector is too large for a 32-bit float") from error
+    return struct.pack("<BI", _VALUE_FORMAT, len(raw) // 4) + raw + metadata.removeprefix(_METADATA_MEMBER)
 
 
 def vector_json(vector: Iterable[SupportsFloat]) -> tuple[bytes, int, bool]:
@@ -126,7 +142,7 @@ def _id_and_metadata(point: Union[Point, PackedPoint]) -> tuple[str, bytes]:
         if is_missing(point.metadata):
             return id, b""
         raise ConfigError(f"the metadata is a {type(point.metadata).__name__}: give a dict")
-    return id, b',"metadata":' + checked_json("metadata", dict(point.metadata), plain_cell)
+    return id, _METADATA_MEMBER + checked_json("metadata", dict(point.metadata), plain_cell)
 
 
 def checked_json(name: str, value: Any, convert: Callable[[Any], Any] = plain) -> bytes:

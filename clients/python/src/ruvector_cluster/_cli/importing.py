@@ -7,7 +7,7 @@ from array import array
 from contextlib import closing, suppress
 from functools import partial
 from itertools import islice
-from typing import Iterable, Iterator, Optional
+from typing import Collection, Iterable, Iterator, Optional
 
 from ..client import Client
 from ..errors import ClusterError, ConfigError, Unsupported
@@ -24,6 +24,7 @@ from .dataset import Dataset
 from .messages import Messages, counted, show_progress
 from .options import FIRST_ID, ID_COLUMN, ID_PREFIX, PARTITION, PARTITION_COLUMN, Options
 from .tally import Tally
+from .unused_ids import write_unused
 
 #: What a dry run prints.
 _SHOWN_POINTS, _SHOWN_COMPONENTS = 3, 4
@@ -58,6 +59,7 @@ class _Import:
         self._dimensions: Optional[int] = None
         self._metric: Optional[str] = None
         self._separator: Optional[str] = None
+        self._collection_id = 0
 
     def preview(self, messages: Messages) -> None:
         if self._options.adds_partitions:
@@ -77,14 +79,17 @@ class _Import:
                 # The import stays in one collection, even if an alias is switched meanwhile.
                 record = vectors.resolve()
                 vectors, separator = client.vectors_in(record.reference), record.partition_separator
+                self._collection_id = record.id
             self._use_separator(separator)
             if self._has_made_up_ids() and separator is not None and not options.adds_partitions:
                 raise ConfigError(f"the ids are row numbers, but the collection is partitioned: pass {PARTITION} or {PARTITION_COLUMN}")
             try:
-                if options.bad_rows is None:
-                    vectors.put_many(self._all_points(vectors))
-                else:
+                if options.bad_rows is not None:
                     self._write_good_rows(vectors)
+                elif self._has_made_up_ids():
+                    self._write_numbered_rows(vectors)
+                else:
+                    vectors.put_many(self._all_points())
             except ClusterError as error:
                 raise ClusterError(self._in_rows(error)) from error
 
@@ -98,10 +103,19 @@ class _Import:
     def _has_made_up_ids(self) -> bool:
         return not self._dataset.has_ids and not self._options.numbers_rows
 
-    def _refuse_taken_numbers(self, vectors: Vectors, points: Iterable[Point]) -> None:
-        """Keeps a file without ids from replacing the points of another. The same file may be imported again."""
+    def _write_if_unused(self, vectors: Vectors, points: Collection[Point]) -> bool:
+        """Keeps a file without ids from replacing the points of another. Returns False if an ordinary write has to follow."""
         if not self._has_made_up_ids():
-            return
+            return False
+        self._refuse_taken_numbers(vectors, points)
+        if write_unused(vectors, self._collection_id, points) == len(points):
+            return True
+        # A simultaneous import may have taken an id since the first check.
+        self._refuse_taken_numbers(vectors, points)
+        return False
+
+    def _refuse_taken_numbers(self, vectors: Vectors, points: Iterable[Point]) -> None:
+        """Raises ConfigError if one of the ids has another vector. So the same file may be imported again."""
         by_id = {point.id: point for point in points}
         if self._options.partition is not None:
             vectors = vectors.partition(self._options.partition)
@@ -117,9 +131,14 @@ class _Import:
                     f"a new {ID_PREFIX}, or {FIRST_ID} 0 to replace such points"
                 )
 
-    def _all_points(self, vectors: Vectors) -> Iterator[Point]:
+    def _write_numbered_rows(self, vectors: Vectors) -> None:
         for block in self._blocks():
-            self._refuse_taken_numbers(vectors, block.values())
+            if not self._write_if_unused(vectors, block.values()):
+                vectors.put_many(iter(block.values()))
+            self._tally.add(block.values())
+
+    def _all_points(self) -> Iterator[Point]:
+        for block in self._blocks():
             # The consumer validates the ids first.
             yield from block.values()
             self._tally.add(block.values())
@@ -129,9 +148,9 @@ class _Import:
             info = vectors.info()
             self._dimensions, self._metric = info.dimensions, info.metric
         for block in self._valid_blocks():
-            self._refuse_taken_numbers(vectors, block.values())
+            is_written = self._write_if_unused(vectors, block.values())
             # A node names only the first point that it refuses. That is rare after `_check`.
-            while block:
+            while block and not is_written:
                 try:
                     vectors.put_many(iter(block.values()))
                     break
@@ -180,12 +199,16 @@ class _Import:
     def _in_rows(self, error: ClusterError) -> str:
         """Rewords an error of `put_many` for the command line."""
         cause = _cause(error)
-        # With a file for bad rows, each block is a batch of its own.
-        done, unknown = 0 if self._options.bad_rows is None else self._tally.points, 0
+        # With a file for bad rows, or with made-up ids, each block is a batch of its own.
+        is_one_batch = self._options.bad_rows is None and not self._has_made_up_ids()
+        before = 0 if is_one_batch else self._tally.points
+        done = before
+        unknown = 0
         if error.batch is not None:
-            done, unknown = done + error.batch.done, len(error.batch.unknown)
-            if (position := error.batch.bad_index) is not None:
-                cause = f"{cause.replace(f'points[{position}]', self._dataset.name_row(position), 1)}; {REMEDY}"
+            done += error.batch.done
+            unknown = len(error.batch.unknown)
+            if (index := error.batch.bad_index) is not None:
+                cause = f"{cause.replace(f'points[{index}]', self._dataset.name_row(before + index), 1)}; {REMEDY}"
         if not done and not unknown:
             return cause if error.batch is None else f"{cause}; nothing was imported"
         more = f", and possibly up to {unknown} more" if unknown else ""
