@@ -185,10 +185,13 @@ fn parse<T: DeserializeOwned, V: Vocabulary>(body: &[u8]) -> Result<T, ApiError>
             unknown = refusal_of_skipped::<T, V>(&skipped);
         }
     });
-    let request = parsed
-        .and_then(|request| json.end().map(|()| request))
-        .map_err(|error| refusal_of::<V>(body, &error, &track.path()))?;
-    unknown.map_or(Ok(request), Err)
+    let parsed = parsed.and_then(|request| json.end().map(|()| request));
+    let is_json = parsed.as_ref().err().is_none_or(serde_json::Error::is_data);
+    match unknown {
+        // An unknown field is the likely cause of a missing one.
+        Some(refusal) if is_json => Err(refusal),
+        Some(_) | None => parsed.map_err(|error| refusal_of::<V>(body, &error, &track.path())),
+    }
 }
 
 /// Describes the `error` at `path` of a body that failed to parse.

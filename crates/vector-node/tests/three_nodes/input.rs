@@ -313,6 +313,7 @@ async fn unknown_field_or_parameter_is_refused_on_every_route() {
             &format!("{long:.64}`: the fields here are `id`, `vector`, `metadata`"),
         ),
         ("/v1/search", search_with("offset", json!(1)), "a higher `k`"),
+        ("/v1/search", json!({"vectr": vector, "k": 1}), "`vectr` (did you mean `vector`?)"),
         ("/v1/search/batch", batch, "`searches[0].fliter` (did you mean `filter`?)"),
     ] {
         cluster.assert_rejected(path, &body, 422, named).await;
