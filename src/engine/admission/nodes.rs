@@ -192,9 +192,9 @@ pub(crate) fn plan_maintenance(
 pub(crate) fn check_removal(state: &Metadata, view: &LeaderView, node: &NodeId) -> Result<(), Rejection> {
     let refuse = |detail| Err(Rejection { code: RejectionCode::HoldsShards, detail });
     if let Some(row) = state.node(node)
-        && release::blocking_shard(state, view, row).is_some()
+        && release::may_have_rows(state, view, row)
     {
-        return refuse(release::blocking_detail(row));
+        return refuse(release::blocking_detail(state, view, row));
     }
     let mut brought = state.all_brought().filter(|(_, copy)| copy.node == *node).map(|(shard, _)| shard);
     if state.adopts_shards() {

@@ -112,12 +112,21 @@ pub(crate) fn blocking_shard(state: &Metadata, view: &LeaderView, node: &NodeRow
     written_shard(state, view, &node.id).or(is_unknown.then_some(released))
 }
 
-/// Says why a [`blocking_shard`] keeps the node, and what to do.
-pub(crate) fn blocking_detail(node: &NodeRow) -> String {
+/// Whether the node may have rows of a released shard, so that its removal would give them up.
+pub(crate) fn may_have_rows(state: &Metadata, view: &LeaderView, node: &NodeRow) -> bool {
+    if node.intent == Intent::Drained || state.is_named_only(&node.id) || first_released(state).is_none() {
+        return false;
+    }
+    let has_reported = has_final_report(view, node) || view.report(&node.id).has_stopped;
+    !has_reported || written_shard(state, view, &node.id).is_some()
+}
+
+/// Says why a released shard keeps the node, and what to do.
+pub(crate) fn blocking_detail(state: &Metadata, view: &LeaderView, node: &NodeRow) -> String {
     let id = &node.id;
-    if node.is_down() {
+    if node.is_down() || written_shard(state, view, id).is_none() {
         format!(
-            "`default` may have been written to while it was being released: start {id}, so that it reports its rows"
+            "`default` may have been written to while it was being released: {id} must run, and report its rows"
         )
     } else {
         format!(

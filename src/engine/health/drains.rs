@@ -172,7 +172,7 @@ fn stuck_shards(state: &Metadata, leader_view: &LeaderView, node: &NodeId) -> Ve
     if let Some(row) = state.node(node)
         && let Some(shard) = release::blocking_shard(state, leader_view, row)
     {
-        return vec![BlockedShard { shard, detail: release::blocking_detail(row) }];
+        return vec![BlockedShard { shard, detail: release::blocking_detail(state, leader_view, row) }];
     }
     Vec::new()
 }

@@ -127,10 +127,17 @@ fn node_that_crashes_during_the_release_is_kept_until_it_reports_again() {
     world.run_ms(1_000);
     world.kill("x");
     assert!(try_release(&mut world));
+    let assert_is_kept = |world: &World| {
+        let refused = check_removal(&world.metadata, &world.leader_view, &id("x")).unwrap_err();
+        assert!(refused.detail.contains("x must run"), "{refused}");
+    };
+    assert_is_kept(&world);
     world.run_ms(10_000);
     assert_eq!(intent(&world, "x"), Intent::Draining);
-    let refused = check_removal(&world.metadata, &world.leader_view, &id("x")).unwrap_err();
-    assert!(refused.detail.contains("start x"), "{refused}");
+    assert_is_kept(&world);
+    world.wish("x", Wish::EndDrain);
+    assert_is_kept(&world);
+    world.wish("x", Wish::Drain);
 
     world.join_capable("x");
     world.tick_until(|world| intent(world, "x") == Intent::Drained);
