@@ -46,7 +46,7 @@ pub(super) fn below(state: &Metadata) -> Option<Issue> {
     );
     let advice = format!(
         "Bring their other nodes back, or add data nodes. Writes resume once the copies have caught up. \
-         `{lower}` accepts writes now, on fewer disks, at the risk of losing them.{} To see the first shard",
+         `{lower}` accepts writes now, on fewer disks, at the risk of losing them: restore the setting afterwards.{} To see the first shard",
         awaited_comparisons(&short)
     );
     let explain = Remedy::ExplainShard(first);

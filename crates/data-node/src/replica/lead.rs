@@ -371,8 +371,9 @@ impl Lead {
         // Writes wait for a joining copy already, so once it has caught up it can miss no acknowledged write.
         let mut desired: BTreeSet<NodeId> =
             stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect();
-        // Below the minimum, every write is refused. Slow writes are better, as when all disks are slow.
-        if desired.len() < min_in_sync as usize {
+        // Below the minimum, every write is refused. Slow writes are better, as when all disks are slow. Until the epoch is open,
+        // reads would wait too.
+        if self.opened && desired.len() < min_in_sync as usize {
             let is_only_slow = |other: &&NodeId| {
                 self.peers.get(*other).is_some_and(|peer| peer.is_fit_despite_slowness(now_ms, limits))
             };

@@ -174,9 +174,11 @@ impl Tx<'_> {
                 new.complete = None;
             }
             new.trim_complete();
-            let starts_empty = is_new && !before.is_released() && state.brought_copies(id).is_empty();
+            let was_unwritten = row.is_unwritten || (is_new && !before.is_released());
             let has_enough = !new.founding && new.in_sync.len() >= new.minimum();
-            new.is_unwritten = (row.is_unwritten || starts_empty) && minimum > 1 && is_obeyed && !has_enough;
+            let may_have_rows =
+                has_enough || minimum == 1 || !is_obeyed || !state.brought_copies(id).is_empty();
+            new.is_unwritten = was_unwritten && !may_have_rows;
             self.put_shard(new);
         }
     }
