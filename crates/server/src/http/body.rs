@@ -186,11 +186,13 @@ fn parse<T: DeserializeOwned, V: Vocabulary>(body: &[u8]) -> Result<T, ApiError>
         }
     });
     let parsed = parsed.and_then(|request| json.end().map(|()| request));
-    let is_json = parsed.as_ref().err().is_none_or(serde_json::Error::is_data);
-    match unknown {
-        // An unknown field is the likely cause of a missing one.
-        Some(refusal) if is_json => Err(refusal),
-        Some(_) | None => parsed.map_err(|error| refusal_of::<V>(body, &error, &track.path())),
+    let path = track.path();
+    match (parsed, unknown) {
+        (Ok(request), None) => Ok(request),
+        (Ok(_), Some(refusal)) => Err(refusal),
+        // The body lacks a field, and the unknown one is probably its misspelling. An error within an item names that item instead.
+        (Err(error), Some(refusal)) if error.is_data() && path.iter().next().is_none() => Err(refusal),
+        (Err(error), _) => Err(refusal_of::<V>(body, &error, &path)),
     }
 }
 
