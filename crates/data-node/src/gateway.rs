@@ -28,6 +28,7 @@ mod partition;
 pub(crate) mod piece;
 pub(crate) mod request_error;
 mod search;
+mod search_options;
 pub(crate) mod server_state;
 mod slow_search;
 mod stale;
@@ -67,7 +68,8 @@ use forward::AbandonOnce;
 use give_ups::GiveUps;
 use limits::{Limits, StoreThreads};
 use request_error::{GatewayError, RequestError};
-pub use search::{SearchOptions, Searched};
+pub use search::Searched;
+pub use search_options::SearchOptions;
 use server_state::ServerState;
 
 /// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an

@@ -14,13 +14,13 @@ use futures::stream::{self, StreamExt};
 use http::StatusCode;
 use ruvector_cluster_protocol::hashing::{Partition, PartitionHash};
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, ShardId};
-use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
+use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
 use super::damaged_rows::DamageReports;
 use super::local::{self, ScopedQuery};
-use super::piece::Piece;
+use super::search_options::SearchOptions;
 use super::slow_search::{NodeWaits, SearchTimer};
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, tenant};
 use crate::copies::{CopyStore as _, Outcome};
@@ -35,52 +35,6 @@ use crate::store::{MAX_LOST_KEYS, ShardStore};
 
 /// How long a partial search waits for a shard whose node is up, but can't serve yet. That covers a handover.
 const PARTIAL_WAIT: Duration = Duration::from_millis(500);
-
-/// Which shards and copies a search uses. The default is the primaries of all shards.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct SearchOptions {
-    /// Lets any in-sync copy serve the search.
-    pub stale: bool,
-    /// Skips the shards that can't serve, instead of waiting for a failover.
-    pub partial: bool,
-    /// Searches only the shards that these keys belong to.
-    pub keys: Option<Vec<Key>>,
-    /// Searches only the shards that have this piece. It takes precedence over `keys`.
-    pub(crate) piece: Option<Piece>,
-}
-
-impl SearchOptions {
-    fn consistency(&self) -> Consistency {
-        if self.stale { Consistency::Stale } else { Consistency::Linearizable }
-    }
-
-    fn shards(
-        &self,
-        map: &CompactMap,
-        collection: CollectionView<'_>,
-        partition: Option<PartitionHash>,
-    ) -> Result<BTreeSet<ShardId>, GatewayError> {
-        if let Some(piece) = &self.piece {
-            let unknown = || {
-                GatewayError::Unavailable(format!(
-                    "this node's shard map has no piece {piece} of collection @{}",
-                    collection.id
-                ))
-            };
-            let mut shards = BTreeSet::from_iter(piece.shards(map, collection.id).ok_or_else(unknown)?);
-            if let Some(own) = partition.map(|hash| collection.shards_of_partition(hash)) {
-                shards.retain(|shard| own.binary_search(shard).is_ok());
-            }
-            return Ok(shards);
-        }
-        Ok(match (&self.keys, partition) {
-            (Some(keys), _) => keys.iter().map(|key| collection.shard_of_key(key)).collect(),
-            (None, Some(hash)) => collection.shards_of_partition(hash).into_iter().collect(),
-            (None, None) => collection.shards().map(|shard| shard.id).collect(),
-        })
-    }
-}
 
 /// The result of a search.
 #[derive(Clone, Debug)]
