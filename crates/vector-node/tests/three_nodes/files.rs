@@ -209,7 +209,7 @@ async fn second_file_without_ids_does_not_replace_the_first() {
 async fn key_that_serde_json_reserves_is_read_like_any_other() {
     let cluster = Cluster::start().await;
     let metadata = r#"{"$serde_json::private::RawValue":"[1]","n":1.50}"#;
-    let line = format!("{{\"id\":\"a\",\"vector\":{:?},\"metadata\":{metadata}}}\n", [1.0; 8]);
+    let line = format!("{{\"id\":\"a\",\"vector\":{},\"metadata\":{metadata}}}\n", json!(vec![1.0; 8]));
     fs::write(cluster.dir.path().join("in.jsonl"), &line).unwrap();
     run(&cluster, &["import", "in.jsonl"], Stdio::null(), 0).await;
     assert_eq!(run(&cluster, &["export", "-"], Stdio::null(), 0).await.0, line);

@@ -3,7 +3,6 @@
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 
-use crate::engine::admission::nodes::check_removal;
 use crate::engine::coordinator::release;
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::health::{drain_plan, drains};
@@ -127,19 +126,18 @@ fn node_that_crashes_during_the_release_is_kept_until_it_reports_again() {
     world.run_ms(1_000);
     world.kill("x");
     assert!(try_release(&mut world));
-    let assert_is_kept = |world: &World| {
-        let refused = check_removal(&world.metadata, &world.leader_view, &id("x")).unwrap_err();
-        assert!(refused.detail.contains("x must run"), "{refused}");
+    let is_kept = |world: &World| {
+        release::may_have_rows(&world.metadata, &world.leader_view, world.metadata.node(&id("x")).unwrap())
     };
-    assert_is_kept(&world);
+    assert!(is_kept(&world));
     world.run_ms(10_000);
     assert_eq!(intent(&world, "x"), Intent::Draining);
-    assert_is_kept(&world);
+    assert!(is_kept(&world));
     world.wish("x", Wish::EndDrain);
-    assert_is_kept(&world);
+    assert!(is_kept(&world));
     world.wish("x", Wish::Drain);
 
     world.join_capable("x");
     world.tick_until(|world| intent(world, "x") == Intent::Drained);
-    check_removal(&world.metadata, &world.leader_view, &id("x")).unwrap();
+    assert!(!is_kept(&world));
 }
