@@ -25,7 +25,6 @@ epoch-unchecked late-requests 100000
 epoch-not-stored replication 100000
 answer-without-lease leases 100000
 ack-before-replicas replication 100000
-ack-below-min-in-sync min-in-sync 100000
 auto-stays-one auto-lost-disk 100000
 no-complete-copies auto-lost-disk 100000
 complete-above-minimum auto-lost-disk 100000
@@ -77,6 +76,7 @@ settle-unchecked ruvector-cluster --lib wait_is_not_shortened_after_another_chan
 grant-from-later-state ruvector-cluster --lib grant_is_no_longer_than_the_timeout_allowed
 name-unfenced ruvector-cluster --test=integration gateway_that_is_cut_off_cannot_use_a_name
 name-not-rechecked ruvector-cluster-data-node --lib name_is_checked_again_after_the_call
+ack-below-min-in-sync ruvector-cluster-data-node --lib writes_stop_below_the_minimum_and_reads_go_on
 settled-before-successor ruvector-cluster --lib change_settles_after_a_failover
 settled-before-promises ruvector-cluster --lib change_settles_after_promises_expire
 delete-follows-alias ruvector-cluster --test=integration switch_during_a_delete_by_filter
