@@ -67,6 +67,8 @@ pub(super) const LOG_PROGRESS: FileKind = control("log-progress", &["log-progres
 pub(super) const ROWS_SEAL: FileKind = control("rows-seal", &["rows/seal"], Repair::Deferred);
 const ENFORCED: FileKind = control("security-enforced", &["security-enforced"], Repair::Present);
 const SECURITY: FileKind = data("security", &["security.json"], Repair::Replaced).or(Remedy::Rekey);
+/// Only a copy whose restarted primary has written has this file, so no case can rely on it. The storage's own tests damage it.
+const FORKS: FileKind = data("forks", &["shards/#/forks.json"], Repair::Deferred);
 
 pub(super) const KINDS: &[FileKind] = &[
     data("database", &["shards/#/database-#"], Repair::Present).times(3),
@@ -93,6 +95,7 @@ pub(super) const KINDS: &[FileKind] = &[
     ROWS_SEAL,
     ENFORCED,
     SECURITY,
+    FORKS,
 ];
 
 /// Marks in the paths of files that are being written or deleted, or that are kept as evidence.
@@ -110,6 +113,7 @@ impl FileKind {
     /// Whether this run's nodes have such files. Snapshots come from a restore, which would invalidate a secure run's token.
     pub(super) fn is_in_use(&self) -> bool {
         match crate::secure::credentials() {
+            _ if *self == FORKS => false,
             Some(_) => *self != SNAPSHOT,
             None => *self != ENFORCED && *self != SECURITY,
         }

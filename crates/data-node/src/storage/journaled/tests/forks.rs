@@ -71,6 +71,24 @@ fn restarted_primary_displaces_writes_and_deletes_even_after_another_restart() {
 }
 
 #[test]
+fn copy_with_a_damaged_file_of_forks_opens_and_records_new_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let primary = restarted(dir.path(), 1);
+    primary.append(&[write(2, 2, "c", Some(3))]).unwrap();
+    let file = primary.dir.join("forks.json");
+    drop(primary);
+    assert!(file.exists());
+    std::fs::write(&file, "{").unwrap();
+
+    let primary = open(dir.path());
+    assert!(primary.get("c").unwrap().is_some());
+    primary.append(&[write(3, 3, "d", Some(4))]).unwrap();
+    drop(primary);
+    let forks = open(dir.path()).forks_in(Epoch(4));
+    assert_eq!(forks.first(), Some(&Fork { after: at(2, 2), epoch: Epoch(3) }));
+}
+
+#[test]
 fn restarted_replica_is_checked_only_once_it_has_caught_up() {
     let dir = tempfile::tempdir().unwrap();
     let replica = restarted(dir.path(), 1);
