@@ -128,8 +128,9 @@ async fn data_nodes(served: &Served) {
     let back = call(api, "DELETE", "/v1/nodes/x1/maintenance", None, 200).await;
     assert_eq!(back.body["intent"], "schedulable");
     assert_eq!(call(api, "DELETE", "/v1/nodes/d1", None, 409).await.body["code"], "holds_shards");
-    // The copy that its heartbeat listed is nobody's: it is to be deleted, and is in the way until it is.
+    // It has brought the copy that its heartbeat listed. That is in the way until it is discarded and deleted.
     wait_for("x1 to go", DEADLINE, async || {
+        api.post("/v1/nodes/x1/discard", &json!({"accept_data_loss": true})).await?;
         let retired = json!({"shard": 0, "epoch": 999, "retired": true});
         let reports = json!({"incarnation": run, "reports": [retired]});
         call(api, "POST", "/v1/nodes/x1/reports", Some(reports), 200).await;

@@ -151,6 +151,7 @@ async fn a_full_node(served: &Served, shard: u64) {
     assert_eq!(full["may_take"], false);
     assert_says(&full["detail"], &["full is at 95% of 1000 B capacity_bytes", "disk_watermark"]);
     wait_for("the full node to go", DEADLINE, async || {
+        api.post("/v1/nodes/full/discard", &json!({"accept_data_loss": true})).await?;
         let retired =
             json!({"incarnation": run, "reports": [{"shard": other, "epoch": 999, "retired": true}]});
         call(api, "POST", "/v1/nodes/full/reports", Some(retired), 200).await;

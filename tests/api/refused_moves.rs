@@ -114,6 +114,7 @@ async fn a_full_node(asked: &Move<'_>) {
     let says = ["full is at 95% of 1000 B capacity_bytes", "disk_watermark", &could];
     asked.is_refused("full", 422, "invalid", &says).await;
     wait_for("the full node to go", DEADLINE, async || {
+        api.post("/v1/nodes/full/discard", &json!({"accept_data_loss": true})).await?;
         let retired = json!({"incarnation": run, "reports": [{"shard": 7, "epoch": 999, "retired": true}]});
         call(api, "POST", "/v1/nodes/full/reports", Some(retired), 200).await;
         let gone = api.send("DELETE", "/v1/nodes/full", &[], None).await?;
