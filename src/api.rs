@@ -17,11 +17,9 @@
 //!    are the other parts that `app` and the handlers use.
 //! 8. `error` has the one error type. Only this module maps errors to HTTP statuses.
 //!
-//! `compat` adapts the released forms. Nothing imports it.
 
 mod app;
 mod caller;
-mod compat;
 mod error;
 mod extract;
 mod handlers;
@@ -44,8 +42,6 @@ use ruvector_cluster_protocol::origin::AllowedOrigins;
 
 pub use app::App;
 pub(crate) use app::Setup;
-#[allow(deprecated, reason = "released paths")]
-pub use compat::{ApiError, Code, news};
 pub(crate) use error::HttpError;
 pub use error::no_place;
 pub use limits::{Limits, Place};

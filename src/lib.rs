@@ -104,7 +104,6 @@ pub mod backup;
 #[doc(hidden)]
 pub mod cli;
 pub mod cluster;
-mod compat;
 #[doc(hidden)]
 pub mod config;
 mod driver;
@@ -134,9 +133,6 @@ pub mod unstable;
 mod manual {}
 
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
-#[allow(deprecated, reason = "released paths")]
-#[doc(hidden)]
-pub use compat::{coordinator, machine, soft};
 #[doc(inline)]
 pub use config::SecurityOptions;
 #[doc(hidden)]

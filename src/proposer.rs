@@ -5,7 +5,6 @@
 //! all control nodes support: the version *in force*. This module rejects any command whose version is above the version in
 //! force. Only [`propose_upgrade`] and the bootstrap of a cluster raise the version in force.
 
-mod compat;
 pub(crate) mod upgrade;
 
 use bytes::Bytes;
@@ -15,9 +14,6 @@ use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeErro
 use crate::engine::metadata::members::{MemberChange, RecordMembers, SeenMember, SeenMembers};
 use crate::engine::metadata::{Command, LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
 use crate::state_machine::encode;
-
-#[allow(deprecated, reason = "released paths")]
-pub use compat::{propose, propose_entry, propose_fenced};
 
 /// Proposes an entry and waits for its outcome. Works only on the leader. With a `fence`, proposes only if this
 /// node still leads in that term.

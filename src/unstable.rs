@@ -18,6 +18,7 @@ pub use crate::engine::coordinator::heartbeat::{
 use crate::engine::coordinator::maintenance::stop_safety;
 pub use crate::engine::coordinator::routine::Observed;
 pub use crate::engine::coordinator::waiting::PlannedTransfers;
+pub use crate::engine::coordinator::{explain, plan_split_steps};
 use crate::engine::health::time_left::Outlook;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};

@@ -1,6 +1,6 @@
 //! The errors of an embedded `Cluster`. Errors that the caller would handle in the same way share one variant.
 
-mod compat;
+mod sentences;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -4,7 +4,6 @@
 //! heartbeats. Safety depends on only one part of the view, the lease timers, whose rules are in [`crate::engine::liveness`]. Cloning the
 //! view is cheap, because clones share each node's list of copies.
 
-mod compat;
 mod indexes;
 mod loads;
 mod memory;
@@ -31,8 +30,6 @@ pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
 pub(crate) use crate::engine::liveness::{Beat, Cause, Condition, Conditions, Effect, Need, Scope};
 pub(crate) use crate::engine::liveness::{PROBE_EVERY_MS, Timeliness, paused};
-#[allow(deprecated, reason = "released paths")]
-pub use compat::{Soft, SoftNode};
 
 /// The boot clock and log time, read once per decision.
 ///

@@ -22,17 +22,12 @@
 //! Caveats: rates are stored in 32 bits, so they saturate at four million requests per second for one shard. Averages round down,
 //! with an error below `0.001 * window / heartbeat interval` requests per second.
 
-mod compat;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use ruvector_cluster_protocol::ids::{Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::SearchTime;
 use serde::{Deserialize, Serialize};
-
-#[allow(deprecated, reason = "a released path")]
-pub use compat::Told;
 
 /// The short window, which determines how fast a fall registers.
 pub const SHORT_MS: u64 = 10_000;

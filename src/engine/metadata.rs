@@ -15,7 +15,6 @@ pub mod check;
 mod checkpoints;
 pub(crate) mod collections;
 mod command;
-mod compat;
 mod cow;
 mod effects;
 mod entry;
@@ -62,10 +61,6 @@ pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{
     COMMAND_VERSION, Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey,
     Resume, Step, Wish,
-};
-#[allow(deprecated, reason = "released paths")]
-pub use compat::{
-    Applied, Changed, Entry, Envelope, Extension, Opaque, Operation, RowKey, apply, apply_entry, superseded,
 };
 pub(crate) use effects::{Effects, Modified};
 pub(crate) use entry::{LogEntry, Op};

@@ -4,7 +4,7 @@
 //! systemd is notified after the check, so that `systemctl start` fails if the check finds a wrong option. systemd is notified
 //! before the node joins, so that `systemctl start` does not hang while the control nodes are unreachable.
 
-mod compat;
+mod sentences;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use ruvector_cluster_security::OwnCertificate;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
-pub use compat::with_option_names;
+pub use sentences::with_option_names;
 
 /// How long a node tries to join with a systemd credential before it exits. systemd copies credentials only when a unit starts, so
 /// the node would never see a new join token.

@@ -5,7 +5,7 @@
 //! [`MAX_EVENTS_PER_KIND`] of each kind. So a wave of migrations or a crash-looping node can't evict the last events of other
 //! kinds.
 
-mod compat;
+mod sentences;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

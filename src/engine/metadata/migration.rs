@@ -1,6 +1,6 @@
 //! The record of a migration in the replicated state (docs/concepts/migration.md, "The phases").
 
-mod compat;
+mod sentences;
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};

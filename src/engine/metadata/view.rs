@@ -7,7 +7,6 @@
 pub(super) mod assignments;
 pub(crate) mod awaited;
 pub(crate) mod collections;
-mod compat;
 mod map;
 mod map_changes;
 mod noted;
@@ -19,8 +18,6 @@ use serde::{Deserialize, Serialize};
 
 pub use assignments::{Compacted, assignment};
 pub(crate) use assignments::{changed_assignments, full_assignments};
-#[allow(deprecated, reason = "released paths")]
-pub use compat::{assignments, assignments_since, with_splits};
 pub use map::map;
 pub(crate) use map_changes::{ChangedRows, map_changes};
 pub use noted::Noted;
