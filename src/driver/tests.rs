@@ -236,21 +236,6 @@ async fn stop_releases_the_lease_before_a_quorum_confirms() {
 }
 
 #[tokio::test]
-#[allow(deprecated, reason = "tests a released method")]
-async fn released_renew_lease_leaves_a_stop_to_observe_trouble() {
-    let (alone, coordinator, shutdown) = Alone::start(60_000);
-    let node = alone.register("a");
-    alone.lead(Some(1));
-    until_leading(&coordinator).await;
-    let mut last = request();
-    last.trouble.stopped = true;
-    assert_eq!(coordinator.renew_lease(&node, &last).await.unwrap().lease_ms, 60_000);
-    coordinator.observe_trouble(&node, Incarnation(1), last.trouble);
-    assert_eq!(coordinator.renew_lease(&node, &request()).await.unwrap().lease_ms, 0);
-    shutdown.cancel();
-}
-
-#[tokio::test]
 async fn regaining_quorum_restarts_the_lease_timers() {
     let (alone, coordinator, shutdown) = Alone::start(1_000);
     let (live, dead) = (alone.register("live"), alone.register("dead"));

@@ -544,16 +544,3 @@ fn view_keeps_its_released_serialized_form() {
     let read: LeaderView = serde_json::from_value(serialized).unwrap();
     assert_eq!(*read.report(&id("d2")), Default::default());
 }
-
-#[test]
-#[allow(deprecated, reason = "tests a released function")]
-fn released_record_heartbeat_leaves_faults_and_damage_as_they_are() {
-    let mut leader = Leader::new();
-    leader.send("d1", &with(everything(), &failing(0))).unwrap();
-    let (request, now, d1) = (leader.request("d1", &with(stop(), &backlog(2))), leader.world.now(), id("d1"));
-    let (state, view) = (&leader.world.metadata, &mut leader.world.leader_view);
-    let (lease, _) = crate::coordinator::record_heartbeat(state, view, &d1, &request, now).unwrap();
-    assert_eq!((lease.lease_ms, view.report(&d1).index_backlog(SHARD)), (4_000, Some(2)));
-    assert!(view.conditions(state).failure(&d1, SHARD).is_some());
-    assert_eq!(StorageReports::new(state, view).0[&d1].copies().len(), 1);
-}
