@@ -54,8 +54,9 @@ use super::entry::{LogEntry, Op};
 use super::node::NodeRow;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 use super::profile::NodeProfile;
-use super::rows::{Layout, RowId, combined};
+use super::rows::{Layout, RowId};
 use super::state::Metadata;
+use super::stored::combined;
 use tx::{About, Tx};
 
 pub(crate) use collections::check_row as check_collection;

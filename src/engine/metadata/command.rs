@@ -14,11 +14,11 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::logged::{self, List, Maybe};
 pub use super::migration::Step;
 use super::outcome::Rejection;
 use super::security::{FirstTokens, SecurityChange};
 use super::settings::Settings;
+use super::stored::logged::{self, List, Maybe};
 use super::wall_clock::DayOffset;
 
 /// The command version that every build supports.

@@ -1,11 +1,9 @@
 //! The content of a Raft log entry: one operation, with its sender and its idempotency key.
 //!
 //! [`Op`] has a variant for each subject, and the subject's module defines its commands. Each command belongs
-//! to a *command version* (`since.rs`).
-//!
-//! In JSON, the commands of versions 1 to 4 are in the field `command`, and all later ones in `extension`.
+//! to a *command version* (`stored/since.rs`).
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::attached::TakeOver;
 use super::brought::BroughtCommand;
@@ -88,8 +86,7 @@ impl From<Command> for Op {
 }
 
 /// The content of a log entry.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Decoded")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// The command version. A control node that does not support it stops instead of applying the entry. The
     /// first entry of a higher version switches all later ones to its rules, so the leader proposes it only
@@ -113,61 +110,5 @@ impl LogEntry {
     /// Creates an entry that puts this build's command version in force.
     pub fn upgrading(actor: impl Into<String>, op: impl Into<Op>) -> Self {
         Self { version: COMMAND_VERSION, ..Self::new(actor, None, op) }
-    }
-}
-
-impl Serialize for LogEntry {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { version, actor, key, op } = self;
-        let command = op.as_command();
-        let extension = command.is_none().then_some(op);
-        Encoded { version: *version, actor, key: key.as_ref(), command, extension }.serialize(serializer)
-    }
-}
-
-#[derive(Serialize)]
-struct Encoded<'a> {
-    version: u32,
-    actor: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a RequestKey>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    command: Option<&'a Command>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    extension: Option<&'a Op>,
-}
-
-/// An entry as it is decoded. `flatten` would buffer the command, and ignore unknown fields.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Decoded {
-    version: u32,
-    actor: String,
-    key: Option<RequestKey>,
-    command: Option<Command>,
-    extension: Option<Op>,
-}
-
-impl TryFrom<Decoded> for LogEntry {
-    type Error = &'static str;
-
-    fn try_from(Decoded { version, actor, key, command, extension }: Decoded) -> Result<Self, Self::Error> {
-        let op = command.map(Op::Command).xor(extension);
-        let op = op.ok_or("an entry must have either `command` or `extension`")?;
-        Ok(Self { version, actor, key, op })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn entry_without_an_operation_or_with_an_unknown_field_is_refused() {
-        let error = |json| serde_json::from_str::<LogEntry>(json).unwrap_err().to_string();
-        assert!(error(r#"{"version":5,"actor":"a"}"#).contains("either `command` or `extension`"));
-        assert!(error(r#"{"version":5,"actor":"a","colour":1}"#).contains("unknown field `colour`"));
-        assert!(error(r#"{"version":5,"actor":"a","extension":{"fly":1}}"#).contains("unknown variant"));
-        assert!(error(r#"{"version":5,"actor":"a","extension":{"command":1}}"#).contains("unknown variant"));
     }
 }

@@ -18,9 +18,9 @@ use smallvec::SmallVec;
 
 use super::bounds::{MAX_EVENTS_PER_KIND, MAX_HISTORY};
 use super::cow::CowMap;
-use super::logged;
 use super::messages::Message;
 use super::node::NodeRow;
+use super::stored::logged;
 
 /// The first command version in which events have field changes and addresses, and are retained per kind.
 pub(crate) const KEEPS_HISTORY: u32 = 4;

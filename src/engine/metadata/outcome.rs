@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::ids::{MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{Plan, ReportResult};
 use serde::{Deserialize, Serialize};
 
-use super::logged::{self, List, Maybe};
+use super::stored::logged::{self, List, Maybe};
 
 /// The response of apply. The revision is the entry's log index if something changed, else that of the last change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@
 //! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
 //! | `n/` id | a data node |
 //! | `s/` number (4 bytes) | a shard; one that was never assigned has no row |
-//! | table name, `/`, key | from version 8 on: a row of a table (`tables.rs`); before, see `rows/combined.rs` |
+//! | table name, `/`, key | from version 8 on: a row of a table (`tables.rs`); before, see `stored/combined.rs` |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
 //! | `E/` number (8 bytes) | in local storage: the events of 64 revisions |
@@ -31,7 +31,6 @@
 //! storage is written constantly, and each command adds events. To reduce the number of rows, the local format groups several
 //! events in one row. Loading accepts both formats.
 
-pub(super) mod combined;
 pub(super) mod encoding;
 pub(super) mod id;
 mod load;
@@ -48,8 +47,8 @@ use super::node::NodeRow;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
+use super::stored::combined::{self, CombinedPolicy, SEPARATES_TABLES};
 use super::tables::Tables;
-use combined::{CombinedPolicy, SEPARATES_TABLES};
 use encoding::{FORMAT, Row, value};
 
 /// The format tag of the command version's row from [`GUARDED_SINCE`] on. Builds that support at most version 2 accept any number
@@ -65,7 +64,7 @@ const PART_BYTES: usize = 32 * 1024;
 /// Where the tables are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// Inside the rows of the policy, the nodes and the shards (`rows/combined.rs`).
+    /// Inside the rows of the policy, the nodes and the shards (`stored/combined.rs`).
     Combined,
     /// In their own rows.
     Separate,

@@ -57,7 +57,7 @@ pub enum SplitCommand {
         reason: String,
     },
     /// Adds the cuts that the backup of a suspended cluster lacks, oldest first.
-    Restore(#[serde(deserialize_with = "super::logged::cuts")] Vec<Cut>),
+    Restore(#[serde(deserialize_with = "super::stored::logged::cuts")] Vec<Cut>),
     /// Like `Queue`, for a shard of a partitioned collection.
     QueuePartitioned {
         /// The shard to split.

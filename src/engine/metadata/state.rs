@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::cow::CowMap;
 use super::events::Events;
 use super::holdings::Holdings;
-use super::logged;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
@@ -19,6 +18,7 @@ use super::recovery::Recovery;
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
+use super::stored::logged;
 use super::tables::Tables;
 use super::wall_clock::DayOffset;
 

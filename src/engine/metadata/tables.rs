@@ -7,7 +7,7 @@
 //!
 //! Nodes, shards, migrations, events and security have their own codecs (`rows.rs`), since their formats are
 //! older than tables. Up to command version 7, the first tables are stored inside those rows
-//! (`rows/combined.rs`).
+//! (`stored/combined.rs`).
 
 use std::ops::Deref;
 use std::sync::Arc;

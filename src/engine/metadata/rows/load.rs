@@ -16,8 +16,8 @@ use super::super::recovery::RestoredRow;
 use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{Founded, Head, Metadata, Remembered, ShardEntry};
+use super::super::stored::combined::{CombinedNode, CombinedPolicy, CombinedShard};
 use super::super::wall_clock::DayOffset;
-use super::combined::{CombinedNode, CombinedPolicy, CombinedShard};
 use super::encoding::FORMAT;
 use super::{GUARDED, RowId};
 

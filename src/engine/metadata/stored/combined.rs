@@ -19,12 +19,12 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, Revision, Sh
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{Row, value};
-use super::id::{RowId, TableKey};
+use super::logged;
 use crate::engine::metadata::integrity::IntegrityRow;
-use crate::engine::metadata::logged;
 use crate::engine::metadata::members::MembersRow;
 use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::rows::encoding::{Row, value};
+use crate::engine::metadata::rows::id::{RowId, TableKey};
 use crate::engine::metadata::runtime_settings::{LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow};
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::splits::{SplitPolicy, SplitRow};
@@ -56,7 +56,7 @@ pub(in crate::engine::metadata) fn separated_rows(tables: &Tables) -> impl Itera
 /// The row `policy`. Without its optional fields, it is also that row of later versions.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct CombinedPolicy {
+pub(in crate::engine::metadata) struct CombinedPolicy {
     #[serde(with = "logged::Policy")]
     policy: RebalancePolicy,
     paused: bool,
@@ -85,7 +85,7 @@ pub(super) struct CombinedPolicy {
 }
 
 impl CombinedPolicy {
-    pub(super) fn of(state: &Metadata) -> Self {
+    pub(in crate::engine::metadata) fn of(state: &Metadata) -> Self {
         let (PolicyRow { policy, paused, revision }, tables) = (state.policy.as_ref().clone(), &state.tables);
         let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes } = state.runtime_settings();
         let others = tables.all().filter(|table| !COMBINED.contains(&table.name()));
@@ -106,7 +106,7 @@ impl CombinedPolicy {
     }
 
     /// Returns the rows that are left to load.
-    pub(super) fn load_into(self, state: &mut Metadata) -> Vec<Row> {
+    pub(in crate::engine::metadata) fn load_into(self, state: &mut Metadata) -> Vec<Row> {
         let Self { policy, paused, revision, replication, splits, limits, slow_nodes, .. } = self;
         state.policy = Arc::new(PolicyRow { policy, paused, revision });
         let settings = RuntimeSettingsRow { quorum: self.settings, replication, splits, limits, slow_nodes };
@@ -119,11 +119,11 @@ impl CombinedPolicy {
     }
 }
 
-pub(super) fn node_value(row: &NodeRow, tables: &Tables) -> Vec<u8> {
+pub(in crate::engine::metadata) fn node_value(row: &NodeRow, tables: &Tables) -> Vec<u8> {
     shortest(row, tables.stores.get(&row.id), tables.fenced.get(&row.id))
 }
 
-pub(super) fn shard_value(row: &ShardRow, tables: &Tables) -> Vec<u8> {
+pub(in crate::engine::metadata) fn shard_value(row: &ShardRow, tables: &Tables) -> Vec<u8> {
     shortest(row, tables.checkpoints.get(&row.id), tables.splits.get(&row.id))
 }
 
@@ -138,11 +138,15 @@ fn shortest(row: &impl Serialize, second: Option<impl Serialize>, third: Option<
 
 /// A node's row as an array.
 #[derive(Deserialize)]
-pub(super) struct CombinedNode(NodeRow, Option<(String, Incarnation)>, #[serde(default)] Option<Incarnation>);
+pub(in crate::engine::metadata) struct CombinedNode(
+    NodeRow,
+    Option<(String, Incarnation)>,
+    #[serde(default)] Option<Incarnation>,
+);
 
 impl CombinedNode {
     /// Moves the other elements into their tables.
-    pub(super) fn separate(self, tables: &mut Tables) -> NodeRow {
+    pub(in crate::engine::metadata) fn separate(self, tables: &mut Tables) -> NodeRow {
         let Self(row, stored, fenced) = self;
         tables.stores.fill(stored.map(|stored| (row.id.clone(), stored)));
         tables.fenced.fill(fenced.map(|fenced| (row.id.clone(), fenced)));
@@ -152,11 +156,15 @@ impl CombinedNode {
 
 /// A shard's row as an array.
 #[derive(Deserialize)]
-pub(super) struct CombinedShard(ShardRow, Option<Position>, #[serde(default)] Option<Arc<SplitRow>>);
+pub(in crate::engine::metadata) struct CombinedShard(
+    ShardRow,
+    Option<Position>,
+    #[serde(default)] Option<Arc<SplitRow>>,
+);
 
 impl CombinedShard {
     /// Moves the other elements into their tables.
-    pub(super) fn separate(self, tables: &mut Tables) -> ShardRow {
+    pub(in crate::engine::metadata) fn separate(self, tables: &mut Tables) -> ShardRow {
         let Self(row, checkpoint, splits) = self;
         tables.checkpoints.fill(checkpoint.map(|position| (row.id, position)));
         tables.splits.fill(splits.map(|splits| (row.id, splits)));

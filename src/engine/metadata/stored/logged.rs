@@ -19,12 +19,12 @@ use ruvector_cluster_protocol::wire;
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Strategy};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::migration::Step;
+use crate::engine::metadata::migration::Step;
 
 /// The rebalance policy.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::RebalancePolicy", deny_unknown_fields)]
-pub(super) struct Policy {
+pub(in crate::engine::metadata) struct Policy {
     enabled: bool,
     max_migrations: u32,
     max_in_per_node: u32,
@@ -44,7 +44,7 @@ pub(super) struct Policy {
 /// An operator's edit of a node.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::PatchNodeRequest", deny_unknown_fields)]
-pub(super) struct Patch {
+pub(in crate::engine::metadata) struct Patch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     capacity: Option<Thousandths>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,7 +58,7 @@ pub(super) struct Patch {
 /// A data node's report about one shard.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Report", deny_unknown_fields)]
-pub(super) struct Report {
+pub(in crate::engine::metadata) struct Report {
     shard: ShardId,
     epoch: Epoch,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ pub(super) struct Report {
 /// The in-sync set that a primary proposes.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::InSyncProposal", deny_unknown_fields)]
-pub(super) struct InSyncSet {
+pub(in crate::engine::metadata) struct InSyncSet {
     if_version: u64,
     #[serde(with = "List::<InSyncMember>")]
     members: Vec<wire::InSyncMember>,
@@ -97,13 +97,15 @@ pub(super) struct InSyncSet {
 /// A member of a proposed in-sync set.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::InSyncMember", deny_unknown_fields)]
-pub(super) struct InSyncMember {
+pub(in crate::engine::metadata) struct InSyncMember {
     node: NodeId,
     incarnation: Incarnation,
 }
 
 /// Decodes a list of cuts. serde's `remote` can't build them, since the type is not exhaustive.
-pub(super) fn cuts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cut>, D::Error> {
+pub(in crate::engine::metadata) fn cuts<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Cut>, D::Error> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Fields {
@@ -123,7 +125,7 @@ pub(super) fn cuts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cut
 /// The result of a report.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::ReportResult", deny_unknown_fields)]
-pub(super) struct ReportResult {
+pub(in crate::engine::metadata) struct ReportResult {
     accepted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     code: Option<String>,
@@ -132,7 +134,7 @@ pub(super) struct ReportResult {
 /// A plan, stored so that a retry of its request can return it.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Plan", deny_unknown_fields)]
-pub(super) struct Plan {
+pub(in crate::engine::metadata) struct Plan {
     base_revision: Revision,
     #[serde(with = "List::<Move>")]
     moves: Vec<wire::Move>,
@@ -148,7 +150,7 @@ pub(super) struct Plan {
 /// One move of a plan.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Move", deny_unknown_fields)]
-pub(super) struct Move {
+pub(in crate::engine::metadata) struct Move {
     shard: ShardId,
     kind: MigrationKind,
     from: Option<NodeId>,
@@ -160,7 +162,7 @@ pub(super) struct Move {
 /// How evenly copies are distributed.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Balance", deny_unknown_fields)]
-pub(super) struct Balance {
+pub(in crate::engine::metadata) struct Balance {
     imbalance: Thousandths,
     max_copies: u64,
     min_copies: u64,
@@ -169,7 +171,7 @@ pub(super) struct Balance {
 /// A shard that a plan can't place.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Infeasible", deny_unknown_fields)]
-pub(super) struct Infeasible {
+pub(in crate::engine::metadata) struct Infeasible {
     shard: ShardId,
     code: String,
     detail: String,
@@ -178,7 +180,7 @@ pub(super) struct Infeasible {
 /// A migration step. The variants have empty braces because serde accepts unknown fields for a unit variant.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Step", rename_all = "snake_case", tag = "step", deny_unknown_fields)]
-pub(super) enum Stepped {
+pub(in crate::engine::metadata) enum Stepped {
     Start {},
     CutOver {},
     TakeBack { error: String },
@@ -186,7 +188,7 @@ pub(super) enum Stepped {
 }
 
 /// The log encoding of an API type.
-pub(super) trait Form {
+pub(in crate::engine::metadata) trait Form {
     /// The API type.
     type Of;
     fn write<S: Serializer>(of: &Self::Of, serializer: S) -> Result<S::Ok, S::Error>;
@@ -237,28 +239,38 @@ impl<'de, F: Form> Deserialize<'de> for Read<F> {
 }
 
 /// A serde adapter for a list of values in their log encoding.
-pub(super) struct List<F>(PhantomData<F>);
+pub(in crate::engine::metadata) struct List<F>(PhantomData<F>);
 
 impl<F: Form> List<F> {
-    pub(super) fn serialize<S: Serializer>(all: &[F::Of], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(in crate::engine::metadata) fn serialize<S: Serializer>(
+        all: &[F::Of],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(all.iter().map(Written::<F>))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<F::Of>, D::Error> {
+    pub(in crate::engine::metadata) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<F::Of>, D::Error> {
         let all = Vec::<Read<F>>::deserialize(deserializer)?;
         Ok(all.into_iter().map(|Read(of)| of).collect())
     }
 }
 
 /// A serde adapter for an optional value in its log encoding.
-pub(super) struct Maybe<F>(PhantomData<F>);
+pub(in crate::engine::metadata) struct Maybe<F>(PhantomData<F>);
 
 impl<F: Form> Maybe<F> {
-    pub(super) fn serialize<S: Serializer>(of: &Option<F::Of>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(in crate::engine::metadata) fn serialize<S: Serializer>(
+        of: &Option<F::Of>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         of.as_ref().map(Written::<F>).serialize(serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<F::Of>, D::Error> {
+    pub(in crate::engine::metadata) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<F::Of>, D::Error> {
         let of = Option::<Read<F>>::deserialize(deserializer)?;
         Ok(of.map(|Read(of)| of))
     }

@@ -8,32 +8,36 @@
 
 use ruvector_cluster_protocol::wire::MinInSync;
 
-use super::attached::KNOWS_ATTACHED;
-use super::brought::KNOWS_BROUGHT;
-use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
-use super::collections::{
+use crate::engine::metadata::attached::KNOWS_ATTACHED;
+use crate::engine::metadata::brought::KNOWS_BROUGHT;
+use crate::engine::metadata::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
+use crate::engine::metadata::collections::{
     CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection,
     RECORDS_BACKUPS, RECORDS_RESTORES, RELEASES_DEFAULT, RESTORES_PURGES,
 };
-use super::command::{
+use crate::engine::metadata::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
-use super::entry::Op;
-use super::integrity::{COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_DISPLACED, KNOWS_INTEGRITY};
-use super::labels::OWNS_LABELS;
-use super::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
-use super::members::RECORDS_MEMBERS;
-use super::min_in_sync::KNOWS_SHARD_MINIMUMS;
-use super::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
-use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
-use super::restarts::{KNOWS_RESTARTS, RecordStart, RestartSettings};
-use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
-use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
-use super::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
-use super::splits::{KNOWS_SPLITS, SplitCommand, SplitPolicyChange};
-use super::stops::{CoordinateStops, RECORDS_STOPS};
-use super::timeout::{CHANGES_TIMEOUT, SettleTimeout};
-use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
+use crate::engine::metadata::entry::Op;
+use crate::engine::metadata::integrity::{
+    COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_DISPLACED, KNOWS_INTEGRITY,
+};
+use crate::engine::metadata::labels::OWNS_LABELS;
+use crate::engine::metadata::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
+use crate::engine::metadata::members::RECORDS_MEMBERS;
+use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
+use crate::engine::metadata::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
+use crate::engine::metadata::recovery::{KNOWS_RECOVERY, RecoveryCommand};
+use crate::engine::metadata::restarts::{KNOWS_RESTARTS, RecordStart, RestartSettings};
+use crate::engine::metadata::runtime_settings::{
+    CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand,
+};
+use crate::engine::metadata::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
+use crate::engine::metadata::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
+use crate::engine::metadata::splits::{KNOWS_SPLITS, SplitCommand, SplitPolicyChange};
+use crate::engine::metadata::stops::{CoordinateStops, RECORDS_STOPS};
+use crate::engine::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
+use crate::engine::metadata::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 impl Op {
     /// Returns the first version that supports the whole operation.

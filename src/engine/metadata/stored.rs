@@ -1,0 +1,9 @@
+//! The stored forms of commands and rows, including those that only older releases wrote.
+//!
+//! A control node replays its log and loads its rows after every upgrade, and shares both with nodes of the last release. So these
+//! forms never change, while the types in memory may. No other module knows an old format.
+
+pub(super) mod combined;
+mod entry;
+pub(super) mod logged;
+mod since;
