@@ -41,12 +41,12 @@ use crate::engine::coordinator::heartbeat::{
 use crate::engine::coordinator::routine::{LocalFacts, Observed};
 use crate::engine::coordinator::waiting::PlannedTransfers;
 use crate::engine::leader_view::{HeardOf, LeaderView, Now, Timeliness};
-use crate::engine::metadata::{LogEntry, Metadata, Op, Outcome};
+use crate::engine::metadata::{LogEntry, Metadata, Outcome};
 use gathering::Gathering;
 use lateness::Lateness;
 use rounds::Driver;
 
-pub use blocking::aside;
+pub(crate) use blocking::aside;
 
 /// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
@@ -62,11 +62,6 @@ pub(crate) trait Host: Send + Sync + 'static {
 
     /// Reads the inputs of routine decisions that no heartbeat carries. Must not block.
     fn local_facts(&self) -> LocalFacts;
-
-    /// Returns whether the host can propose `op`.
-    fn supports(&self, _op: &Op) -> bool {
-        true
-    }
 
     /// Proposes an entry, but only if this node still leads in the term of `leadership`.
     ///
@@ -97,7 +92,7 @@ pub(crate) trait Host: Send + Sync + 'static {
 
 /// Why a heartbeat failed. No lease was extended.
 #[derive(Debug, thiserror::Error)]
-pub enum HeartbeatError {
+pub(crate) enum HeartbeatError {
     /// This control node is not the leader.
     #[error("this control node is not the leader")]
     NotLeader {
@@ -247,13 +242,14 @@ impl Coordinator {
         }
         let period_ms = gathering::period_ms(&self.shared.state(), &request.trouble);
         self.shared.gathering.wait(period_ms, self.shared.clock.boot_ms()).await;
-        self.confirm_and_handle(|state, received| Heartbeat::new(state, node, request, received)).await
+        self.confirm_and_handle(node, request).await
     }
 
     /// The I/O around [`handle_heartbeat`]: the quorum's confirmation, the locks, the clock and the wake-ups.
-    pub(crate) async fn confirm_and_handle<'a>(
+    async fn confirm_and_handle(
         &self,
-        prepare: impl FnOnce(&Metadata, Now) -> Heartbeat<'a>,
+        node: &NodeId,
+        request: FullHeartbeat,
     ) -> Result<FullHeartbeatResponse, HeartbeatError> {
         let shared = &self.shared;
         let received = shared.now();
@@ -264,7 +260,7 @@ impl Coordinator {
         if !mutants::is_on(mutants::Mutant::LeaseWithoutRound) {
             shared.host.confirm(leadership).await.map_err(HeartbeatError::Unconfirmed)?;
         }
-        let heartbeat = prepare(&shared.state(), received);
+        let heartbeat = Heartbeat::new(&shared.state(), node, request, received);
         let mut guard = shared.leading();
         // The node may have lost and regained the leadership meanwhile. The confirmation says nothing about the
         // new term's timers.

@@ -3,7 +3,7 @@
 //! All commands enter the Raft log through this module, so the module also checks each command's *version*. A control node stops
 //! if it has to apply a command whose version its build doesn't support. To prevent that, the cluster records one version that
 //! all control nodes support: the version *in force*. This module rejects any command whose version is above the version in
-//! force. Only [`propose_upgrade`] and the bootstrap of a cluster raise the version in force.
+//! force. Only `upgrade` raises the version in force.
 
 pub(crate) mod upgrade;
 
@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeError};
 
 use crate::engine::metadata::members::{MemberChange, RecordMembers, SeenMember, SeenMembers};
-use crate::engine::metadata::{Command, LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
+use crate::engine::metadata::{LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
 use crate::state_machine::encode;
 
 /// Proposes an entry and waits for its outcome. Works only on the leader. With a `fence`, proposes only if this
@@ -35,15 +35,6 @@ pub(crate) async fn propose_log_entry(
     })
 }
 
-/// Proposes a no-op command of this build's version, which puts that version in force. The caller must ensure that all control
-/// nodes support it.
-///
-/// # Errors
-/// The reason why there is no outcome.
-pub async fn propose_upgrade(node: &Node, leadership: Leadership) -> Result<Outcome, ProposeError> {
-    propose_unchecked(node, leadership, &upgrade::entry("coordinator")).await
-}
-
 /// Proposes an entry whose version may be above the one in force.
 async fn propose_unchecked(
     node: &Node,
@@ -54,7 +45,7 @@ async fn propose_unchecked(
 }
 
 /// Returns the command that records the control nodes and `requested`, with its fence. Returns `None` if there is nothing new to
-/// record, this node does not lead, or the cluster's version doesn't support it yet.
+/// record, or this node does not lead.
 ///
 /// Hold [`Node::hold_members`] from this call until the command is proposed, so that an older view never follows a newer one.
 pub(crate) fn members_to_record(
@@ -94,9 +85,7 @@ fn too_new(entry: &LogEntry, in_force: u32) -> Option<Outcome> {
              build that knows the newer one: upgrade them first"
         )
     };
-    // The bootstrapping nodes have connected over TLS, so all their builds support this command.
-    let is_known = matches!(entry.op.as_command(), Some(Command::FoundSecure { .. }));
-    (needed > in_force && !is_known).then(|| Outcome {
+    (needed > in_force).then(|| Outcome {
         revision: Revision(0),
         result: Err(Rejection { code: RejectionCode::Conflict, detail: detail() }),
     })
@@ -115,7 +104,7 @@ fn outcome(committed: Committed) -> Result<Outcome, ProposeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::metadata::COMMAND_VERSION;
+    use crate::engine::metadata::{COMMAND_VERSION, Command};
 
     #[test]
     fn newer_command_is_rejected_until_its_version_is_in_force() {

@@ -25,7 +25,7 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::unstable::{NodeOptions, SwapPolicy, announce_stop, loaded_state, start_node};
+use ruvector_cluster_raft::unstable::{NodeOptions, announce_stop, loaded_state, start_node};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_security::Gate;
 use ruvector_cluster_storage::Storage;
@@ -56,8 +56,6 @@ const FINISH_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a starting member waits for contact with its leader before it accepts clients. This covers many elections.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
-/// The first command version whose leaders keep an automatically replaced voter as a learner.
-const REPLACES_VOTERS: u32 = 11;
 /// The listen backlog.
 const BACKLOG: u32 = 1_024;
 /// The maximum number of client connections: one for each permitted watch or long poll, and as many again for other requests.
@@ -183,11 +181,10 @@ pub(crate) async fn start_queued(
 }
 
 fn node_options(extras: &Extras) -> NodeOptions {
-    let policy = |after_ms| SwapPolicy { after_ms, since_version: REPLACES_VOTERS };
     NodeOptions {
         is_learner_only: extras.is_learner_only,
         holds_version: extras.is_upgrade_manual,
-        swap_policy: extras.replace_voter_after_ms.map(policy),
+        replace_voter_after_ms: extras.replace_voter_after_ms,
     }
 }
 

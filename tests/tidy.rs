@@ -90,7 +90,6 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["engine", "config", "driver", "gossip", "state_machine", "metrics", "proposer", "security", "api"],
     ),
     ("cluster", &["engine", "config", "security", "server"]),
-    ("compat", &["engine", "driver", "state_machine"]),
     ("unstable", &["engine", "config", "proposer", "restore", "security", "server"]),
     ("tests", &["engine", "cli"]),
 ];
@@ -109,7 +108,6 @@ const INTO_ENGINE: &[(&str, &[&str])] = &[
     ("api", &["admission", "coordinator", "health", "leader_view", "metadata", "placement", "text"]),
     ("server", &["coordinator", "metadata", "text"]),
     ("cluster", &["health", "metadata"]),
-    ("compat", &["coordinator", "leader_view", "liveness", "load", "metadata"]),
     ("unstable", &["coordinator", "health", "leader_view", "metadata", "placement", "text"]),
 ];
 

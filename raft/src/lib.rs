@@ -61,7 +61,7 @@ pub use error::{
     StartError,
 };
 pub use machine::{Applied, Outcome, RestoreError, StateMachine, StoredState};
-pub use member::{Greeting, Leadership, LeadershipState, Member, MemberInfo, MemberRole};
+pub use member::{Greeting, Leadership, LeadershipState, Member, MemberInfo, MemberRole, MemberVersion};
 pub use membership::Seat;
 pub use node::{AppHandler, Committed, Node, Status};
 pub use restore::{Beginning, RestoreDirectoryError, restore_directory};

@@ -53,6 +53,19 @@ pub struct Member {
     pub last_contact_ms: Option<u64>,
 }
 
+/// What a member reports about the command versions of its build.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberVersion {
+    /// Its name.
+    pub name: String,
+    /// Its role.
+    pub role: MemberRole,
+    /// The highest command version that it supports. `None` if it did not respond.
+    pub supported: Option<u32>,
+    /// Whether it asks that no leader raises the command version by itself.
+    pub holds_version: bool,
+}
+
 /// Leadership in one term. Acts as a fencing token for proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leadership {

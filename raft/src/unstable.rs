@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ruvector_cluster_storage::Storage;
 
 pub use crate::fitness::MemberFault;
-pub use crate::options::{NodeOptions, SwapPolicy};
+pub use crate::options::NodeOptions;
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
 pub use crate::runtime::blocking;
@@ -42,14 +42,6 @@ pub async fn start_node(
     app: Arc<dyn AppHandler>,
 ) -> Result<Node, StartError> {
     Node::start_with((config, options), storage, machine, transport, app).await
-}
-
-/// Queries all members. Returns the highest command version that all support, and the names of those that hold the version.
-///
-/// # Errors
-/// The first member that did not respond.
-pub async fn command_versions(node: &Node) -> Result<(u32, Vec<String>), MemberInfo> {
-    node.command_versions().await
 }
 
 /// Returns whether `other` responds, and runs with [`NodeOptions::is_learner_only`].

@@ -37,7 +37,7 @@ use crate::driver::{Coordinator, aside};
 use crate::engine::admission::backups::ReportBudget;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::{
-    Answer, Command, KNOWS_SECURITY, LogEntry, Metadata, Op, Outcome, Rejection, RequestKey,
+    Answer, Command, LogEntry, MIN_COMMAND_VERSION, Metadata, Op, Outcome, Rejection, RequestKey,
 };
 use crate::metrics::Metrics;
 use crate::proposer;
@@ -46,6 +46,9 @@ use crate::state_machine::ChangeLog;
 
 /// How long a request waits for the new leader of a restored cluster to load its security directory.
 const SECURED_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a write waits for the minimum command version. It covers the leader's query of a silent member, and one commit.
+const RAISED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// The watchers' burst: 50 MB, or a change for each of 20,000 watchers.
 const WATCH_ALLOWANCE: Duration = Duration::from_millis(250);
@@ -206,10 +209,9 @@ impl App {
             ));
         }
         if state.security().trust().is_none() {
-            let detail = "security is not set up yet: upgrade all control nodes to this version and restart them with --security-dir";
-            let is_transient = self.leads() && state.command_version() >= KNOWS_SECURITY;
+            let detail = "security is not set up yet: restart all control nodes with --security-dir";
             return Err(HttpError::new(
-                if is_transient { ErrorCode::Unready } else { ErrorCode::Conflict },
+                if self.leads() { ErrorCode::Unready } else { ErrorCode::Conflict },
                 detail,
             ));
         }
@@ -393,9 +395,12 @@ impl App {
         fence: Option<Leadership>,
         operation: impl Into<Op>,
     ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
-        let (has_key, command_version) = (key.is_some(), self.state.borrow().command_version());
-        let entry = LogEntry::new(caller.actor(command_version), key, operation.into());
+        let has_key = key.is_some();
+        let entry = LogEntry::new(caller.actor(), key, operation.into());
         async move {
+            if !self.has_min_version() {
+                Box::pin(self.wait_for_min_version()).await?;
+            }
             let started = Instant::now();
             let proposed = proposer::propose_log_entry(&self.node, fence, &entry).await;
             self.limits.adaptive.observe_proposal(proposed.as_ref().err(), started.elapsed(), Instant::now());
@@ -404,6 +409,29 @@ impl App {
             let answer = outcome.result.map_err(|rejection| HttpError::refused(rejection, has_key))?;
             Ok((outcome.revision, answer))
         }
+    }
+
+    /// Returns whether the published state has the command version that any proposal needs.
+    pub(crate) fn has_min_version(&self) -> bool {
+        self.state.borrow().has_min_version()
+    }
+
+    /// Waits briefly for that version. A new leader raises a lower one at once, unless a control node lacks the support.
+    ///
+    /// # Errors
+    /// 503 without a leader, before the cluster is bootstrapped, or if the version stays lower.
+    pub(crate) async fn wait_for_min_version(&self) -> Result<(), HttpError> {
+        self.linearizable_state().await?;
+        let state = self.wait_until(RAISED_WITHIN, Metadata::has_min_version).await;
+        if state.has_min_version() {
+            return Ok(());
+        }
+        let detail = format!(
+            "the cluster has command version {}, and its leader needs {MIN_COMMAND_VERSION}: upgrade or remove the control \
+             nodes that run a release before 0.1.17, which the leader's log names; nothing was done",
+            state.command_version()
+        );
+        Err(HttpError::new(ErrorCode::Unready, detail))
     }
 
     /// Waits until `done` holds for the published state, `wait` elapses or this node stops. Returns the latest state.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_security::Identity;
 
-use crate::engine::metadata::{ACTOR_FROM, KEEPS_HISTORY};
+use crate::engine::metadata::ACTOR_FROM;
 
 /// The sender of a request.
 #[derive(Clone, Debug)]
@@ -26,20 +26,13 @@ impl Caller {
         Self { identity: None, address, default_name: Cow::Borrowed("client") }
     }
 
-    /// Creates a caller within this process.
-    pub(crate) fn named(name: String) -> Self {
-        Self { identity: None, address: None, default_name: name.into() }
-    }
-
     /// Names an unauthenticated caller after the data node that its request is about.
     pub(crate) fn or_node(self, node: &NodeId) -> Self {
         Self { default_name: format!("node:{node}").into(), ..self }
     }
 
-    /// Returns the actor of a log entry, in a cluster at `command_version`.
-    pub(crate) fn actor(&self, command_version: u32) -> String {
-        // An older build would display the address as part of the actor's name.
-        let address = self.address.filter(|_| command_version >= KEEPS_HISTORY);
+    /// Returns the actor of a log entry.
+    pub(crate) fn actor(&self) -> String {
         // Large enough for most actors, so that it doesn't grow.
         let mut actor = String::with_capacity(48);
         // Writing to a `String` can't fail.
@@ -47,7 +40,7 @@ impl Caller {
             Some(identity) => write!(actor, "{identity}").unwrap_or_default(),
             None => actor.push_str(&self.default_name),
         }
-        if let Some(address) = address {
+        if let Some(address) = self.address {
             write!(actor, "{ACTOR_FROM}{address}").unwrap_or_default();
         }
         actor
@@ -59,14 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn actor_prefers_the_identity_and_has_the_address_once_supported() {
+    fn actor_prefers_the_identity_and_has_the_address() {
         let client = Caller::client(Some([10, 0, 0, 7].into()));
-        assert_eq!(client.actor(KEEPS_HISTORY - 1), "client");
-        assert_eq!(client.actor(KEEPS_HISTORY), format!("client{ACTOR_FROM}10.0.0.7"));
+        assert_eq!(client.actor(), format!("client{ACTOR_FROM}10.0.0.7"));
         let mut node = Caller::client(None).or_node(&"d1".parse().unwrap());
-        assert_eq!(node.actor(KEEPS_HISTORY), "node:d1");
+        assert_eq!(node.actor(), "node:d1");
         let identity = Identity::Control("n1".to_owned());
         node.identity = Some(identity.clone());
-        assert_eq!(node.actor(KEEPS_HISTORY), identity.to_string());
+        assert_eq!(node.actor(), identity.to_string());
     }
 }

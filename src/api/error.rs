@@ -44,8 +44,6 @@ pub(crate) enum ErrorCode {
     QuorumLost,
     /// The requested history has been compacted.
     Compacted,
-    /// The resource is at a different revision.
-    PreconditionFailed,
     /// The body is over the limit.
     TooLarge,
     /// The body did not arrive in time.
@@ -95,7 +93,6 @@ impl ErrorCode {
             Self::InProgress => (StatusCode::CONFLICT, "conflict", "Not possible yet", true),
             Self::QuorumLost => (StatusCode::CONFLICT, "quorum_lost", "Quorum would be lost", false),
             Self::Compacted => (StatusCode::GONE, "compacted", "History compacted", false),
-            Self::PreconditionFailed => rejection_row(RejectionCode::PreconditionFailed),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too_large", "Body too large", false),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow", "Body too slow", true),
             Self::Invalid => rejection_row(RejectionCode::Invalid),
@@ -458,7 +455,7 @@ mod tests {
         let own = every!(
             ErrorCode:
             C::Malformed, C::NotFound, C::MethodNotAllowed, C::Conflict, C::InProgress, C::QuorumLost, C::Compacted,
-            C::PreconditionFailed, C::TooLarge, C::TooSlow, C::Invalid, C::NotLeader, C::Overloaded, C::NoLeader, C::DiskFull,
+            C::TooLarge, C::TooSlow, C::Invalid, C::NotLeader, C::Overloaded, C::NoLeader, C::DiskFull,
             C::Unready, C::OutcomeUnknown, C::Internal, C::Unauthenticated, C::Forbidden, C::CrossOrigin, C::NotYet,
             C::OtherCluster;
             C::Rejected(_)

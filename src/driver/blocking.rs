@@ -11,7 +11,9 @@ use tokio::task::{JoinError, spawn_blocking};
 ///
 /// # Errors
 /// If the work panicked, or the runtime is shutting down.
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+pub(crate) async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => spawn_blocking(work).await,
         _ => Ok(work()),

@@ -133,11 +133,12 @@ impl Driver {
         }
     }
 
-    /// Decides and proposes until the future is dropped or Raft stops.
+    /// Decides and proposes until the future is dropped or Raft stops. Every decision assumes the minimum command version, so this
+    /// leader has no view, and grants no lease, before the cluster has reached it.
     async fn lead(&self, leadership: Leadership) {
         let mut published = self.shared.published.clone();
         let Ok(metadata) =
-            published.wait_for(|metadata| metadata.founded().is_some()).await.map(|state| state.clone())
+            published.wait_for(|metadata| metadata.has_min_version()).await.map(|state| state.clone())
         else {
             return;
         };
@@ -337,7 +338,7 @@ impl Driver {
         // Reading the facts may advance log time, so they are read before the time.
         let (local, now) = (self.shared.host.local_facts(), self.shared.now());
         let leading = self.shared.leading();
-        // Until the cluster is bootstrapped, this leader has no view.
+        // This leader has no view until `lead` has begun.
         let Some(leading) = leading.as_ref() else { return Vec::new() };
         let mut observed = self.shared.observed();
         (observed.local, observed.round) = (local, observed.round.wrapping_add(1));
@@ -347,9 +348,6 @@ impl Driver {
     /// Proposes an operation in the term in which it was decided. Returns the number of rejections.
     async fn propose(&self, leadership: Leadership, op: Op) -> Result<usize, ProposeError> {
         let host = &self.shared.host;
-        if !host.supports(&op) {
-            return Ok(0);
-        }
         let entry = LogEntry::new(actor(&op, host.name()), None, op);
         let outcome = host.propose(leadership, &entry).await?;
         let now = self.shared.now();

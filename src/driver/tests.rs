@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::Revision;
 
 use super::*;
 use crate::engine::metadata::{
-    Answer, Change, Command, NodeRow, Register, Rejection, Settings, apply_log_entry,
+    Answer, Change, Command, NodeRow, Op, Register, Rejection, Settings, apply_log_entry,
 };
 
 /// A timeout that is long enough for a loaded machine. Waits end as soon as their condition holds.
@@ -142,6 +142,25 @@ async fn until_leading(coordinator: &Coordinator) {
         }
     };
     tokio::time::timeout(TIMEOUT, leading).await.expect("the node becomes the leader");
+}
+
+#[tokio::test]
+async fn leader_decides_nothing_below_the_minimum_command_version() {
+    let (alone, coordinator, shutdown) = Alone::start(1_000);
+    let settings = alone.published.borrow().founded().unwrap().settings.clone();
+    let bootstrap = LogEntry::new("test", None, Command::Found { cluster_id: "c".to_owned(), settings });
+    let mut of_first_version = Metadata::new();
+    apply_log_entry(&mut of_first_version, 1, SystemClock.wall_ms(), &bootstrap).outcome.result.unwrap();
+    alone.published.send_replace(Arc::new(of_first_version));
+    alone.lead(Some(1));
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(coordinator.leader_view().is_none());
+    assert!(alone.proposed.lock().unwrap().is_empty());
+
+    // Each entry of this host has the newest version.
+    alone.register("a");
+    until_leading(&coordinator).await;
+    shutdown.cancel();
 }
 
 #[tokio::test]

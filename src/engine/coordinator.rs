@@ -40,8 +40,8 @@ pub(crate) mod waiting;
 
 pub use explain::explain;
 pub(crate) use explain::resources;
-pub use restored_cuts::cuts_to_restore;
-pub use resume::{ResumePlan, plan_resume};
+pub(crate) use restored_cuts::cuts_to_restore;
+pub(crate) use resume::{ResumePlan, plan_resume};
 pub(crate) use routine::LocalFacts;
 pub(crate) use security::SecurityDirectory;
 pub use splits::plan_split_steps;

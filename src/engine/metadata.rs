@@ -56,22 +56,20 @@ mod wall_clock;
 pub(crate) use apply::{CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection};
 pub use apply::{DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
 pub use checkpoints::RaiseCheckpoints;
-pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{
-    COMMAND_VERSION, Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey,
-    Resume, Step, Wish,
+    COMMAND_VERSION, Change, Choice, Command, FIRST_VERSION, HeardNode, MIN_COMMAND_VERSION, NewMigration,
+    Register, RequestKey, Resume, Step, Wish,
 };
-pub(crate) use effects::{Effects, Modified};
+pub use effects::{Effects, Modified};
 pub(crate) use entry::{LogEntry, Op};
 pub use events::EventRow;
-pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
+pub(crate) use events::{ACTOR_FROM, StoredEvent};
 pub(crate) use location::ChangedPlace;
 pub use members::RecordMembers;
 pub(crate) use messages::{AsideObstacle, UnresolvedRows, Unsupported};
 pub use migration::MigrationRow;
 pub use node::{NodeRow, Verdict};
 pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
-pub(crate) use recovery::KNOWS_RECOVERY;
 pub use recovery::RecoveryCommand;
 pub use restarts::RestartSettings;
 pub use restore::RESTORE_STEP;

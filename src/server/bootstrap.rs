@@ -1,24 +1,19 @@
 //! Bootstraps the cluster: the first leader commits the cluster's id and settings.
 //!
 //! The *command version* determines which commands the cluster may use. If all control nodes support the latest version that this
-//! build knows, the cluster starts at that version. Otherwise it starts at an older version, and `upgrade.rs` raises the version
+//! build knows, the cluster starts at that version. Otherwise it starts at the minimum version, and `upgrade.rs` raises the version
 //! later.
-//!
-//! By default, data nodes keep serving while the control plane has no quorum (`without_quorum=serve`, see
-//! `metadata/runtime_settings.rs`). That setting exists only from version 6 on. A cluster that starts at the latest version gets
-//! that default at bootstrap. A cluster that reaches version 6 later gets the default only if it has assigned no shard by then.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_raft::{Leadership, Node, ReadError};
+use ruvector_cluster_raft::{Leadership, MemberVersion, Node, ReadError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::metadata::{Command, FirstTokens, LogEntry, Metadata, Settings};
-use crate::proposer;
-use crate::proposer::upgrade::{Blocker, Holds, upgrade};
+use crate::proposer::upgrade::{Blocker, Holds, plan_minimum, plan_newest, upgrade};
 
 /// The retry interval while neither the state nor the leadership changes.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
@@ -36,7 +31,9 @@ pub(super) async fn run(
     first: Option<FirstTokens>,
     ending: CancellationToken,
 ) {
-    let (mut leadership, mut first_attempt) = (node.leadership(), None);
+    let mut leadership = node.leadership();
+    let mut first_attempt = None;
+    let mut logged = None;
     loop {
         if state.borrow_and_update().founded().is_some() {
             ending.run_until_cancelled(log_ignored_flags(&node, &state, &settings)).await;
@@ -49,7 +46,15 @@ pub(super) async fn run(
                 None => Command::Found { cluster_id, settings: settings.clone() },
             };
             let deadline = *first_attempt.get_or_insert_with(Instant::now) + VERSION_TIMEOUT;
-            ending.run_until_cancelled(attempt(&node, mine, &mut state.clone(), command, deadline)).await;
+            let attempted =
+                ending.run_until_cancelled(attempt(&node, mine, &mut state, command, deadline)).await;
+            // A member that is merely silent is no news during a bootstrap.
+            if let Some(Err(blocker @ Blocker::Older { .. })) = attempted
+                && logged.as_ref() != Some(&blocker)
+            {
+                tracing::error!("cannot bootstrap the cluster: {blocker}");
+                logged = Some(blocker);
+            }
         }
         tokio::select! {
             () = ending.cancelled() => return,
@@ -67,21 +72,20 @@ async fn attempt(
     state: &mut watch::Receiver<Arc<Metadata>>,
     command: Command,
     deadline: Instant,
-) {
-    let first = LogEntry::upgrading("coordinator", command.clone());
-    let proposed = match upgrade((node, leadership), state, first, Holds::Ignored).await {
-        Ok(proposed) => proposed,
-        Err(Blocker::Unresponsive(_)) if Instant::now() < deadline => return,
-        Err(Blocker::Unresponsive(_) | Blocker::Older(_) | Blocker::Held(_)) => {
-            proposer::propose_log_entry(node, Some(leadership), &LogEntry::new("coordinator", None, command))
-                .await
-        }
+) -> Result<(), Blocker> {
+    let plan = |members: &[MemberVersion]| match plan_newest(members, Holds::Ignored) {
+        Err(silent @ Blocker::Unresponsive(_)) if Instant::now() < deadline => Err(silent),
+        Err(_) => plan_minimum(members),
+        Ok(version) => Ok(version),
     };
+    let proposed =
+        upgrade(node, leadership, state, LogEntry::upgrading("coordinator", command), plan).await?;
     match proposed.map(|outcome| outcome.result) {
         Ok(Ok(_)) => tracing::info!("bootstrapped the cluster"),
         Ok(Err(refusal)) => tracing::warn!(%refusal, "the bootstrap command was rejected"),
         Err(error) => tracing::info!(%error, "bootstrap failed; retrying"),
     }
+    Ok(())
 }
 
 /// Waits until this node has caught up, since one that replays the log sees the settings of the bootstrap first.

@@ -9,17 +9,13 @@
 //!
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
 //! wall clock may be wrong just after a machine boots, so it is trusted only after it has run without a jump for [`STEADY_MS`].
-//!
-//! The stored offset to wall-clock time was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that
-//! has not been upgraded to that version stores no offset. Such a cluster displays log time as wall-clock time, without
-//! correction. In such a cluster, log time jumps forward to match the wall clock once the wall clock is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::clock::Clock;
 use tokio::sync::watch;
 
-use crate::engine::metadata::{DayOffset, KNOWS_DAYTIME, Metadata};
+use crate::engine::metadata::{DayOffset, Metadata};
 
 /// The wall clock is trusted once it has run this long without a jump.
 const STEADY_MS: u64 = 10_000;
@@ -123,9 +119,6 @@ impl LogClock {
     /// duration of an outage of all control nodes.
     pub fn judge(&self) -> Option<DayOffset> {
         let state = self.state.borrow().clone();
-        if state.command_version() < KNOWS_DAYTIME {
-            return None;
-        }
         let (mut course, boot_ms, day_ms) = self.look(&state);
         let is_steady = course.is_steady(boot_ms);
         let held = state.day_offset();
@@ -157,10 +150,7 @@ impl Clock for LogClock {
         let state = self.state.borrow().clone();
         let (course, boot_ms, day_ms) = self.look(&state);
         // There is no log time before the first command.
-        let log_ms = if course.log_ms > 0 { course.at(boot_ms) } else { 0 };
-        let is_shown = state.command_version() < KNOWS_DAYTIME;
-        let is_believed = !course.is_current || course.is_steady(boot_ms);
-        if log_ms == 0 || (is_shown && is_believed) { day_ms.max(log_ms) } else { log_ms }
+        if course.log_ms == 0 { day_ms } else { course.at(boot_ms) }
     }
 }
 

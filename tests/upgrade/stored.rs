@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ruvector_cluster::metadata::{COMMAND_VERSION, MIN_COMMAND_VERSION};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -160,6 +161,15 @@ impl Stored {
     }
 }
 
+/// Waits until exactly `version` is in force.
+pub(super) async fn wait_for_command_version(api: &Api, version: u32) {
+    wait_for("the command version", DEADLINE, async || {
+        let cluster: Value = api.get_as("/v1/cluster").await?;
+        if cluster["command_version"] == version { Ok(()) } else { Err(cluster.to_string()) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_of_each_release_open_with_all_data() {
     for release in super::stored_releases() {
@@ -235,6 +245,31 @@ async fn backup_of_each_release_is_restored_with_all_data() {
         stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
         stored.assert_vectors().await;
         stored.assert_without_quorum(&release).await;
+    }
+}
+
+/// Only the newest version waits for the operator. This build can't lead below the minimum.
+#[tokio::test(flavor = "multi_thread")]
+async fn manual_upgrade_holds_each_release_at_the_minimum_version() {
+    for release in super::stored_releases() {
+        let stored = Stored::unpack(&release, "stored");
+        let api = Api::new(&stored.control.addr());
+        let flags = stored.control_flags();
+        let restore = format!("snapshot restore {} {flags}", stored.path("backup.snapshot").display());
+        assert!(stored.spawn("ruvector-cluster", &restore, "restored").exit_status(DEADLINE).await.success());
+        let server = format!("server {flags} --upgrade manual");
+
+        let restored = stored.spawn("ruvector-cluster", &server, "restored");
+        wait_for_command_version(&api, MIN_COMMAND_VERSION).await;
+        restored.kill();
+
+        let _control = stored.spawn("ruvector-cluster", &server, "control");
+        wait_for_command_version(&api, MIN_COMMAND_VERSION).await;
+        let _data = stored.spawn_data_node("");
+        stored.assert_vectors().await;
+        wait_for_command_version(&api, MIN_COMMAND_VERSION).await;
+        let upgraded: Value = api.post_as("/v1/cluster/upgrade", &json!({})).await.unwrap();
+        assert_eq!(upgraded["command_version"], COMMAND_VERSION);
     }
 }
 

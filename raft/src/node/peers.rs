@@ -11,7 +11,7 @@ use crate::bootstrap;
 use crate::bootstrap::messages::Hello;
 use crate::codec;
 use crate::error::{CallError, GreetError};
-use crate::member::{Greeting, MemberInfo};
+use crate::member::{Greeting, MemberInfo, MemberVersion};
 use crate::transport::{RpcKind, TransportError};
 
 fn call_failed(error: TransportError) -> CallError {
@@ -61,30 +61,24 @@ impl Node {
         (self.core.config.version_in_force)()
     }
 
-    /// Queries all members, including learners, and returns the highest command version that all of them support.
-    ///
-    /// # Errors
-    /// The first member that did not respond.
-    pub async fn command_version(&self) -> Result<u32, MemberInfo> {
-        self.command_versions().await.map(|(version, _)| version)
-    }
-
-    /// Also returns the names of the members that hold the version.
-    pub(crate) async fn command_versions(&self) -> Result<(u32, Vec<String>), MemberInfo> {
+    /// Asks all members, including learners, which command versions they support.
+    pub async fn member_versions(&self) -> Vec<MemberVersion> {
         let core = &self.core;
-        let others = core.members().into_iter().map(|member| member.info);
-        let others = others.filter(|other| other.raft_id != core.raft_id);
-        let hellos = join_all(others.map(async |other| {
-            let response = core.probe(&other).await.ok();
-            response.and_then(|response| codec::decode::<Hello>("hello", &response).ok()).ok_or(other)
-        }));
-        let mut hellos = hellos.await.into_iter().collect::<Result<Vec<Hello>, MemberInfo>>()?;
-        hellos.push(core.hello());
-        let lowest = hellos.iter().map(|hello| hello.command_version).fold(u32::MAX, u32::min);
-        Ok((
-            lowest,
-            hellos.into_iter().filter(|hello| hello.holds_version).map(|hello| hello.member.name).collect(),
-        ))
+        let queries = core.members().into_iter().map(async |member| {
+            let hello = if member.info.raft_id == core.raft_id {
+                Some(core.hello())
+            } else {
+                let response = core.probe(&member.info).await.ok();
+                response.and_then(|response| codec::decode::<Hello>("hello", &response).ok())
+            };
+            MemberVersion {
+                name: member.info.name,
+                role: member.role,
+                supported: hello.as_ref().map(|hello| hello.command_version),
+                holds_version: hello.is_some_and(|hello| hello.holds_version),
+            }
+        });
+        join_all(queries).await
     }
 
     /// Returns whether that node responds, and asks never to vote.

@@ -148,6 +148,10 @@ async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, HttpEr
 /// Records the current members and the changes that the caller is about to make, so that the events name the caller. A failure
 /// doesn't stop the change: an operator must be able to repair a cluster that can't commit.
 async fn record(app: &App, caller: &Caller, requested: Vec<MemberChange>) {
+    // The raise of the version needs the lock on the members, and may be waiting for this very change.
+    if !app.has_min_version() {
+        return;
+    }
     let recording = async {
         let _members = app.node.hold_members().await;
         let (fence, command) = proposer::members_to_record(&app.node, &app.published(), requested)?;
@@ -188,8 +192,8 @@ pub(super) async fn record_key(
     key: Option<RequestKey>,
 ) -> Result<Revision, HttpError> {
     let state = app.published();
-    // A suspended cluster rejects this command, so its operator has to retry manually.
-    if key.is_none() || state.is_suspended() {
+    // A cluster that is suspended or below the minimum version refuses this command, so its operator has to retry manually.
+    if key.is_none() || state.is_suspended() || !state.has_min_version() {
         return Ok(state.revision());
     }
     Ok(app.propose_for(caller, key, Command::Coordinate { changes: Vec::new() }).await?.0)

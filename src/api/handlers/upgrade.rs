@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use ruvector_cluster_raft::MemberVersion;
 
 use super::members;
 use crate::api::app::App;
@@ -23,19 +24,20 @@ pub(crate) struct Upgraded {
 pub(crate) async fn upgrade(State(app): State<Arc<App>>, write: Write<NoBody>) -> HandlerResult {
     let leadership = app.node.leadership().borrow().mine.ok_or_else(HttpError::not_leading_any_more)?;
     let state = app.read_leading(leadership).await?;
-    let in_force = state.command_version();
-    if in_force < COMMAND_VERSION {
+    if state.command_version() < COMMAND_VERSION {
         let blocked = |why: String| HttpError::new(ErrorCode::Conflict, format!("cannot upgrade yet: {why}"));
         if state.is_suspended() {
             return Err(blocked(
                 "the cluster is suspended; run `ruvector-cluster cluster resume` first".to_owned(),
             ));
         }
-        let entry = upgrade::entry(write.caller.actor(in_force));
+        let entry = upgrade::entry(write.caller.actor());
         let (node, mut state) = (app.node.clone(), app.state.clone());
         // If the client disconnects, older nodes must still be kept from joining until the entry is applied.
-        let upgrading =
-            async move { upgrade::upgrade((&node, leadership), &mut state, entry, Holds::Ignored).await };
+        let upgrading = async move {
+            let plan = |members: &[MemberVersion]| upgrade::plan_newest(members, Holds::Ignored);
+            upgrade::upgrade(&node, leadership, &mut state, entry, plan).await
+        };
         let proposed = app.node.spawn(upgrading).await.map_err(|_| HttpError::stopping())?;
         let proposed = proposed.map_err(|blocker| blocked(blocker.to_string()))?;
         // An outcome that was unknown at first may have been applied since.

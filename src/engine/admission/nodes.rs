@@ -8,15 +8,10 @@ use super::Refusal;
 use crate::engine::coordinator::release;
 use crate::engine::health::must_stop;
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::attached::KNOWS_ATTACHED;
-use crate::engine::metadata::collections::{
-    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS,
-};
 use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
-use crate::engine::metadata::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
+use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::engine::metadata::{
-    Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
-    end_the_drain,
+    Command, Metadata, Op, Register, Rejection, RejectionCode, Wish, end_the_drain,
 };
 
 /// The maximum number of registered data nodes: ten times the largest cluster that was measured. Each is a row that every control
@@ -47,12 +42,6 @@ fn is_attached(request: &FullRegistration) -> bool {
 /// Refuses a data node that can't work in this cluster.
 pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -> Result<(), Refusal> {
     if is_attached(request) {
-        if state.command_version() < KNOWS_ATTACHED {
-            return Err(Refusal::Busy(
-                "attached servers need all control nodes to run 0.1.16 or later: retry after their upgrade"
-                    .to_owned(),
-            ));
-        }
         if request.collections {
             return Err(Refusal::invalid("an attached server can't declare `collections`"));
         }
@@ -67,11 +56,6 @@ pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -
     }
     if request.partitions && !request.collections {
         return Err(Refusal::invalid("field `partitions` requires `collections`"));
-    }
-    if request.named_only && state.command_version() < KNOWS_COLLECTIONS {
-        return Err(Refusal::Conflict(
-            "this data node holds only named collections, which need all control nodes to run 0.1.12 or later".to_owned(),
-        ));
     }
     check_host_port(&request.node.addr).map_err(|why| Refusal::invalid(format!("field `addr`: {why}")))
 }
@@ -135,39 +119,17 @@ pub(crate) fn plan_registration(
         lease_over_of,
         if_match,
     };
-    if state.command_version() >= KNOWS_PROFILES {
-        let declared = [
-            (Feature::Collections, request.collections),
-            (Feature::Partitions, request.partitions),
-            (
-                Feature::ShardMinimums,
-                request.shard_minimums && state.command_version() >= KNOWS_SHARD_MINIMUMS,
-            ),
-        ];
-        let profile = NodeProfile {
-            features: declared.into_iter().filter_map(|(feature, is_on)| is_on.then_some(feature)).collect(),
-            kind: request.kind.filter(|_| has_kind),
-            named_only: request.named_only,
-        };
-        return Op::RegisterNode(RegisterNode { register, profile });
-    }
-    if request.partitions && state.command_version() >= KNOWS_PARTITIONS {
-        let (named_only, kind) = (request.named_only, request.kind);
-        return Op::Collection(CollectionCommand::RegisterPartitions { register, named_only, kind });
-    }
-    if let Some(kind) = request.kind.filter(|_| request.collections && state.command_version() >= KNOWS_KINDS)
-    {
-        return Op::Collection(CollectionCommand::RegisterKind {
-            register,
-            named_only: request.named_only,
-            kind,
-        });
-    }
-    // In an older version, the leader records the node's support later, from its heartbeats.
-    if request.collections && state.command_version() >= KNOWS_COLLECTIONS {
-        return Op::Collection(CollectionCommand::Register { register, named_only: request.named_only });
-    }
-    Command::Register(register).into()
+    let declared = [
+        (Feature::Collections, request.collections),
+        (Feature::Partitions, request.partitions),
+        (Feature::ShardMinimums, request.shard_minimums && state.command_version() >= KNOWS_SHARD_MINIMUMS),
+    ];
+    let profile = NodeProfile {
+        features: declared.into_iter().filter_map(|(feature, is_on)| is_on.then_some(feature)).collect(),
+        kind: request.kind.filter(|_| has_kind),
+        named_only: request.named_only,
+    };
+    Op::RegisterNode(RegisterNode { register, profile })
 }
 
 /// Returns the command that starts maintenance. A node that is draining or drained is rejected.
@@ -181,9 +143,6 @@ pub(crate) fn plan_maintenance(
     if matches!(row.map(|row| row.intent), Some(Intent::Draining | Intent::Drained)) {
         return Err(end_the_drain(node));
     }
-    // Don't overwrite a drain that starts concurrently. Apply enforces this once all control nodes support the rule.
-    let is_enforced = state.command_version() >= DRAIN_OUTLASTS_MAINTENANCE;
-    let if_match = if_match.or(row.map(|row| row.revision).filter(|_| !is_enforced));
     Ok(Command::SetIntent { node: node.clone(), if_match, wish: Wish::Maintain { duration_ms } })
 }
 

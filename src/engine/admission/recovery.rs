@@ -4,8 +4,8 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
 use ruvector_cluster_protocol::wire::NodeHistory;
 
 use super::Refusal;
-use crate::engine::metadata::labels::{MAX_OWNED, OWNS_LABELS};
-use crate::engine::metadata::{Founded, KNOWS_RECOVERY, Metadata, RecoveryCommand};
+use crate::engine::metadata::labels::MAX_OWNED;
+use crate::engine::metadata::{Founded, Metadata, RecoveryCommand};
 
 /// The most that one report can raise the generation and the epochs, so that a bad report can't exhaust their range. The epoch
 /// step equals a clock error of 35 years.
@@ -14,11 +14,6 @@ const MAX_EPOCH_STEP: u64 = 1 << 50;
 
 /// The maximum number of tokens and keys in a roster.
 const MAX_LACKED: usize = 11_000;
-
-/// Returns whether the cluster was restored, and all its control nodes know [`RecoveryCommand`].
-pub(crate) fn takes_commands(state: &Metadata) -> bool {
-    state.restored().is_some() && state.command_version() >= KNOWS_RECOVERY
-}
 
 /// Refuses a history whose commands might be too large for the log.
 pub(crate) fn check_history(history: &NodeHistory) -> Result<(), Refusal> {
@@ -58,16 +53,14 @@ fn plan_labels(state: &Metadata, node: &NodeId, history: &NodeHistory) -> Option
     let (edited, cluster_id) = history.edited_labels.as_ref().zip(history.cluster_id.as_ref())?;
     let is_related = *cluster_id == state.founded()?.cluster_id || state.succeeds(cluster_id);
     let is_missing = state.is_after_backup(edited.revision) && !state.has_issued(edited.revision);
-    // A cluster that was just restored from an older backup is about to raise its version. Until then, the node retries.
-    let is_supported = state.command_version() >= OWNS_LABELS || state.is_recovering();
-    (is_related && is_missing && is_supported)
+    (is_related && is_missing)
         .then(|| RecoveryCommand::Labels { node: node.clone(), values: edited.values.clone() })
 }
 
 /// Returns the commands that keep a restore from reusing numbers, reviving credentials or overlooking nodes.
 fn plan_safeguards(state: &Metadata, node: &NodeId, history: NodeHistory) -> Vec<RecoveryCommand> {
     let mut commands = Vec::new();
-    let Some(own) = state.founded().filter(|_| takes_commands(state)) else { return commands };
+    let Some(own) = state.founded().filter(|_| state.restored().is_some()) else { return commands };
     let confirms_store = state.confirms_store(node, &history);
     let is_other_cluster = history.cluster_id.is_some_and(|id| id != own.cluster_id);
     if history.generation > own.generation || (history.generation == own.generation && is_other_cluster) {

@@ -16,7 +16,7 @@ use crate::engine::health::issue::Issue;
 use crate::engine::health::returns::Returns;
 use crate::engine::health::{must_stop, restore};
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_SPLIT_AUTO};
+use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
 use crate::engine::metadata::view;
 use crate::engine::metadata::{
     LogEntry, MAX_BATCH, Metadata, Op, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
@@ -90,11 +90,6 @@ impl Survey {
         // Collections and cuts are committed before the resume, so the plan needs a state that has them.
         let records = collections.newest_records(&leader_view).into_iter().map(view::collections::row);
         let records = records.filter(|_| !is_on(Mutant::RestoreForgetsCollections));
-        // A setting that some control node doesn't know must not block the resume.
-        let records = records.map(|mut row| {
-            row.settings.split_auto &= state.command_version() >= KNOWS_SPLIT_AUTO;
-            row
-        });
         let purged = collections.remembered_purges(&leader_view);
         let (leftovers, records): (Vec<_>, Vec<_>) =
             records.partition(|row| purged.contains(&(row.id, row.created)));

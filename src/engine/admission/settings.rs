@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::PatchSettingsRequest;
 use super::Refusal;
 use crate::engine::metadata::{RestartSettings, SettingsCommand, SplitPolicyChange};
 
-/// Returns the oldest command that can express the request.
+/// Returns the command for the request.
 pub(crate) fn plan_change(
     request: &PatchSettingsRequest,
     if_match: Option<Revision>,
@@ -27,26 +27,23 @@ pub(crate) fn plan_change(
         start_stall_ms,
         set_aside_slow_nodes,
     } = values;
-    let has_others = values != SettingValues { without_quorum, ..SettingValues::default() };
-    match (without_quorum, has_others) {
-        (None, false) => Err(Refusal::Invalid(format!(
+    if values == SettingValues::default() {
+        return Err(Refusal::Invalid(format!(
             "the request has no setting: set one of `{}`; `without_quorum` takes `serve` or `stop`",
             SettingValues::KEYS.join("`, `")
-        ))),
-        // The older command also works during an upgrade.
-        (Some(value), false) => Ok(SettingsCommand::SetWithoutQuorum { value, if_match }),
-        (_, true) => Ok(SettingsCommand::Set {
-            without_quorum,
-            failure_timeout_ms,
-            set_aside_slow_nodes,
-            restarts: RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms },
-            replication_factor,
-            min_in_sync,
-            memory_watermark,
-            splits: split_change(split_bytes, split_hot, split_interval_ms)?,
-            if_match,
-        }),
+        )));
     }
+    Ok(SettingsCommand::Set {
+        without_quorum,
+        failure_timeout_ms,
+        set_aside_slow_nodes,
+        restarts: RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms },
+        replication_factor,
+        min_in_sync,
+        memory_watermark,
+        splits: split_change(split_bytes, split_hot, split_interval_ms)?,
+        if_match,
+    })
 }
 
 /// Converts the fields of a request that concern automatic splits.

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{StartReport, StartResponse};
 
 use super::Refusal;
-use crate::engine::metadata::restarts::{Attempt, KNOWS_RESTARTS, MAX_RECORD_INTERVAL_MS, RecordStart};
+use crate::engine::metadata::restarts::{Attempt, MAX_RECORD_INTERVAL_MS, RecordStart};
 use crate::engine::metadata::{Metadata, Op};
 
 /// Each registered node lengthens the interval between one node's records by this much. If up to 1,000 nodes start at once,
@@ -27,9 +27,8 @@ pub(crate) fn plan_record(
         )));
     }
     let interval_ms = (state.num_nodes() as u64 * RECORD_INTERVAL_PER_NODE_MS).min(MAX_RECORD_INTERVAL_MS);
-    let is_due = state.command_version() >= KNOWS_RESTARTS
-        // Nothing is rebuilt before a resume, so the start must not use up its limit.
-        && !state.is_suspended()
+    // Nothing is rebuilt before a resume, so the start must not use up its limit.
+    let is_due = !state.is_suspended()
         && state.node(node).is_some_and(|row| row.store_id == report.store_id)
         && state.start_reported_ms(node).is_none_or(|at_ms| log_ms.abs_diff(at_ms) >= interval_ms);
     let attempt = Attempt { id, copies_opened, copies_total, bytes_processed };

@@ -102,9 +102,9 @@ fn progress_is_not_proposed_and_results_keep_the_request_order() {
 }
 
 #[test]
-fn settings_use_the_oldest_command_that_fits() {
+fn change_of_settings_needs_a_valid_setting() {
     let plan = |request| settings::plan_change(&parse(request), None);
-    assert!(matches!(plan(json!({"without_quorum": "serve"})), Ok(SettingsCommand::SetWithoutQuorum { .. })));
+    assert!(matches!(plan(json!({"without_quorum": "serve"})), Ok(SettingsCommand::Set { .. })));
     assert!(matches!(
         plan(json!({"without_quorum": "serve", "min_in_sync": 2})),
         Ok(SettingsCommand::Set { .. })

@@ -19,9 +19,7 @@ use ruvector_cluster_protocol::wire::{Checkpoint, Checkpoints};
 
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
-use crate::engine::metadata::{
-    KEEPS_CHECKPOINTS, KNOWS_FENCING, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow,
-};
+use crate::engine::metadata::{MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};
 
 /// The pause per shard after a batch. It limits checkpoints to 1,000 rows per second, however large the cluster is.
 const PAUSE_PER_SHARD_MS: u64 = 1;
@@ -51,7 +49,7 @@ impl PendingCheckpoints {
         node: &NodeId,
         shards: &[ShardId],
     ) {
-        let Some(last) = leader_view.nodes.get(node).filter(|_| is_active(state)) else { return };
+        let Some(last) = leader_view.nodes.get(node).filter(|_| !state.is_suspended()) else { return };
         for held in shards.iter().filter_map(|shard| last.held.get(shard)).filter(|held| held.position > 0) {
             let known = self.checkpoint(state, held.id);
             if (Position { epoch: held.epoch, n: held.position }) <= known {
@@ -69,7 +67,7 @@ impl PendingCheckpoints {
     pub(crate) fn observe_stored(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
         // Only the current incarnation is known to belong to the current store.
         let Some(row) = state.node(node).filter(|row| row.incarnation == incarnation) else { return };
-        let is_new = is_active(state) && incarnation > self.stored_incarnation(state, node);
+        let is_new = !state.is_suspended() && incarnation > self.stored_incarnation(state, node);
         if is_new {
             self.stores.insert(node.clone(), (row.store_id.clone(), incarnation));
         }
@@ -78,8 +76,7 @@ impl PendingCheckpoints {
     /// Records that an incarnation of `node` is fenced by copies.
     pub(super) fn observe_fenced(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
         let is_current = state.node(node).is_some_and(|row| row.incarnation == incarnation);
-        let is_new =
-            is_current && state.command_version() >= KNOWS_FENCING && !state.is_fenced_by_copies(node);
+        let is_new = is_current && !state.is_fenced_by_copies(node);
         if is_new {
             self.fenced.insert(node.clone(), incarnation);
         }
@@ -101,7 +98,7 @@ impl PendingCheckpoints {
     /// Returns the checkpoints that a newly registered node must have on disk.
     pub(crate) fn of_node(&self, state: &Metadata, node: &NodeId) -> Checkpoints {
         let mut checkpoints = Checkpoints::default();
-        if !is_active(state) {
+        if state.is_suspended() {
             return checkpoints;
         }
         checkpoints.stored_incarnation = self.stored_incarnation(state, node);
@@ -166,10 +163,6 @@ impl PendingCheckpoints {
         let pending = self.stores.get(node).filter(|(store_id, _)| is_present(store_id));
         state.stored_incarnation(node).max(pending.map_or(Incarnation(0), |(_, incarnation)| *incarnation))
     }
-}
-
-fn is_active(state: &Metadata) -> bool {
-    state.command_version() >= KEEPS_CHECKPOINTS && !state.is_suspended()
 }
 
 /// Returns the highest position that every in-sync copy of the shard is known to hold permanently.

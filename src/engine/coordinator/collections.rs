@@ -1,46 +1,16 @@
-//! The leader's part in collections. It records which data nodes support them, purges the dropped ones, and knows when a change
-//! has reached every primary.
+//! The leader's part in collections. It purges the dropped ones, and knows when a change has reached every primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::engine::leader_view::{LeaderView, Now};
-use crate::engine::metadata::collections::{
-    CollectionCommand, CollectionRow, KNOWS_COLLECTIONS, KNOWS_PARTITIONS,
-};
+use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::node_report::{MAX_LISTED, NodeReport, ReportedCollections};
-
-/// The nodes that support collections or partitions, although the state doesn't say so.
-#[derive(Debug, Default)]
-pub(super) struct PendingSupport(BTreeMap<NodeId, Incarnation>);
-
-impl PendingSupport {
-    /// Records that an incarnation of `node` supports collections.
-    pub(super) fn observe(
-        &mut self,
-        state: &Metadata,
-        node: &NodeId,
-        incarnation: Incarnation,
-        report: &ReportedCollections,
-    ) {
-        if state.supports_collections(node)
-            && (!report.supports_partitions || state.supports_partitions(node))
-        {
-            self.0.remove(node);
-        } else {
-            self.0.insert(node.clone(), incarnation);
-        }
-        // Bounds the map while nodes come and go.
-        if self.0.len() > state.num_nodes() {
-            self.0.retain(|node, _| state.node(node).is_some());
-        }
-    }
-}
 
 /// What the data nodes' current incarnations report about collections.
 #[derive(Debug, Default)]
@@ -144,40 +114,12 @@ pub(crate) fn unsettled_primaries(state: &Metadata, view: &LeaderView, row: &Col
 }
 
 /// Returns the commands that are due.
-pub(super) fn due(
-    state: &Metadata,
-    view: &LeaderView,
-    pending: &PendingSupport,
-    now: Now,
-) -> Vec<CollectionCommand> {
-    if state.command_version() < KNOWS_COLLECTIONS {
-        return Vec::new();
-    }
-    let enable =
-        pending.0.iter().filter_map(|(node, incarnation)| plan_support(state, view, node, *incarnation));
+pub(super) fn due(state: &Metadata, view: &LeaderView, now: Now) -> Vec<CollectionCommand> {
     let expired = state.named_collections().filter(|row| is_purge_due(state, view, row, now));
     expired
         .map(|row| CollectionCommand::Purge { id: row.id, if_revision: row.revision })
-        .chain(enable)
         .chain(super::release::due(state, view))
         .collect()
-}
-
-/// Returns the command that records what an incarnation supports, unless the state has all that it can record.
-fn plan_support(
-    state: &Metadata,
-    view: &LeaderView,
-    node: &NodeId,
-    incarnation: Incarnation,
-) -> Option<CollectionCommand> {
-    let node = state.node(node).filter(|row| row.incarnation == incarnation)?.id.clone();
-    let report = view.report(&node).details.collections.as_ref();
-    if report.is_some_and(|report| report.supports_partitions) && state.command_version() >= KNOWS_PARTITIONS
-    {
-        return (!state.supports_partitions(&node))
-            .then_some(CollectionCommand::EnablePartitions { node, incarnation });
-    }
-    (!state.supports_collections(&node)).then_some(CollectionCommand::Enable { node, incarnation })
 }
 
 /// After a purge, nobody can tell whether the drop has settled. So a purge waits for that, but a dead primary delays it only for

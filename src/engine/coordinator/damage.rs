@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::{CopyIntegrity, IntegrityReport, NodeFiles}
 use super::storage_reports::{DamagedFiles, StorageReports};
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::Metadata;
-use crate::engine::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, KNOWS_INTEGRITY};
+use crate::engine::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange};
 use crate::engine::node_report::NodeReport;
 use crate::engine::text::row_ids;
 
@@ -61,8 +61,7 @@ impl PendingDamage {
         round: usize,
         now: Now,
     ) -> impl Iterator<Item = IntegrityChange> {
-        let unrecorded = self.unrecorded.iter().filter(|_| state.command_version() >= KNOWS_INTEGRITY);
-        let records = unrecorded.flat_map(|((node, incarnation), records)| {
+        let records = self.unrecorded.iter().flat_map(|((node, incarnation), records)| {
             let records: Vec<DamageRecord> = records.values().cloned().collect();
             let record = |copies: &[DamageRecord]| IntegrityChange::Record {
                 node: node.clone(),

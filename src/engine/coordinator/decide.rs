@@ -105,8 +105,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
         }
     }
     let batches = batches(changes, metadata).into_iter();
-    let batches =
-        batches.map(|changes| CoordinateStops::batch(changes, metadata, leader_view.liveness.stopped()));
+    let batches = batches.map(|changes| CoordinateStops::batch(changes, leader_view.liveness.stopped()));
     // Failovers and moves come first. A split that they make stale is dropped or rejected.
     decision.ops.splice(..0, batches);
     decision

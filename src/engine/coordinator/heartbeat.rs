@@ -56,6 +56,7 @@ pub struct Heartbeat<'a> {
 pub struct HeartbeatOutcome {
     /// The complete response. Its `lease_ms` is 0 if nothing is granted.
     pub response: FullHeartbeatResponse,
+    #[cfg(test)]
     pub(crate) grant: Grant,
     /// Whether the node's faults have changed, or it has stopped.
     pub(crate) has_new_trouble: bool,
@@ -137,9 +138,6 @@ impl<'a> Heartbeat<'a> {
         let previous = std::mem::replace(stored, report.clone());
         view.observe_indexes(state, node, (&previous, &report), self.received.boot_ms);
         observed.damage.observe(state, (node, incarnation), &previous, &report);
-        if let Some(collections) = &report.details.collections {
-            observed.collections.observe(state, node, incarnation, collections);
-        }
     }
 
     /// `installed` is the revision that the node had installed before this heartbeat.
@@ -257,6 +255,7 @@ pub fn handle_heartbeat(
     response.stalled_disks = super::peer_disks::stalled_besides(state, view, &row.id);
     Ok(HeartbeatOutcome {
         response,
+        #[cfg(test)]
         grant,
         has_new_trouble,
         wakes_driver: has_new_trouble

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HeldShard, Intent};
 
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::collections::{CollectionCommand, RELEASES_DEFAULT};
+use crate::engine::metadata::collections::CollectionCommand;
 use crate::engine::metadata::{MAX_BATCH, Metadata, NodeRow, ShardRow};
 
 /// Whether `default` would be released if all its nodes left.
@@ -18,10 +18,7 @@ pub(crate) fn is_possible(state: &Metadata, view: &LeaderView) -> bool {
 }
 
 fn is_supported(state: &Metadata) -> bool {
-    state.command_version() >= RELEASES_DEFAULT
-        && state.has_named_only_nodes()
-        && !state.is_suspended()
-        && !state.is_default_unused()
+    state.has_named_only_nodes() && !state.is_suspended() && !state.is_default_unused()
 }
 
 fn is_empty(state: &Metadata, view: &LeaderView, row: &ShardRow) -> bool {

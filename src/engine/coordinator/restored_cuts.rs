@@ -18,7 +18,7 @@ fn cuts_of_copy(view: &LeaderView, node: &NodeId, shard: ShardId) -> Cuts {
 }
 
 /// Returns the cuts that `state` lacks, for [`SplitCommand::Restore`](crate::engine::metadata::SplitCommand::Restore).
-pub fn cuts_to_restore(state: &Metadata, view: &LeaderView) -> Vec<Cut> {
+pub(crate) fn cuts_to_restore(state: &Metadata, view: &LeaderView) -> Vec<Cut> {
     if mutants::is_on(mutants::Mutant::RestoreForgetsCuts) {
         return Vec::new();
     }

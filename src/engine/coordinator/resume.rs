@@ -39,7 +39,7 @@ const LEAST_CHOICES_BYTES: usize = 64 * 1024;
 
 /// The result that a resume would have now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResumePlan {
+pub(crate) struct ResumePlan {
     /// Nodes whose current incarnation has listed all its copies.
     pub heard: Vec<HeardNode>,
     /// Known nodes that have not reported, and that the operator excludes.
@@ -55,7 +55,7 @@ pub struct ResumePlan {
 
 impl ResumePlan {
     /// Splits the choices into at least one command. A command stays within 256 KiB for up to 1,000 nodes with the longest names.
-    pub fn batches(&self) -> Vec<&[Choice]> {
+    pub(crate) fn batches(&self) -> Vec<&[Choice]> {
         let heard = self.heard.iter().map(|heard| HEARD_BYTES + heard.node.as_str().len());
         let nodes = heard.chain(self.without.iter().map(quoted)).sum::<usize>();
         let budget = MAX_BATCH_BYTES.saturating_sub(COMMAND_BYTES + nodes).max(LEAST_CHOICES_BYTES);
@@ -93,7 +93,11 @@ struct ReportedCopy<'a> {
 }
 
 /// Plans a resume. The same state and leader view always give the same plan. Nodes in `without` don't count as missing.
-pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTreeSet<NodeId>) -> ResumePlan {
+pub(crate) fn plan_resume(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    without: &BTreeSet<NodeId>,
+) -> ResumePlan {
     let mut plan = ResumePlan::default();
     let has_reported = |row: &&NodeRow| {
         leader_view

@@ -4,7 +4,7 @@
 //! proposal needs no retry logic, and a new leader needs no hand-over.
 
 use super::checkpoints::PendingCheckpoints;
-use super::collections::{self, PendingSupport};
+use super::collections;
 use super::damage::PendingDamage;
 use super::peer_disks::PeerDisks;
 use super::security::SecurityDirectory;
@@ -23,7 +23,6 @@ const MAX_PER_SUBJECT: usize = 16;
 pub struct Observed {
     pub(crate) checkpoints: PendingCheckpoints,
     pub(super) damage: PendingDamage,
-    pub(super) collections: PendingSupport,
     pub(crate) local: LocalFacts,
     pub(super) peer_disks: PeerDisks,
     /// Counts the routine decisions, so that expensive checks can take turns.
@@ -44,7 +43,7 @@ pub(crate) struct LocalFacts {
 impl Observed {
     /// Forgets what heartbeats have reported, because another leader may have received later ones.
     pub(crate) fn forget_reports(&mut self) {
-        (self.damage, self.collections) = (PendingDamage::default(), PendingSupport::default());
+        self.damage = PendingDamage::default();
     }
 
     /// Records that `op` was applied. A rejection counts too, since proposing it again would not help.
@@ -64,7 +63,6 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     let Observed {
         checkpoints,
         damage,
-        collections: support,
         round,
         peer_disks: _,
         local: LocalFacts { members, clock_offset, security },
@@ -79,8 +77,6 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
     ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
     ops.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Op::Integrity));
-    ops.extend(
-        collections::due(state, view, support, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection),
-    );
+    ops.extend(collections::due(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection));
     ops
 }

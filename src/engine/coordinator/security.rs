@@ -2,9 +2,7 @@
 
 use ruvector_cluster_protocol::wire::Lineage;
 
-use crate::engine::metadata::{
-    Command, FirstTokens, KNOWS_SECURITY, Metadata, Op, RecoveryCommand, SecurityChange,
-};
+use crate::engine::metadata::{Command, FirstTokens, Metadata, Op, RecoveryCommand, SecurityChange};
 
 /// What a control node's security directory says.
 #[derive(Debug)]
@@ -26,7 +24,7 @@ impl SecurityDirectory {
         let committed = state.security();
         let change = if committed.trust() == Some(&self.first.trust) {
             SecurityChange::RetireBefore(self.only_ca.filter(|ca| *ca > committed.oldest_ca())?)
-        } else if !committed.is_enforced() && state.command_version() >= KNOWS_SECURITY {
+        } else if !committed.is_enforced() {
             SecurityChange::Begin(self.first_tokens(state))
         } else {
             // A node with a foreign directory must not take over a cluster that enforces security.

@@ -9,7 +9,7 @@ use super::Remedy;
 use super::code::Code;
 use super::collections::{argument, in_use};
 use super::issue::Issue;
-use crate::engine::metadata::collections::{CollectionRow, RECORDS_BACKUPS};
+use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, view};
 use crate::engine::text::some;
 
@@ -17,7 +17,7 @@ use crate::engine::text::some;
 pub(crate) const RESTORE_ADVICE: &str = "With a backup, run `vector-node restore TARGET --missing` or \
                                          `ruvector-sidecar restore TARGET --missing` first. That also brings back deleted rows";
 
-/// Iterates over the active collections with the time of their last backup. Empty while the cluster can't record backups.
+/// Iterates over the active collections with the time of their last backup. Empty in a cluster of attached servers.
 pub(crate) fn last_backups(state: &Metadata) -> impl Iterator<Item = (Arc<CollectionRow>, Option<Time>)> {
     let is_recorded = records_backups(state);
     in_use(state).filter(move |row| is_recorded && row.state() == CollectionState::Active).map(move |row| {
@@ -26,7 +26,7 @@ pub(crate) fn last_backups(state: &Metadata) -> impl Iterator<Item = (Arc<Collec
     })
 }
 
-/// Returns `None` while the cluster can't record backups.
+/// Returns `None` in a cluster of attached servers.
 pub(crate) fn summary(state: &Metadata) -> Option<DataBackups> {
     let mut summary = DataBackups::default();
     summary.oldest_at = last_backups(state).filter_map(|(_, at)| at).min();
@@ -36,7 +36,7 @@ pub(crate) fn summary(state: &Metadata) -> Option<DataBackups> {
 
 /// Attached servers back up their own storage.
 fn records_backups(state: &Metadata) -> bool {
-    state.command_version() >= RECORDS_BACKUPS && state.attached_storage().is_none()
+    state.attached_storage().is_none()
 }
 
 /// Reports those of the collections whose data a restore has yet to complete.

@@ -112,7 +112,6 @@ fn unresponsive(gone: &[&Member]) -> Option<Issue> {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Replacement {
     Off,
-    AwaitsUpgrade,
     AfterMs(u64),
 }
 
@@ -124,8 +123,7 @@ pub(crate) fn upgrade_pending(state: &Metadata) -> Option<Issue> {
     );
     let advice = "Features that need the new version wait. First upgrade all control nodes and data nodes, and see that they run \
                   well. Only then finish the upgrade, which is final";
-    let finding = Issue::new(Code::UpgradePending, Healthy, detail).remedy(advice, Remedy::FinishUpgrade);
-    (!state.has_version_of_bootstrap()).then_some(finding)
+    Some(Issue::new(Code::UpgradePending, Healthy, detail).remedy(advice, Remedy::FinishUpgrade))
 }
 
 /// Makes the replacement of an unresponsive voter the remedy, if a learner can take its place. `is_spare` says which learners
@@ -153,9 +151,6 @@ pub(crate) fn offer_spare(
     let outlook = match replacement {
         Some(Replacement::Off) => {
             "No spare takes over by itself, since the leader has --replace-voter-after off. ".to_owned()
-        }
-        Some(Replacement::AwaitsUpgrade) => {
-            "No spare takes over by itself until the upgrade is complete. ".to_owned()
         }
         Some(Replacement::AfterMs(ms)) => {
             format!("A spare takes over the vote of a voter that has failed for {}. ", duration(ms))

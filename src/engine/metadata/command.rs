@@ -24,6 +24,10 @@ use super::wall_clock::DayOffset;
 /// The command version that every build supports.
 pub const FIRST_VERSION: u32 = 1;
 
+/// The lowest version under which this build proposes commands: that of release 0.1.17. A leader first raises a lower version
+/// (`server/upgrade.rs`). So only `apply`, which replays old entries, knows the rules of earlier versions.
+pub const MIN_COMMAND_VERSION: u32 = 12;
+
 /// The highest version of a log entry that this build applies.
 ///
 /// - Version 2: a liveness verdict alone no longer ends a primary's move during its hand-over. A draining or drained node can't

@@ -101,10 +101,10 @@ impl Metadata {
 }
 
 impl RecordMembers {
-    /// Returns the command, unless it would record nothing new or the cluster's version doesn't support it.
+    /// Returns the command, unless it would record nothing new.
     pub(crate) fn due(state: &Metadata, seen: SeenMembers, requested: Vec<MemberChange>) -> Option<Self> {
         let is_new = !requested.is_empty() || state.members().is_none_or(|row| row.seen != seen);
-        (is_new && state.command_version() >= RECORDS_MEMBERS).then_some(Self { seen, requested })
+        is_new.then_some(Self { seen, requested })
     }
 }
 

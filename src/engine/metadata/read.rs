@@ -6,7 +6,7 @@ use std::hint::black_box;
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
 
-use super::command::FIRST_VERSION;
+use super::command::{FIRST_VERSION, MIN_COMMAND_VERSION};
 use super::events::{EventRow, StoredEvent};
 use super::holdings::Holdings;
 use super::migration::MigrationRow;
@@ -247,9 +247,9 @@ impl Metadata {
         self.copies_of(node) > 0 || self.all_brought().any(|(_, copy)| copy.node == *node)
     }
 
-    /// Returns whether the command version is no higher than a bootstrap needs. A new cluster has it if a member was silent.
-    pub(crate) fn has_version_of_bootstrap(&self) -> bool {
-        self.command_version() <= super::security::KNOWS_SECURITY
+    /// Returns whether the cluster is bootstrapped, and has reached the command version from which this build proposes commands.
+    pub(crate) fn has_min_version(&self) -> bool {
+        self.founded().is_some() && self.command_version() >= MIN_COMMAND_VERSION
     }
 
     /// Returns the number of primary, replica and learner copies assigned to the node.

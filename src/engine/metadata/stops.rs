@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{Change, Command};
 use super::entry::Op;
-use super::state::Metadata;
 
 /// The first command version that distinguishes a graceful stop from an expired lease.
 pub(super) const RECORDS_STOPS: u32 = 8;
@@ -23,15 +22,14 @@ pub(crate) struct CoordinateStops {
 
 impl CoordinateStops {
     /// Returns the operation for a batch of changes. It is a plain `Coordinate`, unless the batch declares a
-    /// node in `stopped` down and the cluster's version can record that cause.
+    /// node in `stopped` down.
     pub(crate) fn batch<'a>(
         changes: Vec<Change>,
-        state: &Metadata,
         stopped: impl Iterator<Item = (&'a NodeId, Incarnation)>,
     ) -> Op {
         // Checked first, since `stopped` visits every node.
         let has_verdict = changes.iter().any(|change| matches!(change, Change::Down { .. }));
-        if has_verdict && state.command_version() >= RECORDS_STOPS {
+        if has_verdict {
             let is_declared = |&(node, incarnation): &(&NodeId, Incarnation)| {
                 changes.contains(&Change::Down { node: node.clone(), incarnation })
             };

@@ -24,7 +24,6 @@ pub(super) fn bounded_errors(report: &CollectionsReport) -> Vec<(CollectionId, S
 /// A bounded [`CollectionsReport`], without its errors.
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedCollections {
-    pub(crate) supports_partitions: bool,
     pub(crate) stored: Vec<StoredCollection>,
     pub(crate) notices: Vec<ConfigNotice>,
     /// Empty unless the cluster is suspended. `None` if they were omitted: only full heartbeats have them.
@@ -49,13 +48,7 @@ impl ReportedCollections {
             [] => None,
             listed => Some(listed.iter().take(MAX_LISTED).copied().collect()),
         };
-        Self {
-            supports_partitions: report.partitions,
-            stored: report.stored.iter().take(MAX_LISTED).copied().collect(),
-            notices,
-            records,
-            purged,
-        }
+        Self { stored: report.stored.iter().take(MAX_LISTED).copied().collect(), notices, records, purged }
     }
 
     pub(super) fn inherit(&mut self, previous: &Self) {

@@ -22,9 +22,6 @@ use crate::engine::metadata::Metadata;
 /// Maximum number of unplaceable shards that a plan lists. Further ones have similar causes.
 const MAX_INFEASIBLE: usize = 1_000;
 
-/// From this command version on, no leader balances counts at the expense of resources.
-const PUTS_RESOURCES_FIRST: u32 = 11;
-
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -93,14 +90,13 @@ impl PlanOptions {
     }
 
     /// Returns whether the numbers of copies follow the machines' sizes, once the cluster stores enough.
-    pub(super) fn weighs(&self, metadata: &Metadata) -> bool {
-        self.strategy == Strategy::Balanced && metadata.command_version() >= PUTS_RESOURCES_FIRST
+    pub(super) fn weighs(&self) -> bool {
+        self.strategy == Strategy::Balanced
     }
 
     /// Returns what the plan does about memory, disk and load, if all sizes are known.
     pub(super) fn goal<'a>(
         &self,
-        metadata: &Metadata,
         policy: &RebalancePolicy,
         (machines, loads, recent): (&'a [Machine], Option<&'a Loads>, &'a Recent),
     ) -> Goal<'a> {
@@ -118,7 +114,7 @@ impl PlanOptions {
             stop: policy.stop_imbalance.min(policy.start_imbalance).0.max(1_000),
             hot_factor: policy.hot_factor.0,
             counts_upto: self.balancing(policy).unwrap_or(Balancing::FULL).stop.upto_thousandths,
-            may_unbalance_counts: metadata.command_version() >= PUTS_RESOURCES_FIRST,
+            may_unbalance_counts: true,
             doubt_of_counts: if is_starting { Doubt::Much } else { Doubt::None },
             shedding: bytes,
             bytes,
@@ -214,7 +210,7 @@ impl Solved {
         let assume_draining = options.assume_draining.as_ref();
         let source = Source { metadata, leader_view, policy, log_ms: options.now_ms, assume_draining };
         let mut built = Built::of(source, explained);
-        if options.weighs(metadata) {
+        if options.weighs() {
             built.problem.weigh(&built.machines);
         }
         let balancing = options.balancing(policy);
@@ -227,7 +223,7 @@ impl Solved {
         if options.load == LoadMoves::All {
             recent.resting.clear();
         }
-        let mut goal = options.goal(metadata, policy, (&built.machines, loads.as_ref(), &recent));
+        let mut goal = options.goal(policy, (&built.machines, loads.as_ref(), &recent));
         // An unknown size could be anything. A node over its watermark can't wait for that.
         if !built.are_sizes_known {
             goal.bytes = Stage::Off;

@@ -81,7 +81,7 @@ pub(crate) fn excesses(metadata: &Metadata, leader_view: &LeaderView) -> BTreeMa
     let built = Built::of(Source { metadata, leader_view, policy, log_ms, assume_draining: None }, None);
     let mut layout = Layout::new(&built.problem);
     let (options, recent) = (PlanOptions::for_operator(log_ms, policy), Default::default());
-    let goal = options.goal(metadata, policy, (&built.machines, None, &recent));
+    let goal = options.goal(policy, (&built.machines, None, &recent));
     if policy.strategy == Strategy::Balanced {
         layout.measure(&goal);
         shed(&mut layout, &Goal { shedding: Stage::Watched, ..goal });

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::engine::metadata::{Command, FIRST_VERSION, LogEntry, Settings, apply_log_entry};
+use crate::engine::metadata::{Command, LogEntry, Settings, apply_log_entry};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 const DAY_MS: u64 = 1_000 * HOUR_MS;
@@ -53,15 +53,15 @@ impl Cluster {
     }
 
     /// Applies a command with the leader's timestamp.
-    fn commit(&mut self, leader: &Process, version: u32, command: Command) {
+    fn commit(&mut self, leader: &Process, command: Command) {
         let mut state = self.state().as_ref().clone();
         self.index += 1;
-        let entry = LogEntry { version, actor: "client".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry::upgrading("client", command);
         apply_log_entry(&mut state, self.index, leader.clock.wall_ms(), &entry).outcome.result.unwrap();
         self.publish.send_replace(Arc::new(state));
     }
 
-    fn found(&mut self, leader: &Process, version: u32) {
+    fn found(&mut self, leader: &Process) {
         let settings = Settings {
             num_shards: 1,
             replication_factor: 1,
@@ -69,7 +69,7 @@ impl Cluster {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        self.commit(leader, version, Command::Found { cluster_id: "c".to_owned(), settings });
+        self.commit(leader, Command::Found { cluster_id: "c".to_owned(), settings });
         leader.clock.note_caught_up();
     }
 
@@ -85,7 +85,7 @@ impl Cluster {
     fn judge(&mut self, leader: &Process) {
         leader.clock.observe();
         if let Some(offset) = leader.clock.judge() {
-            self.commit(leader, KNOWS_DAYTIME, Command::SetDay(offset));
+            self.commit(leader, Command::SetDay(offset));
         }
     }
 
@@ -103,7 +103,7 @@ fn set_day(process: &Process, day_ms: u64) {
 fn brief_wall_clock_jump_is_ignored() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
-    cluster.found(&leader, KNOWS_DAYTIME);
+    cluster.found(&leader);
     for wrong_ms in [DAY_MS + 8 * HOUR_MS, DAY_MS - 8 * HOUR_MS] {
         let (before_ms, begun_ms) = (leader.clock.wall_ms(), leader.hands.boot_ms());
         set_day(&leader, wrong_ms);
@@ -120,7 +120,7 @@ fn wrong_wall_clock_at_bootstrap_is_corrected_in_displayed_times() {
     for (wrong_ms, right_ms) in [(DAY_MS + 8 * HOUR_MS, DAY_MS), (5_000, DAY_MS)] {
         let mut cluster = Cluster::new();
         let leader = cluster.start(0, wrong_ms);
-        cluster.found(&leader, KNOWS_DAYTIME);
+        cluster.found(&leader);
         let founded_ms = cluster.state().log_time_ms();
         cluster.pass(&leader, 60);
         set_day(&leader, right_ms + 60_000);
@@ -139,7 +139,7 @@ fn wrong_wall_clock_at_bootstrap_is_corrected_in_displayed_times() {
 fn outage_is_counted_once_wall_clock_is_steady() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
-    cluster.found(&leader, KNOWS_DAYTIME);
+    cluster.found(&leader);
     let founded_ms = cluster.state().log_time_ms();
     let morning_ms = DAY_MS + 8 * HOUR_MS;
     let leader = cluster.start(0, morning_ms);
@@ -162,7 +162,7 @@ fn outage_is_counted_once_wall_clock_is_steady() {
 fn restart_with_briefly_wrong_wall_clock_ends_no_wait_early() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
-    cluster.found(&leader, KNOWS_DAYTIME);
+    cluster.found(&leader);
     let founded_ms = cluster.state().log_time_ms();
     let leader = cluster.start(0, DAY_MS + 8 * HOUR_MS);
     cluster.judge(&leader);
@@ -179,11 +179,11 @@ fn new_leader_continues_log_time_regardless_of_wall_clock() {
     let mut cluster = Cluster::new();
     let first = cluster.start(0, DAY_MS);
     let second = cluster.start(900_000, DAY_MS + 3 * HOUR_MS);
-    cluster.found(&first, KNOWS_DAYTIME);
+    cluster.found(&first);
     second.clock.note_caught_up();
-    cluster.commit(&first, KNOWS_DAYTIME, Command::SetPaused { paused: true });
+    cluster.commit(&first, Command::SetPaused { paused: true });
     cluster.pass(&first, 5);
-    cluster.commit(&first, KNOWS_DAYTIME, Command::SetPaused { paused: false });
+    cluster.commit(&first, Command::SetPaused { paused: false });
     second.clock.observe();
     let last_ms = cluster.state().log_time_ms();
     cluster.pass(&second, 60);
@@ -196,25 +196,4 @@ fn new_leader_continues_log_time_regardless_of_wall_clock() {
     set_day(&first, DAY_MS + 65_000);
     cluster.pass(&first, 12);
     assert!(cluster.shown_off_ms(&first, DAY_MS + 77_000) <= TOLERANCE_MS);
-}
-
-/// Retry backoffs are measured in log time. If it stood still after a wall clock that was an hour ahead is corrected, no lost
-/// copy would be readmitted for that hour (simulation seed 1010).
-#[test]
-fn log_time_advances_after_wall_clock_is_set_back_in_version_1() {
-    let mut cluster = Cluster::new();
-    let leader = cluster.start(0, DAY_MS);
-    cluster.found(&leader, FIRST_VERSION);
-    set_day(&leader, DAY_MS + HOUR_MS);
-    cluster.pass(&leader, 5);
-    assert_eq!(leader.clock.wall_ms(), DAY_MS + 5_000, "it may be wrong for seconds");
-    cluster.pass(&leader, 10);
-    cluster.commit(&leader, FIRST_VERSION, Command::SetPaused { paused: true });
-    leader.clock.observe();
-    set_day(&leader, DAY_MS);
-    cluster.pass(&leader, 5);
-    assert_eq!(leader.clock.wall_ms(), DAY_MS + HOUR_MS + 20_000, "five seconds later");
-    set_day(&leader, DAY_MS + 2 * HOUR_MS);
-    cluster.pass(&leader, 11);
-    assert_eq!(leader.clock.wall_ms(), DAY_MS + 2 * HOUR_MS + 11_000, "the time of day has caught up");
 }

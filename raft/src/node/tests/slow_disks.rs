@@ -11,7 +11,6 @@ use crate::error::{FatalError, MembershipError};
 use crate::fitness::{MemberFault, Response};
 use crate::member::MemberRole;
 use crate::membership::Seat;
-use crate::options::SwapPolicy;
 
 /// An election and its first entry take about 10 syncs. Each split vote adds up to 8.
 const FAILOVER_SYNCS: u32 = 40;
@@ -145,7 +144,7 @@ async fn disk_probes_change_no_byte_and_a_failed_one_stops_the_node() {
 async fn spare_replaces_a_voter_that_responds_while_its_disk_hangs() {
     let mut cluster = Cluster::in_memory(4);
     cluster.adjust = |_, config| (config.timing, config.max_voters) = (Timing::default(), 3);
-    cluster.options.swap_policy = Some(SwapPolicy { after_ms: 3_000, since_version: 1 });
+    cluster.options.replace_voter_after_ms = Some(3_000);
     cluster.start_all(&[0, 1, 2, 3]).await;
     cluster.put("a", "1").await;
     cluster.converge("a", "1").await;

@@ -17,6 +17,13 @@ fn all_are_new(_: usize, config: &mut NodeConfig) {
     config.command_version = 2;
 }
 
+/// Returns the members' versions as node 0 sees them, in the order of their names.
+async fn supported(cluster: &Cluster) -> Vec<Option<u32>> {
+    let mut members = cluster.node(0).member_versions().await;
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members.into_iter().map(|member| member.supported).collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_version_rises_once_all_members_are_upgraded() {
     let mut cluster = Cluster::in_memory(3);
@@ -24,13 +31,12 @@ async fn command_version_rises_once_all_members_are_upgraded() {
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("a", "1").await;
     eventually("node 0 knows the members", async || cluster.node(0).members().len() == 3).await;
-    assert_eq!(cluster.node(0).command_version().await, Ok(1));
+    assert_eq!(supported(&cluster).await, [Some(2), Some(2), Some(1)]);
     cluster.stop(2).await;
-    let unresponsive = cluster.node(0).command_version().await.unwrap_err();
-    assert_eq!(unresponsive.name, "n2");
+    assert_eq!(supported(&cluster).await, [Some(2), Some(2), None]);
     cluster.adjust = all_are_new;
     cluster.start(2).await;
-    eventually("all know it", async || cluster.node(0).command_version().await == Ok(2)).await;
+    eventually("all know it", async || supported(&cluster).await == [Some(2); 3]).await;
 }
 
 /// Otherwise it would become a member, and stop at the first unknown command.

@@ -33,11 +33,7 @@ pub(crate) fn local(app: &App) -> SelfReport {
     let report = app.security.get().map(|security| security.report(&app.published()));
     let (state, options) = (app.published(), app.setup.get().map(|setup| setup.options).unwrap_or_default());
     let pending = control_nodes::upgrade_pending(&state).filter(|_| options.holds_version);
-    let replacement = match options.swap_policy {
-        None => Replacement::Off,
-        Some(policy) if state.command_version() < policy.since_version => Replacement::AwaitsUpgrade,
-        Some(policy) => Replacement::AfterMs(policy.after_ms),
-    };
+    let replacement = options.replace_voter_after_ms.map_or(Replacement::Off, Replacement::AfterMs);
     SelfReport {
         replacement: Some(replacement),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),

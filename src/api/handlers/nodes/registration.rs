@@ -20,7 +20,6 @@ use crate::api::response::{self, HandlerResult};
 use crate::engine::admission::nodes::{self, Existence};
 use crate::engine::admission::rollback;
 use crate::engine::health::newest_copy;
-use crate::engine::metadata::profile::KNOWS_PROFILES;
 use crate::engine::metadata::{Answer, RejectionCode, RequestKey, view};
 
 /// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
@@ -89,9 +88,9 @@ pub(crate) async fn register(
 ) -> HandlerResult {
     let id = node_id(&id)?;
     check_not_ahead(&app, &id, write.body.seen.as_ref()).await?;
-    if app.state.borrow().command_version() < KNOWS_PROFILES {
-        // The version selects the command, and a new leader may not have applied the upgrade yet.
-        Box::pin(app.linearizable_state()).await?;
+    if !app.has_min_version() {
+        // The version selects the features that the command records.
+        Box::pin(app.wait_for_min_version()).await?;
     }
     nodes::check_registration(&app.published(), &write.body)?;
     if let Some(existence) = write.existence {

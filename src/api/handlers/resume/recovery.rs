@@ -78,7 +78,7 @@ pub(crate) async fn observe_registration(
     incarnation: Incarnation,
 ) -> Result<(), HttpError> {
     let state = app.published();
-    if !recovery::takes_commands(&state) {
+    if state.restored().is_none() {
         return Ok(());
     }
     let had_heartbeat = app.coordinator.look(|leader_view| leader_view.nodes.contains_key(node));

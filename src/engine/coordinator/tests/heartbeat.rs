@@ -347,8 +347,6 @@ fn accepted_heartbeat_makes_commits_due() {
         Op::RaiseCheckpoints(raise) if !raise.stores.is_empty() => "stored",
         Op::RaiseCheckpoints(_) => "fenced",
         Op::Integrity(IntegrityChange::Record { .. }) => "damage",
-        Op::Collection(CollectionCommand::Enable { .. }) => "collections",
-        Op::Collection(CollectionCommand::EnablePartitions { .. }) => "partitions",
         other => panic!("unexpected {other:?}"),
     };
     for (fields, expected) in [
@@ -359,24 +357,11 @@ fn accepted_heartbeat_makes_commits_due() {
         (json!({"fenced_by_copies": true}), Some("fenced")),
         (json!({"integrity": {"copies": [{"shard": 0, "found_rows": 1}]}}), Some("damage")),
         (json!({"integrity": {"copies": [{"shard": 77, "found_rows": 1}]}}), None),
-        (json!({"collections": {}}), Some("collections")),
-        (json!({"collections": {"partitions": true}}), Some("partitions")),
-        (json!({"collections": {}, "splits": null}), None),
     ] {
         let mut leader = Leader::new();
         leader.send("d1", &fields).unwrap();
         assert_eq!(leader.due().iter().map(subject).collect::<Vec<_>>(), expected.as_slice(), "{fields}");
     }
-}
-
-#[test]
-fn support_for_partitions_is_recorded_once_for_a_node_that_registered_without_it() {
-    let mut leader = Leader::new();
-    leader.send("d2", &json!({"collections": {"partitions": true}})).unwrap();
-    let [enable] = <[Op; 1]>::try_from(leader.due()).unwrap();
-    leader.world.apply(enable);
-    assert!(leader.world.metadata.supports_partitions(&id("d2")));
-    assert_eq!(leader.due(), []);
 }
 
 #[test]

@@ -222,7 +222,7 @@ impl<'a> Model<'a> {
     }
 
     fn update_weights(&mut self) {
-        if PlanOptions::for_operator(self.source.log_ms, self.source.policy).weighs(self.source.metadata) {
+        if PlanOptions::for_operator(self.source.log_ms, self.source.policy).weighs() {
             let machines = self.machines();
             self.problem.weigh(&machines);
         }
@@ -246,7 +246,7 @@ impl<'a> Model<'a> {
             ..PlanOptions::for_operator(self.source.log_ms, &policy)
         };
         let machines = self.machines();
-        let mut goal = options.goal(self.source.metadata, &policy, (&machines, self.loads.as_ref(), recent));
+        let mut goal = options.goal(&policy, (&machines, self.loads.as_ref(), recent));
         // The coordinator balances memory and disk only while every primary is up.
         if self.problem.shards.iter().any(|shard| shard.usage == ShardUse::Unavailable) {
             goal.bytes = Stage::Off;
