@@ -8,7 +8,6 @@ mod aliases;
 mod caveats;
 mod cluster;
 mod collections;
-mod compat;
 mod connected;
 mod debug;
 mod drain;

@@ -18,9 +18,6 @@
 //! Bounds: both sides allow [`MAX_CALLS_IN_FLIGHT`] calls in flight. Responses are split into parts and interleaved, so that a
 //! large response doesn't block small ones. If responses are outstanding and nothing arrives, the caller pings the peer. If the
 //! pings go unanswered too, the caller closes the stream.
-//!
-//! Caveat: a peer whose build predates multiplexed streams refuses them, so the caller sends each RPC to that peer as a separate
-//! HTTP request. The caller tries a stream again after [`UNSUPPORTED_RETRY`], since the peer may have been upgraded.
 
 mod client;
 mod message;
@@ -44,8 +41,6 @@ pub(crate) use serve::serve;
 const MAX_CALLS_IN_FLIGHT: usize = 8_192;
 /// Larger requests would cause head-of-line blocking.
 const REQUEST_LIMIT_BYTES: usize = 128 << 10;
-/// How long to wait before trying a stream again with a peer that doesn't support them.
-const UNSUPPORTED_RETRY: Duration = Duration::from_secs(10);
 
 /// Selects one of the two streams to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,33 +120,26 @@ impl Calls {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
+        let lane = match Lane::of(kind) {
+            Some(lane) if body.len() <= REQUEST_LIMIT_BYTES => lane,
+            _ => return self.transport.rpc(peer_url, kind, envelope, body, timeout).await,
+        };
         let deadline = Instant::now() + timeout;
-        let remaining = || deadline.saturating_duration_since(Instant::now());
-        let lane = Lane::of(kind).filter(|_| body.len() <= REQUEST_LIMIT_BYTES);
-        if let Some(lane) = lane
-            && let Some((mut stream, origin)) = self.get_or_open(to, lane, peer_url, &envelope, timeout)
+        let (stream, origin) = self.get_or_open(to, lane, peer_url, &envelope, timeout);
+        let result = stream.call(kind, body.clone(), timeout).await;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        // An existing stream may have been about to fail. Its error is stale and the request was not written, so retry once.
+        if matches!(result, Err(TransportError::Unreachable { .. }))
+            && origin == Origin::Reused
+            && !remaining.is_zero()
         {
-            let mut result = stream.call(kind, body.clone(), timeout).await;
-            // An existing stream may have been about to fail. Its error is stale and the request was not written, so retry once.
-            if matches!(result, Err(TransportError::Unreachable { .. }))
-                && origin == Origin::Reused
-                && !remaining().is_zero()
-                && let Some((another, _)) = self.get_or_open(to, lane, peer_url, &envelope, timeout)
-            {
-                stream = another;
-                result = stream.call(kind, body.clone(), remaining()).await;
-            }
-            let is_unsupported = matches!(result, Err(TransportError::Refused { .. }))
-                && stream.closed().is_some_and(|closed| closed.is_unsupported());
-            if !is_unsupported {
-                return result;
-            }
-            // The peer refused the stream, not this message, so the call had no effect. Fall back to a separate request.
+            let (another, _) = self.get_or_open(to, lane, peer_url, &envelope, timeout);
+            return another.call(kind, body, remaining).await;
         }
-        self.transport.rpc(peer_url, kind, envelope, body, remaining()).await
+        result
     }
 
-    /// Returns the stream to `to`, opening it if needed. Returns `None` if the peer doesn't support streams.
+    /// Returns the stream to `to`, opening it if needed.
     fn get_or_open(
         &self,
         to: u64,
@@ -159,35 +147,27 @@ impl Calls {
         peer_url: &str,
         envelope: &Envelope,
         call_timeout: Duration,
-    ) -> Option<(Arc<CallStream>, Origin)> {
+    ) -> (Arc<CallStream>, Origin) {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         let version = self.transport.credentials_version();
         if self.credentials_version.swap(version, Ordering::Relaxed) != version {
             std::mem::take(&mut *streams).values().for_each(|existing| existing.retire());
         }
         if let Some(existing) = streams.get(&(to, lane)) {
-            if existing.peer_url == peer_url {
-                match existing.closed() {
-                    None => return Some((existing.clone(), Origin::Reused)),
-                    Some(closed) if closed.is_unsupported() && closed.at.elapsed() < UNSUPPORTED_RETRY => {
-                        return None;
-                    }
-                    Some(_) => {}
-                }
-            } else {
+            if existing.peer_url != peer_url {
                 existing.retire();
+            } else if existing.close_reason().is_none() {
+                return (existing.clone(), Origin::Reused);
             }
         }
         let stream = CallStream::new(peer_url, lane);
         // Evict closed streams, which would leak if their peer is never called again.
-        streams.retain(|_, existing| {
-            existing.closed().is_none_or(|closed| closed.at.elapsed() < UNSUPPORTED_RETRY)
-        });
+        streams.retain(|_, existing| existing.close_reason().is_none());
         streams.insert((to, lane), stream.clone());
         let (guard, transport) = (CloseGuard(stream.clone()), self.transport.clone());
         let running = client::run(guard, transport, envelope.clone(), lane.open_timeout(call_timeout));
         drop(self.scope.spawn(running));
-        Some((stream, Origin::New))
+        (stream, Origin::New)
     }
 }
 

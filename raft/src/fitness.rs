@@ -10,9 +10,6 @@
 //!   causes no election, and a node that abstains from elections is never needed as a candidate.
 //! - A port counts as blocked only on the word of voters that reach the same port of another member.
 //! - Durations are counted in probes. A node that was paused has missed nothing by that measure.
-//!
-//! Caveat: releases up to 0.1.12 send no report. They are judged by their probes and by the progress of their logs,
-//! and are otherwise assumed to be able to take over. So the first invariant holds fully only without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -122,7 +119,7 @@ pub(crate) enum Replication {
 struct Peer {
     /// `None` if the last probe failed.
     response: Option<Response>,
-    /// Releases before 0.1.10 send no probes.
+    /// Whether it has sent a probe or a report, so that its probes are expected.
     sends_probes: bool,
     /// The probes that it has answered since its own last probe arrived.
     unreturned_probes: u32,

@@ -13,8 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{SnapshotResponse, StreamAppendError, VoteRequest};
+use openraft::raft::{SnapshotResponse, StreamAppendError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,7 +23,7 @@ use crate::codec::{self, CodecError};
 use crate::machine_store::describe;
 use crate::node::core::Core;
 use crate::transport::{Envelope, Messages, PeerHandler, Refusal, RpcKind, TransportError};
-use crate::types::{TypeConfig, Vote};
+use crate::types::Vote;
 use crate::wire::{AppendResponse, RequestVote};
 
 /// The handler of the peer listener. Refuses all messages until its node is set.
@@ -122,10 +121,6 @@ impl PeerHandler for PeerService {
 }
 
 impl Core {
-    fn vote_request(&self, request: RequestVote) -> VoteRequest<TypeConfig> {
-        request.into_request(self.raft.server_metrics().borrow_watched().vote)
-    }
-
     /// Processes one admitted message.
     async fn handle(
         self: &Arc<Self>,
@@ -164,10 +159,10 @@ impl Core {
                 encode(kind, &AppendResponse::from(result))
             }
             RpcKind::Vote => {
-                encode(kind, &raft.vote(self.vote_request(decode(kind, &body)?)).await.map_err(unable)?)
+                encode(kind, &raft.vote(decode::<RequestVote>(kind, &body)?.into()).await.map_err(unable)?)
             }
             RpcKind::PreVote => {
-                let request = self.vote_request(decode(kind, &body)?);
+                let request = decode::<RequestVote>(kind, &body)?.into();
                 let mut response = raft.pre_vote(request).await.map_err(unable)?;
                 response.vote_granted &= self.links.may_grant_pre_vote(response.vote.leader_id.term);
                 encode(kind, &response)

@@ -44,30 +44,20 @@ impl AppendResponse {
 pub(crate) struct RequestVote {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether a leader has asked for this election, which overrides its lease. Releases up to 0.1.9 know only this field.
-    #[serde(default)]
-    leadership_transfer: bool,
-    /// That leader's vote.
+    /// The vote of the leader that has asked for this election, which overrides its lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     leadership_transfer_from: Option<Vote>,
 }
 
 impl From<VoteRequest<TypeConfig>> for RequestVote {
     fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<TypeConfig>) -> Self {
-        let leadership_transfer = leadership_transfer_from.is_some();
-        Self { vote, last_log_id, leadership_transfer, leadership_transfer_from }
+        Self { vote, last_log_id, leadership_transfer_from }
     }
 }
 
-impl RequestVote {
-    /// Converts the request for a receiver whose vote is `own`.
-    pub(crate) fn into_request(self, own: Vote) -> VoteRequest<TypeConfig> {
-        // A transfer's target campaigns in the next term, and a term has one leader. That identifies the leader that an older
-        // candidate doesn't name.
-        let is_next_term = self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
-        let implied = (self.leadership_transfer && is_next_term).then_some(own);
-        let leadership_transfer_from = self.leadership_transfer_from.or(implied);
-        VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
+impl From<RequestVote> for VoteRequest<TypeConfig> {
+    fn from(RequestVote { vote, last_log_id, leadership_transfer_from }: RequestVote) -> Self {
+        Self { vote, last_log_id, leadership_transfer_from }
     }
 }
 
@@ -100,16 +90,14 @@ mod tests {
     }
 
     #[test]
-    fn leadership_transfer_overrides_the_lease_across_versions() {
-        let leader = Vote::new_committed(3, 1);
-        let from_released = |term, is_transfer| {
-            let sent =
-                json!({"vote": vote(term, false), "last_log_id": null, "leadership_transfer": is_transfer});
-            from_value::<RequestVote>(sent).unwrap().into_request(leader)
-        };
-        assert_eq!(from_released(4, true).leadership_transfer_from, Some(leader));
-        assert_eq!(from_released(4, false).leadership_transfer_from, None);
-        assert_eq!(from_released(3, true).leadership_transfer_from, None, "an earlier leader's transfer");
-        assert_eq!(to_value(RequestVote::from(from_released(4, true))).unwrap()["leadership_transfer"], true);
+    fn vote_request_of_a_transfer_names_the_leader_in_its_released_json() {
+        let mut sent =
+            json!({"vote": vote(4, false), "last_log_id": null, "leadership_transfer_from": vote(3, true)});
+        let expected = sent.clone();
+        // Release 0.1.17 also sends this field, but does not need it.
+        sent["leadership_transfer"] = true.into();
+        let request: VoteRequest<TypeConfig> = from_value::<RequestVote>(sent).unwrap().into();
+        assert_eq!(request.leadership_transfer_from, Some(Vote::new_committed(3, 9)));
+        assert_eq!(to_value(RequestVote::from(request)).unwrap(), expected);
     }
 }

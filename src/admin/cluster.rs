@@ -140,12 +140,7 @@ fn surplus_warning(target: &Target, count: u64) -> String {
 
 impl Resume {
     fn request(&self) -> Value {
-        let mut request = json!({ "without": self.without, "accept_data_loss": self.accept_data_loss });
-        // Older control nodes reject this field.
-        if self.keep_tokens {
-            request["keep_tokens"] = true.into();
-        }
-        request
+        json!({ "without": self.without, "accept_data_loss": self.accept_data_loss, "keep_tokens": self.keep_tokens })
     }
 
     fn dry_run(&self) -> Value {
@@ -255,11 +250,6 @@ impl Resume {
         // Although it is refused, this request merges the data nodes' records of collections. The advice needs those.
         if before.resumed.missing.is_empty() && !before.resumed.unheld.is_empty() && !self.accept_data_loss {
             match write().await {
-                Err(failure)
-                    if before.unheld_collections.is_empty() && failure.names_collections_to_purge() =>
-                {
-                    return Err(failure);
-                }
                 Err(failure) if failure.is("last_copy") => {}
                 result => return result,
             }

@@ -4,7 +4,7 @@
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use ruvector_cluster_protocol::wire::{DrainRequest, Intent};
+use ruvector_cluster_protocol::wire::{DrainRequest, Intent, NodeStatus};
 
 use super::caveats;
 use super::connected::Connected;
@@ -14,7 +14,6 @@ use super::rebalance;
 use super::target::Target;
 use super::terminal::note;
 use super::waiting::{self, Wait};
-use crate::engine::health::safe_to_stop::{self, DrainEnd};
 use crate::engine::text::bytes;
 
 #[derive(clap::Args)]
@@ -83,14 +82,14 @@ impl Drain {
                 {
                     return Ok(None);
                 }
-                let text = match safe_to_stop::drain_end(&details) {
-                    DrainEnd::Emptied => {
-                        format!("{id} is empty: it is safe to stop it. Then run `nodes remove {id}`.")
-                    }
-                    DrainEnd::Rebuilt => {
+                let text = match details.node.intent {
+                    Intent::Drained if details.node.status == NodeStatus::Down => {
                         format!("The copies of {id} are rebuilt elsewhere. Run `nodes remove {id}`.")
                     }
-                    DrainEnd::Cancelled => {
+                    Intent::Drained => {
+                        format!("{id} is empty: it is safe to stop it. Then run `nodes remove {id}`.")
+                    }
+                    _ => {
                         let why =
                             format!("the drain of {id} was cancelled: `events --kind drain` shows by whom");
                         return Err(Failure::failed(why));
@@ -109,7 +108,7 @@ impl Drain {
 /// Describes a draining node's current step, and its progress figures.
 pub(super) fn progress(NodeDetails { node, drain, .. }: &NodeDetails) -> Option<(String, String)> {
     let Some(drain) = drain else {
-        // The leader runs an older build.
+        // A leader that was just elected has no figures yet.
         let step = format!("Drain of {}: {} copies left", node.id, node.shards.len());
         return (node.intent == Intent::Draining).then_some((step, String::new()));
     };

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_security::SecurityError;
 
 pub(super) const EXIT_CODES: &str = "\
@@ -26,7 +27,6 @@ pub struct Failure {
     pub(super) exit: Exit,
     /// The error code, if the cluster rejected the request.
     pub(super) code: Option<String>,
-    is_unsupported: bool,
     text: String,
 }
 
@@ -35,7 +35,6 @@ impl Failure {
         Self {
             exit,
             code: None,
-            is_unsupported: false,
             text: text.to_string().lines().map(printable).collect::<Vec<_>>().join("\n  "),
         }
     }
@@ -49,11 +48,6 @@ impl Failure {
         self.code.as_deref() == Some(code)
     }
 
-    /// Whether the control node's build lacks the request's path, or one of its parameters.
-    pub(super) fn is_unsupported(&self) -> bool {
-        self.is_unsupported
-    }
-
     /// Returns the process's exit code.
     pub fn exit_code(&self) -> u8 {
         self.exit as u8
@@ -63,6 +57,11 @@ impl Failure {
 /// Escapes the control characters in untrusted text, so that it can't manipulate the terminal.
 pub(super) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().collect() } else { c.to_string() }).collect()
+}
+
+/// Returns whether the control node's build lacks the request's path, or one of its parameters. No field says so.
+fn is_unknown_request(problem: &Problem) -> bool {
+    problem.detail == "there is no such path" || problem.detail.starts_with("unknown query parameter")
 }
 
 impl From<SecurityError> for Failure {
@@ -77,11 +76,10 @@ impl From<ControlError> for Failure {
             ControlError::Refused(problem) if matches!(problem.status, 401 | 403) => {
                 Self::new(Exit::Denied, problem.detail)
             }
-            ControlError::Refused(problem) if Self::is_of_older_build(&problem) => {
-                let text =
-                    format!("the control node is older than this command: upgrade it ({})", problem.detail);
-                Self { is_unsupported: true, ..Self::failed(text) }
-            }
+            ControlError::Refused(problem) if is_unknown_request(&problem) => Self::failed(format!(
+                "the control node is older than this command: upgrade it ({})",
+                problem.detail
+            )),
             ControlError::Refused(problem) => {
                 Self { code: Some(problem.code), ..Self::failed(problem.detail) }
             }

@@ -72,10 +72,7 @@ impl Named<'_> {
             Self::Alias(name) => ("collection_alias_changed", name),
             Self::Collection(name) => ("collection_purged", name),
         };
-        let names_it = |details: &EventDetails| match details.removed.is_empty() {
-            true => self.is_removed_in(&details.event.detail),
-            false => details.removed.iter().any(|removed| removed == name),
-        };
+        let names_it = |details: &EventDetails| details.removed.iter().any(|removed| removed == name);
         Ok(events(cluster, kind).await?.iter().any(names_it))
     }
 }

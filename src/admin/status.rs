@@ -189,7 +189,6 @@ mod tests {
     #[test]
     fn fullest_memory_is_the_largest_share_of_a_live_node() {
         let node = |id: &str, status: &str, memory: Option<(u64, u64)>| {
-            // An older control node sends no memory fields.
             let json = serde_json::json!({
                 "id": id, "addr": "a:1", "store_id": "s", "labels": {}, "capacity": 1, "status": status,
                 "intent": "schedulable", "incarnation": 1, "shards": [], "primaries": 0, "revision": 3,

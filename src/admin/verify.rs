@@ -36,11 +36,8 @@ impl Verify {
         let mut json = match self.show {
             Some(id) => get(id).await?.0,
             None => {
-                // Older control nodes refuse the field.
-                let mut body = json!({ "shard": self.id });
-                if self.compact {
-                    body["compact"] = true.into();
-                }
+                let mut body = json!({ "shard": self.id, "compact": self.compact });
+                // Control nodes of 0.1.17 refuse this field.
                 if let Some(action) = self.displaced {
                     body["displaced"] = json!(action);
                 }

@@ -49,15 +49,6 @@ pub(crate) enum NoSecurityReport {
     Unresponsive,
 }
 
-/// The result of requesting row views from the leader.
-enum RowViews {
-    Fetched(RowViewsResponse),
-    /// The leader runs an older build.
-    Unsupported,
-    /// The call failed, but forwarding each read separately may succeed.
-    Failed,
-}
-
 /// The client for calls to other control nodes.
 #[derive(Clone, Copy)]
 pub(crate) struct Peers<'a> {
@@ -103,7 +94,7 @@ impl<'a> Peers<'a> {
         Some(serde_json::from_slice(response.body()).unwrap_or_default())
     }
 
-    /// `POST /v1/vector-count` on the leader. Returns `None` for any failure, such as the 404 of an older build.
+    /// `POST /v1/vector-count` on the leader. Returns `None` for any failure.
     pub(crate) async fn vector_count(self, leader: u64) -> Option<VectorCount> {
         serde_json::from_slice(self.call_member(leader, "/v1/vector-count").await?.body()).ok()
     }
@@ -134,14 +125,10 @@ impl<'a> Peers<'a> {
         Ok(Some(list.members))
     }
 
-    /// `GET /v1/troubles` on the leader. Returns `None` if this node is the leader, and 503 for any failure. The report is empty
-    /// if the leader's build lacks the endpoint.
+    /// `GET /v1/troubles` on the leader. Returns `None` if this node is the leader, and 503 for any failure.
     pub(crate) async fn leader_report(self) -> Result<Option<LeaderReport>, HttpError> {
         let response = self.get_from_leader("/v1/troubles").await.map_err(as_no_leader)?;
         let Some(response) = response else { return Ok(None) };
-        if response.status() == StatusCode::NOT_FOUND {
-            return Ok(Some(LeaderReport::default()));
-        }
         serde_json::from_slice(response.body()).map(Some).map_err(|_| HttpError::no_leader())
     }
 
@@ -165,20 +152,21 @@ impl<'a> Peers<'a> {
         self.get_from_leader(&format!("/v1/collections/@{id}")).await
     }
 
-    /// `POST /v1/told` on the leader.
-    async fn row_views(self, leader: u64, request: &RowViewsRequest) -> Result<RowViews, HttpError> {
+    /// `POST /v1/told` on the leader. Returns `None` if the call failed, but forwarding each read separately may succeed.
+    async fn row_views(
+        self,
+        leader: u64,
+        request: &RowViewsRequest,
+    ) -> Result<Option<RowViewsResponse>, HttpError> {
         let body =
             serde_json::to_vec(request).map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
         let message = self.encode(&Method::POST, ROW_VIEWS_PATH, &body)?;
         let Some(response) = self.call_leader(leader, Place::LeaderRead, message).await? else {
-            return Ok(RowViews::Failed);
+            return Ok(None);
         };
         match response.status() {
-            StatusCode::OK => {
-                Ok(serde_json::from_slice(response.body()).map_or(RowViews::Failed, RowViews::Fetched))
-            }
-            StatusCode::NOT_FOUND => Ok(RowViews::Unsupported),
-            _ => batch_error(response.body()).map_or(Ok(RowViews::Failed), Err),
+            StatusCode::OK => Ok(serde_json::from_slice(response.body()).ok()),
+            _ => batch_error(response.body()).map_or(Ok(None), Err),
         }
     }
 
@@ -269,7 +257,7 @@ async fn unless_deposed<T>(app: &App, leader: u64, work: impl Future<Output = T>
     }
 }
 
-/// Returns whether the response says that the target is not the leader or, from an older build, that it is stopping.
+/// Returns whether the response says that the target is not the leader, or is not ready.
 fn had_no_effect(response: &Response<Bytes>) -> bool {
     let is_unready = || {
         let problem = serde_json::from_slice::<Problem>(response.body());

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - Each finding has a remedy, and no remedy discards data.
-//! - Only `compat.rs` reads a sentence or a command.
+//! - Only `sentences.rs` reads a sentence.
 //! - No remedy says to start a node that is running. A node that doesn't respond may be running behind a broken link.
 //! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
 //!   scripts that wait for a healthy cluster.
@@ -21,7 +21,6 @@ pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod code;
 pub(crate) mod collections;
-mod compat;
 pub(crate) mod control_faults;
 pub(crate) mod control_links;
 pub(crate) mod control_nodes;
@@ -47,8 +46,8 @@ pub(crate) mod restore;
 pub(crate) mod returns;
 pub(crate) mod rolled_back;
 pub(crate) mod rules;
-pub(crate) mod safe_to_stop;
 pub(crate) mod security;
+mod sentences;
 pub(crate) mod serving;
 mod shards;
 pub(crate) mod shedding;

@@ -147,7 +147,7 @@ export class Follower {
     this.model.hotspots = this.model.live ? await get("hotspots", {}, this.signal) : { shards: [], nodes: [] };
   }
 
-  /** Each request runs the planner, so a failed one is not retried early. An older leader lacks the route. */
+  /** Each request runs the planner, so a failed one is not retried early. */
   async #resources() {
     const began = performance.now();
     try {

@@ -78,7 +78,7 @@ export class Model {
     return this.collections.size > Number(this.collections.has(0));
   }
 
-  /** The query that selects the shards of all collections. An older leader has only `default`, and refuses the parameter. @returns {Record<string, string>} */
+  /** The query that selects the shards of all collections. @returns {Record<string, string>} */
   get allShards() {
     return this.hasCollections ? { collection: "*" } : {};
   }

@@ -54,7 +54,7 @@ pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError
     wait("looking for the leader to update this node's addresses in the membership")
 }
 
-/// Repeats a request for `learner_only` while the membership lacks it. A leader before 0.1.17 ignores it.
+/// Repeats a request for `learner_only` while the membership lacks it.
 pub(super) async fn stay_learner(core: &Core) {
     let mut has_warned = false;
     while core.options.is_learner_only && !*core.removed.borrow() {
@@ -63,9 +63,7 @@ pub(super) async fn stay_learner(core: &Core) {
             continue;
         }
         if !std::mem::replace(&mut has_warned, true) {
-            tracing::warn!(
-                "this control node may vote until a leader of 0.1.17 or later has recorded --learner-only"
-            );
+            tracing::warn!("this control node may vote until a leader has recorded --learner-only");
         }
         // The next check repeats a request that has failed.
         drop(announce_addresses(core).await);

@@ -38,11 +38,9 @@ pub(crate) struct Hello {
     pub(crate) bootstrap_expect: Option<usize>,
     /// The settings that all initial members must agree on.
     pub(crate) settings: Opaque,
-    /// Whether the log's disk is full, in which case the node should not become leader. Older builds omit this field.
-    #[serde(default)]
+    /// Whether the log's disk is full, in which case the node should not become leader.
     pub(crate) disk_full: bool,
-    /// The highest command version that the node supports. Older builds omit this field, and support version 1.
-    #[serde(default = "first_command_version")]
+    /// The highest command version that the node supports.
     pub(crate) command_version: u32,
     /// Whether the node asks that no leader raises the command version by itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -53,13 +51,9 @@ pub(crate) struct Hello {
     /// Whether the requester is a member of the responder's cluster. Absent if the responder is not sure.
     #[serde(default, rename = "knows_you", skip_serializing_if = "Option::is_none")]
     pub(crate) requester_is_member: Option<bool>,
-    /// The state of the node's disk and links. Sent only on the peer port, and not by releases up to 0.1.12.
+    /// The state of the node's disk and links. Sent only on the peer port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) report: Option<Report>,
-}
-
-fn first_command_version() -> u32 {
-    1
 }
 
 /// A proposed initial membership, which its members promise to join.
@@ -104,14 +98,11 @@ pub(crate) struct ReleaseResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
     pub(crate) member: MemberInfo,
-    /// Whether the sender is a member according to its own log. If it has been removed since, it may not rejoin. Older builds
-    /// omit this field.
-    #[serde(default)]
+    /// Whether the sender is a member according to its own log. If it has been removed since, it may not rejoin.
     pub(crate) is_member: bool,
     /// As in [`Hello`].
-    #[serde(default = "first_command_version")]
     pub(crate) command_version: u32,
-    /// Whether the sender asks never to become a voter. Leaders up to 0.1.16 ignore this.
+    /// Whether the sender asks never to become a voter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) learner_only: bool,
 }
@@ -135,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hello_stays_readable_by_older_builds() {
+    fn hello_keeps_its_released_json() {
         let member = MemberInfo {
             name: "n1".to_owned(),
             raft_id: 7,

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::message::{self, Response};
 use super::{Lane, MAX_CALLS_IN_FLIGHT};
-use crate::transport::{Envelope, Messages, Refusal, RpcKind, Transport, TransportError};
+use crate::transport::{Envelope, Messages, RpcKind, Transport, TransportError};
 
 /// The stream is closed after this many consecutive checks with responses outstanding and none received. Each check sends a ping.
 const MAX_MISSED_PINGS: u32 = 4;
@@ -58,27 +58,14 @@ struct State {
     /// Whether anything was queued or written since the last response. Queued counts because the transport may have stopped
     /// reading.
     awaits_response: bool,
-    closed: Option<Closed>,
+    /// Why the stream has closed.
+    closed: Option<TransportError>,
     writer: Option<Waker>,
 }
 
 struct Waiting {
     response: oneshot::Sender<Result<Bytes, TransportError>>,
     parts: BytesMut,
-}
-
-/// When and why a stream closed.
-#[derive(Clone)]
-pub(super) struct Closed {
-    pub(super) at: Instant,
-    pub(super) error: TransportError,
-}
-
-impl Closed {
-    /// Returns whether the peer is an older build that doesn't support multiplexed streams.
-    pub(super) fn is_unsupported(&self) -> bool {
-        matches!(self.error, TransportError::Refused { refusal: Refusal::Malformed(_), .. })
-    }
 }
 
 /// Converts the error for a call that was not written, and so had no effect.
@@ -119,8 +106,8 @@ impl CallStream {
         TransportError::NoAnswer { peer: self.peer_url.clone(), why: why.to_owned() }
     }
 
-    /// Returns when and why the stream closed, or `None` until it has.
-    pub(super) fn closed(&self) -> Option<Closed> {
+    /// Returns why the stream closed, or `None` until it has.
+    pub(super) fn close_reason(&self) -> Option<TransportError> {
         self.lock().closed.clone()
     }
 
@@ -152,8 +139,7 @@ impl CallStream {
     }
 
     fn closed_error(&self) -> TransportError {
-        let error =
-            self.closed().map_or_else(|| self.no_response("the stream was closed"), |closed| closed.error);
+        let error = self.close_reason().unwrap_or_else(|| self.no_response("the stream was closed"));
         unwritten(error)
     }
 
@@ -163,8 +149,8 @@ impl CallStream {
         body: &[u8],
     ) -> Result<(Call<'_>, oneshot::Receiver<Result<Bytes, TransportError>>), TransportError> {
         let mut state = self.lock();
-        if let Some(closed) = &state.closed {
-            return Err(unwritten(closed.error.clone()));
+        if let Some(error) = &state.closed {
+            return Err(unwritten(error.clone()));
         }
         let number = state.last_number + 1;
         let message =
@@ -230,7 +216,7 @@ impl State {
             drop(waiting.response.send(Err(error)));
         }
         self.unwritten.clear();
-        self.closed = Some(Closed { at: Instant::now(), error });
+        self.closed = Some(error);
         self.wake_writer();
     }
 

@@ -16,8 +16,6 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, PartialEq)]
 enum Behavior {
     Serves,
-    /// Refuses it, like a build that doesn't support such streams.
-    Refuses,
     /// Never accepts it.
     NeverAccepts,
     /// Accepts it, and never responds.
@@ -98,7 +96,6 @@ impl PeerHandler for Peer {
         let behavior = *self.behavior.borrow();
         match behavior {
             Behavior::Serves => Ok(self.serve(lane, messages)),
-            Behavior::Refuses => Err(Refusal::Malformed("unknown message kind".to_owned())),
             Behavior::NeverAccepts => std::future::pending().await,
             Behavior::Silent => {
                 self.scope.spawn(messages.for_each(|_| std::future::ready(())));
@@ -238,29 +235,14 @@ async fn unwritten_call_is_unreachable_and_never_delivered() {
 }
 
 #[tokio::test]
-async fn older_build_gets_separate_requests() {
+async fn refusal_of_the_stream_reaches_the_caller() {
     for pair in Pair::both().await {
-        pair.peer.behavior.send_replace(Behavior::Refuses);
-        for _ in 0..3 {
-            assert_eq!(pair.call("abc", TIMEOUT).await.unwrap(), "one rpc app of 3");
-        }
-        assert_eq!(pair.opened(), 1, "the stream is not retried for each call");
         let refused = pair.call_to(13, RpcKind::App, b"a", TIMEOUT).await;
         assert!(
             matches!(refused, Err(TransportError::Refused { refusal: Refusal::WrongNode, .. })),
             "{refused:?}"
         );
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn upgraded_peer_gets_a_stream() {
-    let pair = Pair::in_memory().await;
-    pair.peer.behavior.send_replace(Behavior::Refuses);
-    assert_eq!(pair.call("abc", TIMEOUT).await.unwrap(), "one rpc app of 3");
-    pair.peer.behavior.send_replace(Behavior::Serves);
-    tokio::time::advance(UNSUPPORTED_RETRY).await;
-    assert_eq!(pair.call("abc", TIMEOUT).await.unwrap(), "one app abc");
 }
 
 #[tokio::test]

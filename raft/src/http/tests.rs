@@ -124,7 +124,6 @@ async fn another_wire_version_is_refused() {
 
 #[tokio::test]
 async fn unknown_kind_is_refused_as_malformed() {
-    // This is how an older build responds to an unknown kind. `calls.rs` then falls back to separate requests.
     let (_transport, _listening, url) = served().await;
     let client = Client::builder().http2_prior_knowledge().no_proxy().build().unwrap();
     let request = client.post(format!("{url}/peer/v1/of-a-newer-build"));

@@ -30,8 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// An inbound probe shows for this long that the node is reachable. That is short compared to a data node's lease.
 const FRESH: Duration = Duration::from_millis(100);
-/// The body of a probe that asks for one in return. Releases up to 0.1.12 ignore it, and probe within [`INTERVAL`]
-/// anyway.
+/// The body of a probe that asks for one in return.
 const PROBE_BACK: &[u8] = b"probe-back";
 
 impl Node {

@@ -1,4 +1,4 @@
-//! Lets the commands about shards and nodes cover all collections. An older control node has only `default`.
+//! Lets the commands about shards and nodes cover all collections.
 
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::{Collection, CollectionRecord, DEFAULT_COLLECTION, ShardDetails};
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::admin::connected::Connected;
 use crate::admin::failure::Failure;
 
-/// All collections of a cluster, including the dropped ones. Empty if the control node is older.
+/// All collections of a cluster, including the dropped ones.
 #[derive(Default)]
 pub(in crate::admin) struct Catalog(pub(in crate::admin) Vec<Collection>);
 
@@ -21,10 +21,8 @@ impl Catalog {
         consistency: &str,
     ) -> Result<Self, Failure> {
         let call = Call::get("/v1/collections").query("dropped", true).query("consistency", consistency);
-        match cluster.list("collections", &call).await {
-            Err(failure) if failure.is_unsupported() || failure.is("not_found") => Ok(Self::default()),
-            listed => Ok(Self(listed?.1)),
-        }
+        let (_, collections) = cluster.list("collections", &call).await?;
+        Ok(Self(collections))
     }
 
     /// Whether the cluster has a collection besides `default`.
@@ -38,7 +36,7 @@ impl Catalog {
     }
 
     /// Returns the record of a shard's collection, unless that is `default`, or was purged meanwhile.
-    pub(in crate::admin) fn of_shard(&self, shard: &ShardDetails) -> Option<&CollectionRecord> {
+    fn of_shard(&self, shard: &ShardDetails) -> Option<&CollectionRecord> {
         self.0.iter().map(|one| &one.record).find(|record| Some(record.id) == shard.collection)
     }
 
@@ -54,8 +52,5 @@ pub(in crate::admin) async fn all_shards(
     cluster: &Connected,
     call: &Call,
 ) -> Result<(Value, Vec<ShardDetails>), Failure> {
-    match cluster.list("shards", &call.clone().query("collection", "*")).await {
-        Err(failure) if failure.is_unsupported() => cluster.list("shards", call).await,
-        listed => listed,
-    }
+    cluster.list("shards", &call.clone().query("collection", "*")).await
 }

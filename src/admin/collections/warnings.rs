@@ -16,7 +16,7 @@ pub(in crate::admin) fn print(collection: &Collection) {
     lines(collection).for_each(|line| note(&line));
 }
 
-/// Returns the warnings of all collections, or none if they can't be read. Older control nodes have no collections.
+/// Returns the warnings of all collections, or none if they can't be read.
 pub(in crate::admin) async fn fetch(cluster: &Connected) -> BTreeSet<String> {
     let listed = cluster.list::<Collection>("collections", &filtered("/v1/collections", &[])).await;
     listed.iter().flat_map(|(_, collections)| collections).flat_map(lines).collect()

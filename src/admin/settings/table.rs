@@ -148,7 +148,7 @@ fn timed(sentence: &str, value_ms: Option<u64>) -> Option<String> {
 
 fn explain_without_quorum(settings: &RuntimeSettings) -> Option<String> {
     let meaning = if settings.without_quorum == WithoutQuorum::Serve {
-        "data nodes keep serving while the control cluster has no quorum; older builds stop"
+        "data nodes keep serving while the control cluster has no quorum"
     } else {
         "data nodes stop serving while the control cluster has no quorum"
     };

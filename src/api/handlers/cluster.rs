@@ -22,7 +22,7 @@ use crate::engine::metadata::Metadata;
 pub(crate) struct FullClusterView {
     #[serde(flatten)]
     view: ClusterView,
-    /// The cluster's command version, which every control node supports. Absent before 0.1.16.
+    /// The cluster's command version, which every control node supports.
     command_version: u32,
 }
 

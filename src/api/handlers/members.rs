@@ -86,7 +86,7 @@ pub(crate) fn is_learner_only(app: &App, raft_id: u64) -> bool {
 pub(crate) struct ListedMember {
     #[serde(flatten)]
     member: Member,
-    /// Whether the node never votes. Any other learner is a spare. Absent before 0.1.17.
+    /// Whether the node never votes. Any other learner is a spare.
     learner_only: bool,
 }
 

@@ -20,7 +20,7 @@ pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {
     response::ok(app.published().revision(), &count)
 }
 
-/// Returns the leader's count, or `None` if the leader runs an older build, doesn't respond or no longer leads.
+/// Returns the leader's count, or `None` if the leader doesn't respond or no longer leads.
 pub(crate) async fn from_leader(app: &App, leader: &Member) -> Option<VectorCount> {
     if leader.raft_id == app.node.raft_id() {
         return local(app).await;

@@ -9,7 +9,6 @@ use ruvector_cluster_protocol::wire::operator::Usage;
 use ruvector_cluster_protocol::wire::{Intent, SlowState};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::api::error::HttpError;
 use crate::api::parameters::{node_id, shard_id};
@@ -98,8 +97,6 @@ pub(crate) struct Inner {
     pub(crate) waiting: Vec<Reader>,
     /// The number of messages in flight.
     pub(crate) messages: usize,
-    /// A leader that doesn't support the message, and when to try it again.
-    pub(crate) unsupported_by: Option<(u64, Instant)>,
 }
 
 impl Queue {

@@ -115,7 +115,7 @@ async fn forward_or_retry(
             }
             Leader::Other(leader) => {
                 if let Some(row) = &row
-                    && let Some(view) = batched_reads::read(app, leader.raft_id, row.clone()).await?
+                    && let Some(view) = batched_reads::read(app, row.clone()).await?
                     && row.is_covered_by_view(&app.published())
                 {
                     request.row_view = Some(view);

@@ -18,10 +18,9 @@ use std::time::Duration;
 
 use ruvector_cluster_raft::ReadError;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::messages::RowViewsRequest;
-use super::{CALL_TIMEOUT, Peers, RowViews};
+use super::{CALL_TIMEOUT, Peers};
 use crate::api::app::App;
 use crate::api::error::HttpError;
 use crate::api::local::read_queue::{Outcome, Row, RowView};
@@ -30,21 +29,16 @@ use crate::api::local::read_queue::{Outcome, Row, RowView};
 const MAX_MESSAGES: usize = 2;
 /// How long a read waits for this node to catch up with the leader.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// How long to wait before retrying a leader that doesn't support the message.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(10);
 
-/// Fetches the row's soft fields from `leader`, and waits until this node has caught up with the leader's revision. Returns
+/// Fetches the row's soft fields from the leader, and waits until this node has caught up with the leader's revision. Returns
 /// `None` if the caller must forward the whole request instead.
 ///
 /// # Errors
 /// 503 if the leader doesn't respond or this node doesn't catch up. 429 if the leader is overloaded.
-pub(crate) async fn read(app: &Arc<App>, leader: u64, row: Row) -> Outcome {
+pub(crate) async fn read(app: &Arc<App>, row: Row) -> Outcome {
     let (send, receiver) = oneshot::channel();
     {
         let mut queue = app.leader_reads.lock();
-        if queue.unsupported_by.is_some_and(|(who, until)| who == leader && Instant::now() < until) {
-            return Ok(None);
-        }
         queue.push((row, send));
         if queue.messages < MAX_MESSAGES {
             queue.messages += 1;
@@ -79,13 +73,8 @@ async fn send_messages(app: Arc<App>) {
 async fn fetch(app: &App, rows: Vec<Row>) -> Result<Option<Vec<RowView>>, HttpError> {
     let leader = app.node.leadership().borrow().leader.as_ref().map(|leader| leader.raft_id);
     let Some(leader) = leader.filter(|leader| *leader != app.node.raft_id()) else { return Ok(None) };
-    let fetched = match Peers::new(app).row_views(leader, &RowViewsRequest { rows }).await? {
-        RowViews::Fetched(response) => response,
-        RowViews::Unsupported => {
-            app.leader_reads.lock().unsupported_by = Some((leader, Instant::now() + UNSUPPORTED_FOR));
-            return Ok(None);
-        }
-        RowViews::Failed => return Ok(None),
+    let Some(fetched) = Peers::new(app).row_views(leader, &RowViewsRequest { rows }).await? else {
+        return Ok(None);
     };
     let mut state = app.state.clone();
     let caught_up = state.wait_for(|state| state.revision() >= fetched.revision);
@@ -126,7 +115,7 @@ mod tests {
         let request =
             RowViewsRequest { rows: vec![Row::Shard(ShardId(7)), Row::Node(NodeId::new("a").unwrap())] };
         assert_eq!(serde_json::to_string(&request).unwrap(), r#"{"rows":[{"shard":7},{"node":"a"}]}"#);
-        // Fields that an older leader does not send are null.
+        // Absent fields are null, and unknown ones are ignored.
         let fetched = r#"{"revision":5,"known":[{"shard":{"vectors":3}},{"node":{"suspect":true,"new":1}}]}"#;
         let fetched: RowViewsResponse = serde_json::from_str(fetched).unwrap();
         let shard = ShardSoft { size_bytes: None, vectors: Some(3) };

@@ -65,10 +65,10 @@ pub async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
 struct RequestHead {
     method: String,
     uri: String,
-    /// The caller's credentials. Older builds neither send nor read this field.
+    /// The caller's credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     proof: Option<Proof>,
-    /// The client's address. Older builds neither send nor read this field.
+    /// The client's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     from: Option<SocketAddr>,
     headers: Vec<(String, String)>,

@@ -15,7 +15,7 @@ pub(crate) const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
 /// The path on which a follower fetches the soft fields of rows from the leader.
 pub(super) const ROW_VIEWS_PATH: &str = "/v1/told";
 
-/// A control node's report about itself. Empty for an older build, which responds with 404.
+/// A control node's report about itself.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SelfReport {

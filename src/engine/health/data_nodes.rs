@@ -11,7 +11,6 @@ use super::Remedy;
 use super::blockers::Blockers;
 use super::code::Code;
 use super::collections::{self, is_active, naming};
-use super::indexes::FailingIndex;
 use super::issue::Issue;
 use super::message::Message;
 use super::targets::Targets;
@@ -165,7 +164,7 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
         let texts = nodes.iter().map(|(node, (detail, shards))| {
             let colon = if detail.is_empty() { "" } else { ": " };
             // A program serves all collections of its node, so its error may be about any of them.
-            let error = Message::data(None, FailingIndex::without_advice(detail));
+            let error = Message::data(None, detail.to_string());
             Message::from(format!("{node} (shards {}{colon}", some(shards))) + error + ")"
         });
         let status = if shards().any(|shard| is_active(state, shard)) { Degraded } else { Healthy };

@@ -15,26 +15,6 @@ use crate::engine::leader_view::{Cause, LeaderView, Need};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::some;
 
-/// What a copy reports about its failing index.
-#[derive(Clone, Copy)]
-pub(super) struct FailingIndex<'a> {
-    pub(super) error: &'a str,
-    row_hash: Option<u64>,
-}
-
-impl FailingIndex<'_> {
-    fn fails_on_a_row(self) -> bool {
-        self.row_hash.is_some() || self.row_in_error().is_some()
-    }
-
-    fn fails_on_the_row_of(self, other: Self) -> bool {
-        match (self.row_hash, other.row_hash) {
-            (Some(own), Some(other)) => own == other,
-            _ => self.row_in_error().is_some() && self.row_in_error() == other.row_in_error(),
-        }
-    }
-}
-
 /// Reports live nodes that differ in their index version. It is a notice, since a rolling upgrade waits for a healthy cluster.
 pub(super) fn mixed_versions(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     let mut by_version: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
@@ -65,16 +45,13 @@ pub(super) fn with_remedy(finding: Issue, state: &Metadata, leader_view: &Leader
     let conditions = leader_view.conditions(state);
     let failing_row = |node: &NodeId, shard: ShardId| {
         let copy = conditions.failure(node, shard).filter(|copy| copy.cause == CopyFault::Index)?;
-        Some(FailingIndex { error: &copy.detail, row_hash: copy.row_hash })
-            .filter(|index| index.fails_on_a_row())
+        copy.row_hash
     };
     let (mut faulty_nodes, mut with_bad_rows) = (BTreeSet::new(), BTreeSet::new());
     for node in &finding.nodes {
         for shard in conditions.failing_on(node).filter_map(|(shard, _)| state.shard(shard)) {
-            let Some(index) = failing_row(node, shard.id) else { continue };
-            let fails_alike = |other: &NodeId| {
-                failing_row(other, shard.id).is_some_and(|other| index.fails_on_the_row_of(other))
-            };
+            let Some(row_hash) = failing_row(node, shard.id) else { continue };
+            let fails_alike = |other: &NodeId| failing_row(other, shard.id) == Some(row_hash);
             let has_indexed = |other: &NodeId| {
                 leader_view.report(other).indexes.is_some()
                     && conditions.allows(other, shard.id, Need::Promote)

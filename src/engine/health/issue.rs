@@ -103,13 +103,13 @@ impl Issue {
         finding
     }
 
-    /// Whether both read the same. Their values may differ, if one is from an older build.
+    /// Whether both read the same. Their values may differ, if one is from another build.
     pub(super) fn repeats(&self, other: &Self) -> bool {
         self.detail.text == other.detail.text && self.render() == other.render()
     }
 }
 
-/// An issue between control nodes. Released builds send and read only the finding.
+/// An issue between control nodes.
 #[derive(Serialize, Deserialize)]
 struct Sent {
     #[serde(flatten)]
@@ -133,7 +133,7 @@ impl From<Issue> for Sent {
 
 impl From<Sent> for Issue {
     fn from(Sent { finding, command, quotes }: Sent) -> Self {
-        let remedy = serde_json::from_value(command).unwrap_or_else(|_| Remedy::of_older(&finding));
+        let remedy = serde_json::from_value(command).unwrap_or_else(|_| Remedy::Verbatim(finding.remedy));
         let detail = match serde_json::from_value(quotes) {
             Ok(quotes) => Message { text: finding.detail, quotes },
             Err(_) => Message::sentence(finding.detail),

@@ -4,7 +4,7 @@
 //! cluster's findings say which parts they quote, and [`Redaction::render`] leaves those out.
 //!
 //! Other diagnoses arrive as finished sentences: events and migrations store them, and control nodes relay them in released
-//! types. So [`Redaction::apply`] first filters the whole JSON of every route with the text filter of `compat.rs`. An object
+//! types. So [`Redaction::apply`] first filters the whole JSON of every route with the text filter of `sentences.rs`. An object
 //! belongs to the collection of the shard that it names, or else to that of its parent. A finding of the whole cluster may be
 //! about any collection, and so may the reason why a node is not safe to stop.
 

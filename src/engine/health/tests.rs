@@ -7,7 +7,7 @@ mod drain_causes;
 mod fencing;
 mod indexes;
 mod links;
-mod older_builds;
+mod other_builds;
 mod slow_nodes;
 mod time_left;
 mod unheard;

@@ -104,7 +104,7 @@ async fn stalled_log_is_noticed_although_it_stops_the_commit_index() {
     let (node, id) = (cluster.node(leader), cluster.node(hung).raft_id());
     assert!(node.propose("a=1".into()).await.is_err());
     eventually("the log counts as stalled", async || {
-        // A node of 0.1.12 doesn't report its disk.
+        // The member's own report of its disk would hide the progress of its log.
         node.core.fitness().observe_response(id, Some(Response { report: None, is_disk_full: false }));
         node.core.faults().get(&id) == Some(&MemberFault::LogStalled)
     })

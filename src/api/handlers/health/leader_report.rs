@@ -64,7 +64,7 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> Option<Leade
     Some(report)
 }
 
-/// Fetches the leader's report. It is empty if the leader's build lacks the endpoint.
+/// Fetches the leader's report.
 ///
 /// # Errors
 /// 503 if the leader doesn't respond.

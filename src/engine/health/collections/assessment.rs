@@ -290,7 +290,7 @@ pub(crate) fn has_health(state: &Metadata, row: &CollectionRow) -> bool {
 
 /// Narrows the cluster's report to one collection. `from_leader` is the leader's assessment of it.
 ///
-/// Without that assessment, as under an older leader, any problem of the cluster may be the collection's. So all of them count.
+/// Without that assessment, any problem of the cluster may be the collection's. So all of them count.
 pub(crate) fn narrow(
     state: &Metadata,
     row: &CollectionRow,

@@ -5,40 +5,22 @@ use ruvector_cluster_protocol::hashing::hash_of_key;
 use super::*;
 use crate::engine::coordinator::tests::world::World;
 
-/// How a sidecar says which row its index fails on.
-#[derive(Clone, Copy, PartialEq)]
-enum Reports {
-    /// As version 0.1.12 does.
-    Sentence,
-    /// With an error that health can't parse.
-    Hash,
-    Both,
-}
-
 /// Returns the finding for a shard whose two copies fail on these rows. An empty key stands for a working index.
-fn finding_for(keys: [&str; 2], reports: [Reports; 2]) -> Finding {
+fn finding_for(keys: [&str; 2]) -> Finding {
     let (mut world, names) = (World::founded(1, 2), ["d1", "d2"]);
     for name in names {
         world.join(name, "");
         world.indexes.insert(id(name), Vec::new());
     }
     world.settle();
-    for ((name, key), reports) in names.into_iter().zip(keys).zip(reports) {
+    for (name, key) in names.into_iter().zip(keys) {
         if key.is_empty() {
             continue;
         }
-        let detail = match reports {
-            Reports::Sentence => {
-                format!("the row {key:?} can't be indexed, so delete or replace it: no such file")
-            }
-            Reports::Hash => "no such file".to_owned(),
-            Reports::Both => format!("the row {key:?} can't be indexed: no such file"),
-        };
+        let detail = "no such file".to_owned();
         let trouble = &mut world.nodes.get_mut(&id(name)).unwrap().trouble;
         trouble.failing = vec![FailingCopy { shard: ShardId(0), cause: CopyFault::Index, detail }];
-        if reports != Reports::Sentence {
-            trouble.failing_rows = vec![(ShardId(0), hash_of_key(key))];
-        }
+        trouble.failing_rows = vec![(ShardId(0), hash_of_key(key))];
     }
     world.run_ms(2_000);
     findings(&world.metadata, &world.leader_view)
@@ -55,10 +37,8 @@ fn deleting_a_row_is_suggested_only_if_every_copy_fails_on_it() {
         (["a", "a"], "delete that row"),
     ];
     for (keys, advice) in cases {
-        for reports in [[Reports::Sentence; 2], [Reports::Hash; 2], [Reports::Sentence, Reports::Both]] {
-            let finding = finding_for(keys, reports);
-            assert!(finding.advice.contains(advice), "{finding:?}");
-            assert_eq!(format!("{finding:?}").contains("delete"), keys == ["a", "a"], "{finding:?}");
-        }
+        let finding = finding_for(keys);
+        assert!(finding.advice.contains(advice), "{finding:?}");
+        assert_eq!(format!("{finding:?}").contains("delete"), keys == ["a", "a"], "{finding:?}");
     }
 }

@@ -92,7 +92,7 @@ impl Condition<'_> {
 }
 
 /// Events and migrations store these sentences. A limited token's filter finds the database's message in them by the phrases in
-/// `health/compat.rs`, and a test fails if one no longer matches.
+/// `health/sentences.rs`, and a test fails if one no longer matches.
 fn of_failing(failing: &Failing) -> String {
     let what = match (failing.cause, failing.is_certain()) {
         (CopyFault::DiskFull, true) => "has a full disk",

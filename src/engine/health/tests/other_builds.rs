@@ -18,17 +18,6 @@ fn issue_keeps_its_values_and_reads_as_a_finding() {
 }
 
 #[test]
-fn remedies_that_health_acts_on_are_recognized_in_an_older_finding() {
-    let drain = Remedy::Drain(vec![id("-d1")]);
-    for remedy in [Remedy::WaitUntilHealthy, Remedy::RaiseWatermark, drain, Remedy::VerifyShard(ShardId(7))] {
-        let own = issue(remedy);
-        let older: Issue = serde_json::from_value(json!(own.render())).unwrap();
-        assert_eq!(older.remedy, own.remedy);
-        assert!(older.repeats(&own));
-    }
-}
-
-#[test]
 fn finding_of_a_later_build_is_passed_on_unchanged() {
     let finding = json!({"code": "new", "detail": "d", "status": "healthy", "nodes": [], "advice": "Do:", "remedy": "this"});
     let mut sent = finding.clone();

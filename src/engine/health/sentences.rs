@@ -3,45 +3,15 @@
 //! Releases have stored and sent these phrases, so they stay here even when the code that wrote them is reworded.
 
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::operator::Finding;
 
-use super::Remedy;
 use super::backups::NodeKind;
 use super::code::Code;
-use super::indexes::FailingIndex;
 use super::redaction::{HIDDEN, Redaction};
 
 /// What precedes a message of a database or a program (`Condition::sentence`). It may have any part of a row.
 const MESSAGE_STARTS: [&str; 2] = ["answer queries ", "read or write its copy "];
 /// What precedes each list of ids in the findings about rows.
 const IDS_START: &str = " (ids: ";
-/// Follows the key in a sidecar's description of a row that its program fails on.
-const AFTER_KEY: &str = "\" can't be indexed";
-/// What a sidecar of version 0.1.12 adds to that, even if other copies have indexed the row.
-const RELEASED_ADVICE: &str = ", so delete or replace it";
-
-impl Remedy {
-    /// Recognizes those commands of a control node up to 0.1.16 by which health decides something.
-    pub(super) fn of_older(finding: &Finding) -> Self {
-        let shard = finding.remedy.split(' ').find_map(|word| word.parse().ok());
-        let known = [Self::WaitUntilHealthy, Self::RaiseWatermark, Self::Drain(finding.nodes.clone())];
-        let mut known = known.into_iter().chain(shard.map(|shard| Self::VerifyShard(ShardId(shard))));
-        let same = known.find(|remedy| remedy.command() == finding.remedy);
-        same.unwrap_or_else(|| Self::Verbatim(finding.remedy.clone()))
-    }
-}
-
-impl<'a> FailingIndex<'a> {
-    /// Returns the start of the error up to the end of the row's key. A sidecar up to 0.1.16 reports the row in no other way.
-    pub(super) fn row_in_error(self) -> Option<&'a str> {
-        self.error.split_once(AFTER_KEY).map(|(row, _)| row)
-    }
-
-    /// Removes an older sidecar's advice from its error.
-    pub(super) fn without_advice(error: &str) -> String {
-        error.replace(RELEASED_ADVICE, "")
-    }
-}
 
 impl NodeKind {
     /// Classifies the description of its store with which a data node has registered.
