@@ -314,6 +314,7 @@ async fn sidecar_guide_runs() {
 async fn reference_examples_run() {
     run("docs/reference/api.md").await;
     run("docs/reference/data-node-contract.md").await;
+    run("docs/reference/write-ids.md").await;
 }
 
 #[test]
