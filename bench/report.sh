@@ -1,6 +1,6 @@
-# Sourced by `scripts/bench.sh report`: runs the benchmarks of docs/reference/performance.md, with the sizes of that page.
+# Sourced by `scripts/bench.sh report`: runs the benchmarks of docs/reference/performance.md and bench/README.md, with their sizes.
 
-# Each line has the arguments of one run. The page shows the same commands, which tests/tidy.rs checks.
+# Each line has the arguments of one run. The pages show the same commands, which tests/tidy.rs checks.
 report_runs=(
     "tenants"
     "writes --per-connection 1,256"

@@ -1005,13 +1005,14 @@ fn the_short_example_is_short() {
 }
 
 #[test]
-fn performance_page_shows_the_commands_of_the_report() {
+fn pages_with_figures_show_the_commands_of_the_report() {
     let read = |path| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
-    let (script, page) = (read("bench/report.sh"), read("docs/reference/performance.md"));
+    let script = read("bench/report.sh");
+    let pages = ["docs/reference/performance.md", "bench/README.md"].map(read).concat();
     let runs: BTreeSet<&str> =
         script.lines().filter_map(|line| line.strip_prefix("    \"")?.strip_suffix('"')).collect();
-    let shown: BTreeSet<&str> =
-        page.lines().filter_map(|line| line.strip_prefix("scripts/bench.sh ")).collect();
+    let commands = pages.lines().filter_map(|line| line.strip_prefix("scripts/bench.sh "));
+    let shown: BTreeSet<&str> = commands.filter(|arguments| !arguments.starts_with("report")).collect();
     assert!(!runs.is_empty());
     assert_eq!(shown, runs);
 }

@@ -1,4 +1,4 @@
-//! Measures the planner's running time and the quality of its plans. Its figures are in docs/reference/performance.md.
+//! Measures the planner's running time and the quality of its plans. Its figures are in bench/README.md.
 //!
 //! `scripts/bench.sh planner` runs it. This file times single plans: it prints the best time of several runs, the transfers and
 //! their minimum, and the copies per node. The parts from `skew` on run the coordinator in a simulated cluster
