@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-#   scripts/bench.sh report       prints the figures of docs/reference/performance.md and bench/README.md in 60 to 90 minutes; takes only --bin-dir
+#   scripts/bench.sh report       prints all published figures in 60 to 90 minutes; takes only --bin-dir
 # Unless one is named, runs all benchmarks except fleet, sidecar, tenants, operations, backups, puts, and the hour-long availability, split and search:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler

@@ -1,6 +1,6 @@
 //! The valid results of a migration, for each cell of the migration fault table.
 //!
-//! The rules are from docs/internals/migrations.md, "Faults":
+//! The rules are from verify/README.md, "Faults of migrations":
 //! - Faults of control nodes, and duplicate or late reports, don't change the result.
 //! - A participant that restarts in time resets the migration to `preparing`.
 //! - The leader may suspect a restarting primary and replace it. The restart then counts as the primary's death.
