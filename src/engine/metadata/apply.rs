@@ -121,7 +121,7 @@ fn apply_unchecked(
         // The command's own rows are mapped too: a table's row that it deleted is still inside the holder.
         (Layout::Combined, Layout::Separate) => {
             let holders: Vec<RowId> = rows.iter().cloned().map(combined::holder).collect();
-            rows.extend(holders.into_iter().chain(combined::separated_rows(&state.tables)));
+            rows.extend(holders.into_iter().chain(combined::separated_rows(state)));
         }
         (Layout::Separate, Layout::Separate) => {}
     }

@@ -59,7 +59,7 @@ impl ShardRow {
 impl Metadata {
     /// Returns the cluster's setting, which is that of `default`.
     pub(crate) fn min_in_sync_setting(&self) -> MinInSync {
-        let limits = self.runtime_settings().limits;
+        let limits = self.settings.limits;
         limits.map_or(MinInSync::Auto, |row| stored_setting(row.min_in_sync, row.is_fixed_at_one))
     }
 

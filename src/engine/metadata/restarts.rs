@@ -9,7 +9,7 @@
 //! - Nothing here affects a lease, a verdict, a role or a resume.
 //! - Starts delay rebuilding by at most `start_limit_ms` in total, until the node has served for [`STABLE_MS`] without a break.
 
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Intent, RebalancePolicy, StartProgress};
 use serde::{Deserialize, Serialize};
 
@@ -145,11 +145,7 @@ struct Deadlines {
 
 impl Metadata {
     pub(crate) fn restart_settings(&self) -> RestartSettings {
-        self.tables.restart_settings.row().map(|(settings, _)| *settings).unwrap_or_default()
-    }
-
-    pub(super) fn restart_settings_revision(&self) -> Option<Revision> {
-        self.tables.restart_settings.row().map(|(_, revision)| *revision)
+        self.settings.restarts.map(|(settings, _)| settings).unwrap_or_default()
     }
 
     /// Returns the log time of the node's last recorded report.

@@ -112,6 +112,7 @@ impl Metadata {
         state.day = self.day.clone();
         let revision = raise.revision(self.policy.revision);
         state.policy = Arc::new(PolicyRow { revision, ..self.policy.as_ref().clone() });
+        state.settings = Arc::new(self.settings.restored(|revision| raise.revision(revision)));
         state.tables = restored_tables(&self.tables, raise);
         for row in self.nodes() {
             state.nodes.insert(row.id.clone(), Arc::new(restored_node(row, raise)));
@@ -204,17 +205,12 @@ impl Metadata {
 /// Names every table, so that a new one does not compile until it has a rule for restores.
 fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
     Tables {
-        settings: backup.settings.map(|row| row.restored(|revision| raise.revision(revision))),
         members: backup.members.map(|row| Arc::new(row.restored())),
         integrity: backup.integrity.emptied(),
         last_shard: backup.last_shard.clone(),
         splits: backup.splits.map(|row| Arc::new(SplitRow { active: None, ..SplitRow::clone(row) })),
         checkpoints: backup.checkpoints.clone(),
         restarts: backup.restarts.emptied(),
-        restart_settings: backup
-            .restart_settings
-            .map(|(settings, revision)| (*settings, raise.revision(*revision))),
-        timeout: backup.timeout.map(|row| row.restored(|revision| raise.revision(revision))),
         // These name incarnations, which the restore raises.
         registered_leases: backup.registered_leases.emptied(),
         set_aside: backup.set_aside.emptied(),

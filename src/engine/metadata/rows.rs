@@ -16,7 +16,7 @@
 //! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
 //! | `n/` id | a data node |
 //! | `s/` number (4 bytes) | a shard; one that was never assigned has no row |
-//! | table name, `/`, key | from version 8 on: a row of a table (`tables.rs`); before, see `stored/combined.rs` |
+//! | table name, `/`, key | from version 8 on: a row of a table (`rows/table_rows.rs`); before, see `stored/combined.rs` |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
 //! | `E/` number (8 bytes) | in local storage: the events of 64 revisions |
@@ -34,6 +34,7 @@
 pub(super) mod encoding;
 pub(super) mod id;
 mod load;
+pub(super) mod table_rows;
 
 use ruvector_cluster_protocol::ids::Revision;
 
@@ -117,7 +118,7 @@ fn request_in_parts(index: Revision, row: &Remembered) -> Vec<Row> {
 impl RowId {
     /// The reverse of [`RowId::bytes`].
     pub fn parse(key: &[u8]) -> Option<Self> {
-        Self::parse_with_tables(key, Tables::NAMES)
+        Self::parse_with_tables(key, table_rows::table_names())
     }
 }
 
@@ -188,9 +189,7 @@ impl Metadata {
                 (!rows.is_empty()).then(|| value(&rows))
             }
             RowId::Request(index) => self.remembered.get(&index).map(|row| value(&**row)),
-            RowId::Table(name, key) => {
-                self.tables.named(name).filter(|_| layout == Layout::Separate)?.encode(&key)
-            }
+            RowId::Table(name, key) => self.table_row(name, &key).filter(|_| layout == Layout::Separate),
         }
     }
 
@@ -227,8 +226,7 @@ impl Metadata {
         let tables = self.tables.clone();
         let shards = shards
             .map(move |(id, entry)| (RowId::Shard(id).bytes(), layout.shard_value(&entry.row, &tables)));
-        let tables = self.tables.all().filter(|_| layout == Layout::Separate);
-        let tables: Vec<_> = tables.map(|table| table.encode_all()).collect();
+        let tables = (layout == Layout::Separate).then(|| self.table_rows());
         once.into_iter()
             .chain(self.security.tokens.owned().map(|(name, row)| (RowId::Token(name).bytes(), value(&row))))
             .chain(self.security.keys.owned().map(|row| (RowId::NodeKey(row.0.clone()).bytes(), value(&row))))

@@ -19,9 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use super::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use super::node::{NodeRow, Verdict};
+use super::restarts::RestartSettings;
 use super::settings::Settings;
 use super::splits::SplitPolicy;
 use super::state::Metadata;
+use super::timeout::TimeoutRow;
 
 /// The first command version with run-time settings.
 pub(super) const KNOWS_SETTINGS: u32 = 6;
@@ -75,24 +77,37 @@ pub enum SettingsCommand {
     },
 }
 
-/// The stored settings. A part is `None` until it is first set, and has the revision of its last change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RuntimeSettingsRow {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+/// The record of the run-time settings. A field is `None` until it is first set, and has the revision of its last change.
+/// `stored/settings.rs` has its stored form.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ClusterSettings {
     pub(super) quorum: Option<QuorumRow>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replication: Option<ReplicationRow>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) splits: Option<SplitPolicy>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) limits: Option<LimitsRow>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Whether slow data nodes are set aside.
     pub(super) slow_nodes: Option<(bool, Revision)>,
+    pub(super) restarts: Option<(RestartSettings, Revision)>,
+    pub(super) timeout: Option<TimeoutRow>,
 }
 
-impl RuntimeSettingsRow {
-    /// Returns the row for a restored cluster, whose revisions `raise` converts.
+impl ClusterSettings {
+    /// Returns the revision at which a setting last changed, if any is set.
+    fn revision(&self) -> Option<Revision> {
+        let Self { quorum, replication, splits, limits, slow_nodes, restarts, timeout } = *self;
+        let revisions = [
+            quorum.map(|row| row.revision),
+            replication.map(|row| row.revision),
+            splits.map(|row| row.revision),
+            limits.map(|row| row.revision),
+            slow_nodes.map(|(_, revision)| revision),
+            restarts.map(|(_, revision)| revision),
+            timeout.map(|row| row.set_at),
+        ];
+        revisions.into_iter().flatten().max()
+    }
+
+    /// Returns the settings of a restored cluster, whose revisions `raise` converts.
     pub(super) fn restored(&self, raise: impl Fn(Revision) -> Revision) -> Self {
         Self {
             quorum: self.quorum.map(|row| QuorumRow { revision: raise(row.revision), ..row }),
@@ -100,6 +115,8 @@ impl RuntimeSettingsRow {
             splits: self.splits.map(|row| SplitPolicy { revision: raise(row.revision), ..row }),
             limits: self.limits.map(|row| LimitsRow { revision: raise(row.revision), ..row }),
             slow_nodes: self.slow_nodes.map(|(is_on, revision)| (is_on, raise(revision))),
+            restarts: self.restarts.map(|(restarts, revision)| (restarts, raise(revision))),
+            timeout: self.timeout.map(|row| row.restored(&raise)),
         }
     }
 }
@@ -136,10 +153,6 @@ pub(super) struct QuorumRow {
 }
 
 impl Metadata {
-    pub(super) fn runtime_settings(&self) -> RuntimeSettingsRow {
-        self.tables.settings.row().copied().unwrap_or_default()
-    }
-
     /// Returns the settings that are in effect, as operators see them.
     pub(crate) fn shown_settings(&self) -> RuntimeSettings {
         let restarts = self.restart_settings();
@@ -167,21 +180,13 @@ impl Metadata {
 
     /// Returns what data nodes that are fenced by copies do once their lease has expired.
     pub fn without_quorum(&self) -> WithoutQuorum {
-        self.runtime_settings().quorum.map(|row| row.without_quorum).unwrap_or_default()
+        self.settings.quorum.map(|row| row.without_quorum).unwrap_or_default()
     }
 
     /// Returns the revision at which the run-time settings last changed.
     pub fn settings_revision(&self) -> Revision {
         let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
-        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes } = self.runtime_settings();
-        (quorum.map(|row| row.revision))
-            .max(self.restart_settings_revision())
-            .max(self.tables.timeout.row().map(|row| row.set_at))
-            .max(replication.map(|row| row.revision))
-            .max(splits.map(|row| row.revision))
-            .max(limits.map(|row| row.revision))
-            .max(slow_nodes.map(|(_, revision)| revision))
-            .unwrap_or(bootstrap)
+        self.settings.revision().unwrap_or(bootstrap)
     }
 
     /// Returns the mode of the cluster's `min_in_sync`, once the command version has modes.
@@ -191,18 +196,18 @@ impl Metadata {
 
     /// Returns how many in-sync copies every shard of `default` needs to accept writes. With `auto`, some need more.
     pub(crate) fn min_in_sync(&self) -> u32 {
-        self.runtime_settings().limits.map_or(1, |row| row.min_in_sync)
+        self.settings.limits.map_or(1, |row| row.min_in_sync)
     }
 
     /// Returns the fraction of its memory at which a data node takes no new copies.
     pub(crate) fn memory_watermark(&self) -> Thousandths {
-        self.runtime_settings().limits.map_or(DEFAULT_MEMORY_WATERMARK, |row| row.memory_watermark)
+        self.settings.limits.map_or(DEFAULT_MEMORY_WATERMARK, |row| row.memory_watermark)
     }
 
     /// Returns the replication factor as the API reports it, or 0 before bootstrap.
     pub(crate) fn replication_setting(&self) -> u32 {
         let at_bootstrap = || self.founded().map_or(0, |founded| founded.settings.replication_factor);
-        self.runtime_settings().replication.map_or_else(at_bootstrap, |row| row.factor)
+        self.settings.replication.map_or_else(at_bootstrap, |row| row.factor)
     }
 
     /// Returns the bootstrap settings, with the current replication factor and failure timeout.
@@ -217,12 +222,12 @@ impl Metadata {
 
     /// Returns the revision at which the replication factor last changed, if it ever did.
     pub(crate) fn replication_changed_at(&self) -> Option<Revision> {
-        self.runtime_settings().replication.map(|row| row.revision)
+        self.settings.replication.map(|row| row.revision)
     }
 
     /// Returns whether `without_quorum` was set, by an operator or as the default of a new cluster.
     pub(crate) fn is_without_quorum_set(&self) -> bool {
-        self.runtime_settings().quorum.is_some()
+        self.settings.quorum.is_some()
     }
 
     /// Returns whether the node's current incarnation keeps serving if it is cut off from the control cluster.
@@ -242,6 +247,6 @@ impl Metadata {
     }
 
     fn serve_ended_ms(&self) -> Option<u64> {
-        self.runtime_settings().quorum?.serve_ended_ms
+        self.settings.quorum?.serve_ended_ms
     }
 }

@@ -48,7 +48,7 @@ pub(crate) enum SlowNodeCommand {
 impl Metadata {
     /// Returns the setting `set_aside_slow_nodes`.
     pub(crate) fn sets_aside_slow_nodes(&self) -> bool {
-        self.runtime_settings().slow_nodes.is_none_or(|(is_on, _)| is_on)
+        self.settings.slow_nodes.is_none_or(|(is_on, _)| is_on)
     }
 
     /// Returns the node that is set aside.

@@ -266,7 +266,7 @@ impl Metadata {
     }
 
     pub(crate) fn split_policy(&self) -> SplitPolicy {
-        self.runtime_settings().splits.unwrap_or(SplitPolicy {
+        self.settings.splits.unwrap_or(SplitPolicy {
             bytes: None,
             hot: false,
             interval_ms: DEFAULT_INTERVAL_MS,

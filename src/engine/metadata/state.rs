@@ -15,6 +15,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
 use super::recovery::Recovery;
+use super::runtime_settings::ClusterSettings;
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
@@ -33,6 +34,7 @@ pub struct Metadata {
     /// Stored in the row of `restored`.
     pub(super) recovery: Arc<Recovery>,
     pub(super) policy: Arc<PolicyRow>,
+    pub(super) settings: Arc<ClusterSettings>,
     /// Wall-clock offsets, sorted by log time. Empty if log time has always matched the wall clock.
     pub(super) day: Arc<Vec<DayOffset>>,
     pub(super) security: SecurityState,

@@ -6,4 +6,6 @@
 pub(super) mod combined;
 mod entry;
 pub(super) mod logged;
+pub(super) mod part;
+pub(super) mod settings;
 mod since;

@@ -12,7 +12,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position, ShardId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,13 +24,11 @@ use super::labels::OwnedKeys;
 use super::maintenance::Waiting;
 use super::members::MembersRow;
 use super::removals::{DrainNotice, RemovedStore};
-use super::restarts::{RestartRow, RestartSettings};
+use super::restarts::RestartRow;
 use super::rows::encoding::{Row, value};
 use super::rows::id::{RowId, TableKey};
-use super::runtime_settings::RuntimeSettingsRow;
 use super::slow_nodes::AsideRow;
 use super::splits::SplitRow;
-use super::timeout::TimeoutRow;
 
 macro_rules! tables {
     ($($(#[$doc:meta])* $field:ident: $key:ty => $value:ty = $name:literal;)*) => {
@@ -71,8 +69,6 @@ macro_rules! tables {
 }
 
 tables! {
-    /// The settings that an operator can change.
-    settings: () => RuntimeSettingsRow = "settings";
     /// The control nodes and their leader, for the event log.
     members: () => Arc<MembersRow> = "members";
     /// Damaged copies and verifications.
@@ -89,10 +85,6 @@ tables! {
     fenced: NodeId => Incarnation = "fenced";
     /// The recent restarts of each node that has stopped gracefully or reported a start.
     restarts: NodeId => RestartRow = "restart";
-    /// The settings for restarts, and the revision of their last change.
-    restart_settings: () => (RestartSettings, Revision) = "restart_settings";
-    /// The failure timeout, once an operator has changed it.
-    timeout: () => TimeoutRow = "timeout";
     /// An incarnation that may still use the lease length of its registration, and the longest that this can be.
     registered_leases: NodeId => (Incarnation, u64) = "registered_lease";
     /// The named collections, and `default` once it has had an alias or placement rules.
@@ -214,8 +206,6 @@ impl<V: Clone> Table<(), V> {
 pub(super) trait StoredTable {
     fn name(&self) -> &'static str;
 
-    fn ids(&self) -> Vec<RowId>;
-
     fn encode(&self, key: &[u8]) -> Option<Vec<u8>>;
 
     /// Iterates over all rows. Later changes are not visible.
@@ -232,10 +222,6 @@ where
 {
     fn name(&self) -> &'static str {
         self.name
-    }
-
-    fn ids(&self) -> Vec<RowId> {
-        self.iter().map(|(key, _)| self.id(key)).collect()
     }
 
     fn encode(&self, key: &[u8]) -> Option<Vec<u8>> {

@@ -63,7 +63,7 @@ impl Metadata {
                 ..TimeoutRow::default()
             })
         };
-        self.tables.timeout.row().copied().or_else(at_bootstrap).unwrap_or_default()
+        self.settings.timeout.or_else(at_bootstrap).unwrap_or_default()
     }
 
     /// Iterates over the current incarnations that may use the lease length of their registration, with that length.

@@ -30,6 +30,7 @@ use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::state::Metadata;
+use crate::engine::metadata::stored;
 
 /// For each node, the shards whose assignments changed, with its new role. A shard may be listed twice.
 type Touched = BTreeMap<NodeId, Roles>;
@@ -100,6 +101,7 @@ impl Tx<'_> {
         self.record_maintenance_ends();
         self.queue_returned();
         self.activate_collections();
+        self.compare_settings();
         let mut touched = self.touched();
         let changed = self.founded
             || self.policy_changed
@@ -168,9 +170,16 @@ impl Tx<'_> {
         self.before.migrations.retain(|id, before| state.migrations.get(id) != before.as_ref());
     }
 
+    /// Finds the rows of the settings that have changed.
+    fn compare_settings(&mut self) {
+        if let Some(before) = &self.before.settings {
+            self.rows.extend(stored::settings::changed_rows(before, &self.state.settings));
+        }
+    }
+
     /// Returns whether nothing changed but `rows`, and labels on which no decision depends.
     fn only_labels(&self) -> bool {
-        let Before { nodes, shards, retiring, migrations } = &self.before;
+        let Before { settings: _, nodes, shards, retiring, migrations } = &self.before;
         let only_nodes = shards.is_empty() && retiring.is_empty() && migrations.is_empty();
         let settings = self.founded || self.policy_changed || self.day_set || self.upgraded || self.resumed;
         let same = |(id, before): (&NodeId, &Option<Arc<NodeRow>>)| {

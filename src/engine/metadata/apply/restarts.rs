@@ -126,8 +126,8 @@ impl Tx<'_> {
         if new == old {
             return;
         }
-        let id = self.state.tables.restart_settings.put((), (new, self.revision));
-        self.changed(id);
+        let revision = self.revision;
+        self.edit_settings(|settings| settings.restarts = Some((new, revision)));
         self.is_decisive = true;
         self.emit(About::default(), Message::SettingsChanged);
         // The event has no defaults, since a later build may have others.

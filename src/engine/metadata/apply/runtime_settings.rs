@@ -12,7 +12,7 @@ use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::min_in_sync::{KNOWS_SHARD_MINIMUMS, stored_setting};
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::engine::metadata::runtime_settings::{
-    KNOWS_SETTINGS, LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow, SettingsCommand,
+    KNOWS_SETTINGS, LimitsRow, QuorumRow, ReplicationRow, SettingsCommand,
 };
 use crate::engine::metadata::settings::Settings;
 use crate::engine::metadata::shard::ShardRow;
@@ -70,13 +70,6 @@ impl Tx<'_> {
         Ok(Answer::Policy { revision: self.state.settings_revision() })
     }
 
-    pub(super) fn edit_settings(&mut self, edit: impl FnOnce(&mut RuntimeSettingsRow)) {
-        let mut settings = self.state.runtime_settings();
-        edit(&mut settings);
-        let id = self.state.tables.settings.put((), settings);
-        self.changed(id);
-    }
-
     fn set_limits(&mut self, new: LimitsRow) {
         let old = self.shown_minimum(self.state.min_in_sync_setting());
         let minimum = self.shown_minimum(stored_setting(new.min_in_sync, new.is_fixed_at_one));
@@ -99,7 +92,7 @@ impl Tx<'_> {
 
     /// Returns whether this command changed `min_in_sync` or `memory_watermark`.
     pub(super) fn changes_limits(&self) -> bool {
-        self.state.runtime_settings().limits.is_some_and(|row| row.revision == self.revision)
+        self.state.settings.limits.is_some_and(|row| row.revision == self.revision)
     }
 
     /// Returns whether `shard` needs its copy on `node` to reach `min_in_sync`, or to survive its primary. A minimum of 1

@@ -88,8 +88,7 @@ impl Tx<'_> {
     }
 
     fn put_timeout(&mut self, row: TimeoutRow) {
-        let id = self.state.tables.timeout.put((), row);
-        self.changed(id);
+        self.edit_settings(|settings| settings.timeout = Some(row));
         self.is_decisive = true;
     }
 }

@@ -17,6 +17,7 @@ use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
 use crate::engine::metadata::rows::RowId;
+use crate::engine::metadata::runtime_settings::ClusterSettings;
 use crate::engine::metadata::shard::{RetiringRow, ShardRow};
 use crate::engine::metadata::state::Metadata;
 
@@ -26,6 +27,8 @@ const MAX_TEXT_BYTES: usize = 512;
 /// The rows as they were before the command. `None` for rows that it created.
 #[derive(Default)]
 pub(super) struct Before {
+    /// Set once the command has edited the settings.
+    pub(super) settings: Option<Arc<ClusterSettings>>,
     pub(super) nodes: BTreeMap<NodeId, Option<Arc<NodeRow>>>,
     pub(super) shards: BTreeMap<ShardId, Arc<ShardRow>>,
     pub(super) retiring: BTreeMap<(ShardId, NodeId), Option<Arc<RetiringRow>>>,
@@ -106,6 +109,12 @@ impl<'a> Tx<'a> {
     /// Marks a table's row as changed, which raises the revision. The command must also emit an event.
     pub(super) fn changed(&mut self, id: RowId) {
         self.rows.insert(id);
+    }
+
+    /// Edits the settings. A change raises the revision, so the command must also emit an event.
+    pub(super) fn edit_settings(&mut self, edit: impl FnOnce(&mut ClusterSettings)) {
+        self.before.settings.get_or_insert_with(|| Arc::clone(&self.state.settings));
+        edit(Arc::make_mut(&mut self.state.settings));
     }
 
     pub(super) fn node(&self, id: &NodeId) -> Result<NodeRow, Rejection> {

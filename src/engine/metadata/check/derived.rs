@@ -86,7 +86,7 @@ fn check_bounds(state: &Metadata, findings: &mut Findings) {
     });
     let is_known = (!state.is_without_quorum_set() || state.command_version() >= KNOWS_SETTINGS)
         && (state.replication_changed_at().is_none() || state.command_version() >= CHANGES_REPLICATION)
-        && (state.runtime_settings().limits.is_none() || state.command_version() >= KNOWS_LIMITS);
+        && (state.settings.limits.is_none() || state.command_version() >= KNOWS_LIMITS);
     findings.require(is_known, 10, || "the state has settings that its command version lacks".to_owned());
     let is_reachable = state.min_in_sync() <= state.replication_setting().max(1);
     findings.require(is_reachable, 10, || "min_in_sync exceeds the replication factor".to_owned());

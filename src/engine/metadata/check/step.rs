@@ -48,10 +48,10 @@ pub(super) fn check_heads(before: &Metadata, after: &Metadata, unchanged: bool, 
         && now.last_migration >= was.last_migration
         && now.incarnation_floor >= was.incarnation_floor;
     findings.require(rises, 15, || format!("{was:?} became {now:?}"));
-    let (old, new) = (before.runtime_settings().quorum, after.runtime_settings().quorum);
+    let (old, new) = (before.settings.quorum, after.settings.quorum);
     let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
     findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
-    let (old, new) = (before.runtime_settings().replication, after.runtime_settings().replication);
+    let (old, new) = (before.settings.replication, after.settings.replication);
     let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
     findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
     let stays = !unchanged || was.revision == now.revision;

@@ -84,7 +84,10 @@ impl RowId {
     }
 
     /// The reverse of [`RowId::bytes`], for a state whose tables have these names.
-    pub(super) fn parse_with_tables(key: &[u8], table_names: &[&'static str]) -> Option<Self> {
+    pub(super) fn parse_with_tables(
+        key: &[u8],
+        mut table_names: impl Iterator<Item = &'static str>,
+    ) -> Option<Self> {
         match key {
             b"head" => Some(Self::Head),
             b"founded" => Some(Self::Founded),
@@ -104,7 +107,7 @@ impl RowId {
             [b'm', b'/', id @ ..] => Some(Self::Migration(MigrationId(number(id)?))),
             [b'E', b'/', id @ ..] => Some(Self::Events(number(id)?)),
             [b'K', b'/', index @ ..] => Some(Self::Request(Revision(number(index)?))),
-            _ => table_names.iter().find_map(|name| {
+            _ => table_names.find_map(|name| {
                 let key = key.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?;
                 Some(Self::Table(name, key.to_vec()))
             }),

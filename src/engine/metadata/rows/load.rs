@@ -17,8 +17,11 @@ use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{Founded, Head, Metadata, Remembered, ShardEntry};
 use super::super::stored::combined::{CombinedNode, CombinedPolicy, CombinedShard};
+use super::super::stored::part::Part;
+use super::super::stored::settings;
 use super::super::wall_clock::DayOffset;
 use super::encoding::FORMAT;
+use super::id::TableKey;
 use super::{GUARDED, RowId};
 
 /// Why this build can't load a set of rows.
@@ -158,8 +161,13 @@ impl Metadata {
     fn load_table_row(&mut self, key: &[u8], json: &[u8]) -> Result<(), RowsError> {
         let unknown = || RowsError::Key { key: readable(key) };
         let Some(RowId::Table(name, within)) = RowId::parse(key) else { return Err(unknown()) };
-        let loaded = self.tables.named_mut(name).and_then(|table| table.load(&within, json));
-        loaded.ok_or_else(unknown)?.map_err(|source| RowsError::Malformed { key: readable(key), source })
+        let loaded = if let Some(part) = Part::find(settings::PARTS, name) {
+            <()>::decode(&within).ok_or_else(unknown)?;
+            (part.load)(Arc::make_mut(&mut self.settings), json)
+        } else {
+            self.tables.named_mut(name).and_then(|table| table.load(&within, json)).ok_or_else(unknown)?
+        };
+        loaded.map_err(|source| RowsError::Malformed { key: readable(key), source })
     }
 
     fn complete(&mut self, pending: Pending) -> Result<(), RowsError> {

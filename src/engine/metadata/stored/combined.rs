@@ -25,7 +25,7 @@ use crate::engine::metadata::members::MembersRow;
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::rows::encoding::{Row, value};
 use crate::engine::metadata::rows::id::{RowId, TableKey};
-use crate::engine::metadata::runtime_settings::{LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow};
+use crate::engine::metadata::runtime_settings::{ClusterSettings, LimitsRow, QuorumRow, ReplicationRow};
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::splits::{SplitPolicy, SplitRow};
 use crate::engine::metadata::state::{Metadata, PolicyRow};
@@ -48,9 +48,9 @@ pub(in crate::engine::metadata) fn holder(id: RowId) -> RowId {
     holder.unwrap_or(RowId::Policy)
 }
 
-/// Returns the rows that change when `tables` leave this layout: their own, and those that held them.
-pub(in crate::engine::metadata) fn separated_rows(tables: &Tables) -> impl Iterator<Item = RowId> {
-    tables.all().flat_map(|table| table.ids()).flat_map(|id| [holder(id.clone()), id])
+/// Returns the rows that change when the tables leave this layout: their own, and those that held them.
+pub(in crate::engine::metadata) fn separated_rows(state: &Metadata) -> impl Iterator<Item = RowId> {
+    state.table_rows().filter_map(|(key, _)| RowId::parse(&key)).flat_map(|id| [holder(id.clone()), id])
 }
 
 /// The row `policy`. Without its optional fields, it is also that row of later versions.
@@ -87,8 +87,11 @@ pub(in crate::engine::metadata) struct CombinedPolicy {
 impl CombinedPolicy {
     pub(in crate::engine::metadata) fn of(state: &Metadata) -> Self {
         let (PolicyRow { policy, paused, revision }, tables) = (state.policy.as_ref().clone(), &state.tables);
-        let RuntimeSettingsRow { quorum, replication, splits, limits, slow_nodes } = state.runtime_settings();
-        let others = tables.all().filter(|table| !COMBINED.contains(&table.name()));
+        let ClusterSettings { quorum, replication, splits, limits, slow_nodes, .. } = *state.settings;
+        let is_other = |(key, _): &Row| match RowId::parse(key) {
+            Some(RowId::Table(name, _)) => !COMBINED.contains(&name),
+            _ => false,
+        };
         Self {
             policy,
             paused,
@@ -99,7 +102,7 @@ impl CombinedPolicy {
             last_shard: tables.last_shard.row().copied(),
             limits,
             slow_nodes,
-            other_rows: others.flat_map(|table| table.encode_all()).collect(),
+            other_rows: state.table_rows().filter(is_other).collect(),
             integrity: None,
             revision,
         }
@@ -109,9 +112,13 @@ impl CombinedPolicy {
     pub(in crate::engine::metadata) fn load_into(self, state: &mut Metadata) -> Vec<Row> {
         let Self { policy, paused, revision, replication, splits, limits, slow_nodes, .. } = self;
         state.policy = Arc::new(PolicyRow { policy, paused, revision });
-        let settings = RuntimeSettingsRow { quorum: self.settings, replication, splits, limits, slow_nodes };
-        // An empty value must not replace the table's own row, which may be loaded already.
-        state.tables.settings.fill((settings != RuntimeSettingsRow::default()).then_some(((), settings)));
+        // A missing field must not clear the value from the table's own row, which may be loaded already.
+        let settings = Arc::make_mut(&mut state.settings);
+        settings.quorum = self.settings.or(settings.quorum);
+        settings.replication = replication.or(settings.replication);
+        settings.splits = splits.or(settings.splits);
+        settings.limits = limits.or(settings.limits);
+        settings.slow_nodes = slow_nodes.or(settings.slow_nodes);
         state.tables.members.fill(self.members.map(|row| ((), row)));
         state.tables.last_shard.fill(self.last_shard.map(|id| ((), id)));
         state.tables.integrity.fill(self.integrity.map(|row| ((), row)));

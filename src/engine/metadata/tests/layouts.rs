@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::rows::Layout;
-use super::super::tables::Tables;
+use super::super::rows::table_rows::table_names;
 use super::super::*;
 use super::frozen::{Line, log_of, replay, replay_log};
 
@@ -90,8 +90,8 @@ fn each_released_command_stores_the_tables_that_it_changes() {
 
 #[test]
 fn table_names_collide_with_no_other_row() {
-    assert_eq!(BTreeSet::from_iter(Tables::NAMES).len(), Tables::NAMES.len());
-    for name in Tables::NAMES {
+    assert_eq!(BTreeSet::from_iter(table_names()).len(), table_names().count());
+    for name in table_names() {
         // The older rows have prefixes of one letter.
         assert!(name.len() > 1 && !name.contains('/'), "{name}");
         let id = RowId::Table(name, b"key".to_vec());

@@ -56,7 +56,7 @@ fn upgraded_and_restored_clusters_keep_stop() {
         assert!(!state.is_without_quorum_set());
         set(&mut state, "stop", None).outcome.result.unwrap();
         assert!(state.is_without_quorum_set());
-        assert_eq!(state.runtime_settings().quorum.map(|row| row.serve_ended_ms), Some(None));
+        assert_eq!(state.settings.quorum.map(|row| row.serve_ended_ms), Some(None));
     }
 }
 
@@ -88,7 +88,7 @@ fn rows_and_restores_keep_the_setting() {
         upgrade(&mut state);
         set(&mut state, name, None);
         for rows in [state.to_rows().collect::<Vec<_>>(), state.local_rows().collect()] {
-            assert_eq!(Metadata::from_rows(rows).unwrap().runtime_settings(), state.runtime_settings());
+            assert_eq!(Metadata::from_rows(rows).unwrap().settings, state.settings);
         }
         let restored = state.restored_as("c2").unwrap().unwrap();
         assert_eq!((restored.without_quorum(), restored.is_without_quorum_set()), (value, true));

@@ -138,6 +138,7 @@ fn assert_same_in_memory(loaded: &Metadata, state: &Metadata, at: &str) {
     assert!(loaded.stored_events(Revision(0)).eq(state.stored_events(Revision(0))), "{at}");
     assert!(loaded.remembered.iter().eq(state.remembered.iter()), "{at}");
     assert_eq!((&loaded.recovery, &loaded.policy), (&state.recovery, &state.policy), "{at}");
+    assert_eq!(loaded.settings, state.settings, "{at}");
     assert_eq!(loaded.shard_counts(), state.shard_counts(), "{at}");
     for (loaded, table) in loaded.tables.all().zip(state.tables.all()) {
         assert_same_rows(loaded.encode_all(), &table.encode_all().collect(), at);
