@@ -29,6 +29,8 @@ mod messages;
 mod migration;
 pub(crate) mod min_in_sync;
 mod node;
+mod node_index;
+mod node_record;
 mod outcome;
 pub(crate) mod profile;
 mod promotion;

@@ -7,7 +7,8 @@
 //!
 //! At the end of a command, `commit` sets the revision of each changed record (*row*) to the entry's log index, and updates the
 //! state's lookup indexes. Rewriting a row with the same value is not a change, so applying a command twice is harmless.
-//! A command does both by itself for the rows of tables (`tables.rs`).
+//! The commit finds the changed rows of the nodes and the settings by comparing their records. A command names the rows of tables
+//! (`tables.rs`) that it has changed.
 //!
 //! New events and rejections are a code with arguments (`messages.rs`). Versions 1 to 7 store sentences,
 //! through `Tx::event` and `reject`. Never change those, since they are part of the state and of its hash. To

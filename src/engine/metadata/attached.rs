@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use serde::{Deserialize, Serialize};
 
 use super::messages::Unsupported;
+use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
@@ -40,7 +41,7 @@ impl Unsupported {
 impl Metadata {
     /// Returns the storage of the data nodes, if they are attached servers. If one node is, all are.
     pub(crate) fn attached_storage(&self) -> Option<AttachedStorage> {
-        self.storage_named(self.tables.kinds.iter().next().map(|(_, kind)| kind.as_str()))
+        self.storage_named(self.first_record_in(NodeSet::WithKind)?.facts.kind.as_deref())
     }
 
     /// Returns the storage that a node's kind names. In older command versions, no kind has a meaning.

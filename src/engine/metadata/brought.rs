@@ -17,6 +17,7 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::Role;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
 use crate::engine::text::some;
@@ -139,12 +140,12 @@ impl Metadata {
 
     /// Iterates over the nodes whose store is new, in id order.
     pub(crate) fn new_stores(&self) -> impl Iterator<Item = &NodeId> {
-        self.tables.new_stores.iter().map(|(node, ())| node)
+        self.node_set(NodeSet::WithNewStore).iter().map(|(node, ())| node)
     }
 
     /// Returns whether the first complete list of the node's store is not recorded yet.
     pub(crate) fn has_new_store(&self, node: &NodeId) -> bool {
-        self.tables.new_stores.contains(node)
+        self.node_set(NodeSet::WithNewStore).contains(node)
     }
 
     /// Iterates over all copies that were brought along, by shard. The shard may not exist.

@@ -85,8 +85,7 @@
 //!
 //! Invariants of maintenance:
 //!
-//! 23. Only a node in maintenance is in the maintenance queue, and only a registered node has the time of its last maintenance.
-//!     A waiting node is a standby if another node is in maintenance.
+//! 23. Only a node in maintenance is in the maintenance queue. A waiting node is a standby if another node is in maintenance.
 //!
 //! Invariants of slow nodes:
 //!
@@ -124,7 +123,7 @@ use super::brought::KNOWS_BROUGHT;
 use super::effects::{Effects, Modified};
 use super::entry::Op;
 use super::messages::Unsupported;
-use super::node::NodeRow;
+use super::node_index::NodeSet;
 use super::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS};
 use super::state::Metadata;
 
@@ -176,17 +175,17 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     check_maintenance(state, &mut findings);
     check_attached(state, &mut findings);
     check_brought(state, &mut findings);
-    let aside = state.tables.set_aside.iter().filter(|(node, _)| state.is_set_aside(node)).count();
+    let aside = state.node_set(NodeSet::SetAside).len();
     findings.require(aside <= 1, 24, || format!("{aside} nodes are set aside"));
     findings.0
 }
 
 fn check_removals(state: &Metadata, findings: &mut Findings) {
-    let (notices, stores) = (&state.tables.drain_notices, state.tables.removed_stores.len());
-    for (node, _) in notices.iter() {
-        let is_leaving = state.node(node).is_some_and(NodeRow::is_leaving);
-        findings.require(is_leaving, 22, || format!("{node} has a drain notice, but no drain"));
+    for row in state.records_in(NodeSet::WithDrainNotice).map(|record| &record.row) {
+        findings.require(row.is_leaving(), 22, || format!("{} has a drain notice, but no drain", row.id));
     }
+    let notices = state.node_set(NodeSet::WithDrainNotice);
+    let stores = state.tables.removed_stores.len();
     let is_known = state.command_version() >= REMEMBERS_REMOVALS || notices.len() + stores == 0;
     findings.require(is_known && stores <= MAX_REMOVED_STORES, 22, || {
         format!("the state has {stores} removed stores in command version {}", state.command_version())
@@ -218,7 +217,10 @@ fn check_brought(state: &Metadata, findings: &mut Findings) {
             format!("{node} brought shard {shard}, but is removed or has a role in it")
         });
     }
-    let rows = state.tables.brought.len() + state.tables.new_stores.len() + state.tables.former_stores.len();
+    let stores = state
+        .node_records()
+        .filter(|record| record.facts.has_new_store || record.facts.former_store.is_some());
+    let rows = state.tables.brought.len() + stores.count();
     findings.require(rows == 0 || state.command_version() >= KNOWS_BROUGHT, 26, || {
         format!("command version {} knows no copies that were brought along", state.command_version())
     });
@@ -230,10 +232,6 @@ fn check_maintenance(state: &Metadata, findings: &mut Findings) {
     for node in state.maintenance_queue() {
         let holds = all.contains(&node) && (all.len() == 1 || state.is_standby(node));
         findings.require(holds, 23, || format!("{node} is queued, and these are in maintenance: {all:?}"));
-    }
-    for (node, _) in state.tables.maintenance_ends.iter() {
-        findings
-            .require(state.node(node).is_some(), 23, || format!("{node} is removed, but has a maintenance"));
     }
 }
 

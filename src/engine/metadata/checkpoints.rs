@@ -53,28 +53,32 @@ impl Metadata {
 
     /// Returns the highest incarnation that the node's current store is known to have persisted, or 0.
     pub fn stored_incarnation(&self, node: &NodeId) -> Incarnation {
-        let is_present = |store_id: &String| self.node(node).is_some_and(|row| row.store_id == *store_id);
-        let stored = self.tables.stores.get(node).filter(|(store_id, _)| is_present(store_id));
-        stored.map_or(Incarnation(0), |(_, incarnation)| *incarnation)
+        let Some(record) = self.nodes.get(node) else { return Incarnation(0) };
+        match &record.facts.stored_incarnation {
+            Some((store_id, incarnation)) if *store_id == record.row.store_id => *incarnation,
+            Some(_) | None => Incarnation(0),
+        }
     }
 
     /// Returns whether the primaries of the node's current incarnation are fenced by their other copies. They may then be
     /// replaced at any time, without waiting for the node's lease.
     pub fn is_fenced_by_copies(&self, node: &NodeId) -> bool {
-        let declared = self.tables.fenced.get(node);
-        declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
+        self.nodes
+            .get(node)
+            .is_some_and(|record| record.facts.fenced_incarnation == Some(record.row.incarnation))
     }
 
-    /// Returns the state without its checkpoints, start reports and new stores, which can differ between states of the same revision.
+    /// Returns the state without its checkpoints and the nodes' unversioned facts, which can differ between states of the same revision.
     #[must_use]
     pub fn without_checkpoints(&self) -> Self {
         let mut state = self.clone();
         state.tables.checkpoints = self.tables.checkpoints.emptied();
-        state.tables.stores = self.tables.stores.emptied();
-        state.tables.fenced = self.tables.fenced.emptied();
-        state.tables.shard_minimums = self.tables.shard_minimums.emptied();
-        state.tables.restarts = self.tables.restarts.emptied();
-        state.tables.new_stores = self.tables.new_stores.emptied();
+        for record in self.node_records() {
+            let versioned = record.facts.versioned();
+            if versioned != *record.facts {
+                state.set_facts(&record.row.id, versioned);
+            }
+        }
         state
     }
 }

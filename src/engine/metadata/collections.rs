@@ -223,7 +223,7 @@ impl Metadata {
 
     /// Returns the kind that a data node has declared.
     pub(crate) fn kind_of(&self, node: &NodeId) -> Option<&str> {
-        self.tables.kinds.get(node).map(String::as_str)
+        self.facts(node)?.kind.as_deref()
     }
 
     /// Returns the names that a token may use, or `None` if it applies to all collections.

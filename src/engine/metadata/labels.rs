@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::EditedLabels;
 
 use super::node::NodeRow;
+use super::node_record::NodeRecord;
 use super::state::Metadata;
 
 /// The first command version in which edits outlast registrations.
@@ -35,7 +36,7 @@ pub(super) fn set_label(labels: &mut Labels, key: &str, value: Option<&String>) 
 impl Metadata {
     pub(super) fn owned_keys(&self, node: &NodeId) -> &OwnedKeys {
         static NONE: OwnedKeys = OwnedKeys::new();
-        self.tables.owned_labels.get(node).map_or(&NONE, |keys| &**keys)
+        self.facts(node).and_then(|facts| facts.owned_labels.as_ref()).unwrap_or(&NONE)
     }
 
     /// Returns a node's labels after it has registered with `declared`. If it declares none, all stay.
@@ -49,7 +50,8 @@ impl Metadata {
 
     /// Returns the operator's labels, for the node to store.
     pub(crate) fn edited_labels(&self, node: &NodeId) -> Option<EditedLabels> {
-        let (keys, row) = (self.tables.owned_labels.get(node)?, self.node(node)?);
+        let NodeRecord { row, facts } = &**self.nodes.get(node)?;
+        let keys = facts.owned_labels.as_ref()?;
         let mut edited = EditedLabels::default();
         edited.revision = row.revision;
         edited.values = keys.keys().map(|key| (key.clone(), row.labels.get(key).cloned())).collect();

@@ -1,6 +1,6 @@
 //! The queue of data nodes that have requested maintenance (docs/internals/design.md, "The maintenance queue").
 //!
-//! A node in maintenance is *waiting* while it has a row in the queue, and *granted* otherwise. So the maintenances from before
+//! A node in maintenance is *waiting* while its request is in the queue, and *granted* otherwise. So the maintenances from before
 //! command version 11 are granted. Only a granted node counts as stopped for the others.
 //!
 //! Invariant: when a node is granted, each shard that it has in sync has enough in-sync copies on live nodes that are not granted.
@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Role};
 use serde::{Deserialize, Serialize};
 
+use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
@@ -70,19 +71,24 @@ impl Shortfall<'_> {
 impl Metadata {
     /// Returns the waiting nodes, in the order of their requests.
     pub(crate) fn maintenance_queue(&self) -> Vec<&NodeId> {
-        let mut queue: Vec<_> = self.tables.maintenance_queue.iter().collect();
-        queue.sort_by_key(|(_, waiting)| waiting.requested);
-        queue.into_iter().map(|(node, _)| node).collect()
+        let mut queue: Vec<_> = self.records_in(NodeSet::AwaitingGrant).collect();
+        queue.sort_by_key(|record| record.facts.waiting.map(|waiting| waiting.requested));
+        queue.into_iter().map(|record| &record.row.id).collect()
     }
 
     pub(crate) fn awaits_grant(&self, node: &NodeId) -> bool {
-        self.tables.maintenance_queue.contains(node)
+        self.node_set(NodeSet::AwaitingGrant).contains(node)
+    }
+
+    /// Returns the node's request for maintenance, unless it is granted.
+    pub(super) fn waiting_request(&self, node: &NodeId) -> Option<Waiting> {
+        if self.awaits_grant(node) { self.facts(node)?.waiting } else { None }
     }
 
     /// Returns whether the node waits behind other requests. It then keeps and takes primaries, and takes the copies that no
     /// other node can.
     pub(crate) fn is_standby(&self, node: &NodeId) -> bool {
-        self.tables.maintenance_queue.get(node).is_some_and(|waiting| waiting.competes)
+        self.waiting_request(node).is_some_and(|waiting| waiting.competes)
     }
 
     pub(crate) fn is_granted(&self, node: &NodeId) -> bool {
@@ -91,7 +97,7 @@ impl Metadata {
 
     /// Returns the log time at which the node's last maintenance ended.
     pub(crate) fn maintenance_ended_ms(&self, node: &NodeId) -> Option<u64> {
-        self.tables.maintenance_ends.get(node).copied()
+        self.facts(node)?.maintenance_ended_ms
     }
 
     /// Returns the first shard that would be more than one copy short, or below `min_in_sync`, if `stopping` and all granted nodes

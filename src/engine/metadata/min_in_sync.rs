@@ -83,7 +83,7 @@ impl Metadata {
 
     /// Returns whether the node's primaries obey the minimums and the complete copies in their assignments.
     pub fn obeys_shard_minimums(&self, node: &NodeId) -> bool {
-        self.tables.shard_minimums.contains(node)
+        self.facts(node).is_some_and(|facts| facts.obeys_shard_minimums)
     }
 
     /// Returns whether the state can record this setting as it is. An earlier version would take it for `auto`.

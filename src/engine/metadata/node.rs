@@ -1,4 +1,4 @@
-//! The record of a data node in the replicated state.
+//! The row of a data node: the half of its record that has a revision. `node_record.rs` has the whole record.
 
 use std::collections::BTreeMap;
 

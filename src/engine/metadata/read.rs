@@ -139,12 +139,12 @@ impl Metadata {
 
     /// Iterates over all registered nodes in id order.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRow> {
-        self.nodes.iter().map(|(_, row)| &**row)
+        self.node_records().map(|record| &record.row)
     }
 
     /// Iterates over the nodes in id order, starting at `id`.
     pub fn nodes_from(&self, id: &NodeId) -> impl Iterator<Item = &NodeRow> {
-        self.nodes.from(id).map(|(_, row)| &**row)
+        self.nodes.from(id).map(|(_, record)| &record.row)
     }
 
     /// Returns the number of registered nodes.
@@ -154,7 +154,7 @@ impl Metadata {
 
     /// Looks up a node.
     pub fn node(&self, id: &NodeId) -> Option<&NodeRow> {
-        self.nodes.get(id).map(|row| &**row)
+        self.nodes.get(id).map(|record| &record.row)
     }
 
     /// Returns whether the node is registered and not committed as down.

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::node::NodeRow;
+use super::node_index::NodeSet;
 use super::state::Metadata;
 
 /// The first command version in which the state has removed stores and drain notices.
@@ -44,7 +45,8 @@ pub(crate) enum DrainNotice {
 impl Metadata {
     /// Iterates over the nodes with this notice, in id order.
     pub(crate) fn nodes_with_notice(&self, notice: DrainNotice) -> impl Iterator<Item = &NodeId> {
-        self.tables.drain_notices.iter().filter(move |(_, own)| **own == notice).map(|(node, _)| node)
+        let records = self.records_in(NodeSet::WithDrainNotice);
+        records.filter(move |record| record.facts.drain_notice == Some(notice)).map(|record| &record.row.id)
     }
 
     /// Returns whether the node holds no copies, and takes none: it is drained, down, or has no capacity. Such a node says

@@ -150,7 +150,7 @@ impl Metadata {
 
     /// Returns the log time of the node's last recorded report.
     pub(crate) fn start_reported_ms(&self, node: &NodeId) -> Option<u64> {
-        Some(self.tables.restarts.get(node)?.start?.reported_ms)
+        Some(self.facts(node)?.restarts?.start?.reported_ms)
     }
 
     /// Returns the node's start, if the node is down and still reports one.
@@ -182,7 +182,7 @@ impl Metadata {
             return None;
         };
         let grace_ms = self.restart_settings().stop_grace_ms(policy);
-        let has_grace = self.tables.restarts.get(&node.id)?.has_stopped && grace_ms > policy.down_grace_ms;
+        let has_grace = self.facts(&node.id)?.restarts?.has_stopped && grace_ms > policy.down_grace_ms;
         let after_stop = has_grace.then(|| self.timeout_start_ms(since_ms).saturating_add(grace_ms));
         let start = self.start_of(node).filter(|(start, _)| start.attempts <= MAX_ATTEMPTS);
         after_stop.max(start.map(|(_, ends)| ends.limit_ms.min(ends.stall_ms).min(ends.silence_ms)))
@@ -198,7 +198,7 @@ impl Metadata {
 
     fn start_of(&self, node: &NodeRow) -> Option<(Start, Deadlines)> {
         let Verdict::Down { since_ms } = node.verdict else { return None };
-        let row = self.tables.restarts.get(&node.id)?;
+        let row = self.facts(&node.id)?.restarts?;
         let (start, settings) = (row.start?, self.restart_settings());
         let after = |from_ms: u64, wait_ms: u64| self.timeout_start_ms(from_ms).saturating_add(wait_ms);
         let deadlines = Deadlines {

@@ -27,10 +27,9 @@ use ruvector_cluster_protocol::wire::{Lineage, Phase};
 use super::bounds::MAX_HISTORY;
 use super::collections::CollectionRow;
 use super::events::{EventRow, StoredEvent};
-use super::labels::INHERITED;
-use super::maintenance::Waiting;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
+use super::node_record::NodeRecord;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
 use super::shard::ShardRow;
@@ -113,9 +112,9 @@ impl Metadata {
         let revision = raise.revision(self.policy.revision);
         state.policy = Arc::new(PolicyRow { revision, ..self.policy.as_ref().clone() });
         state.settings = Arc::new(self.settings.restored(|revision| raise.revision(revision)));
-        state.tables = restored_tables(&self.tables, raise);
-        for row in self.nodes() {
-            state.nodes.insert(row.id.clone(), Arc::new(restored_node(row, raise)));
+        state.tables = restored_tables(&self.tables);
+        for record in self.node_records() {
+            state.nodes.insert(record.row.id.clone(), Arc::new(restored_node(record, raise)));
         }
         for row in self.shards() {
             state.add_shard(self.collection_of(row.id), restored_shard(row, raise));
@@ -203,27 +202,13 @@ impl Metadata {
 }
 
 /// Names every table, so that a new one does not compile until it has a rule for restores.
-fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
+fn restored_tables(backup: &Tables) -> Tables {
     Tables {
         members: backup.members.map(|row| Arc::new(row.restored())),
         integrity: backup.integrity.emptied(),
         last_shard: backup.last_shard.clone(),
         splits: backup.splits.map(|row| Arc::new(SplitRow { active: None, ..SplitRow::clone(row) })),
         checkpoints: backup.checkpoints.clone(),
-        restarts: backup.restarts.emptied(),
-        // These name incarnations, which the restore raises.
-        registered_leases: backup.registered_leases.emptied(),
-        set_aside: backup.set_aside.emptied(),
-        stores: backup.stores.emptied(),
-        fenced: backup.fenced.emptied(),
-        capable: backup.capable.emptied(),
-        partition_support: backup.partition_support.emptied(),
-        shard_minimums: backup.shard_minimums.emptied(),
-        kinds: backup.kinds.clone(),
-        owned_labels: backup
-            .owned_labels
-            .map(|owned| Arc::new(owned.keys().map(|key| (key.clone(), INHERITED)).collect())),
-        named_only: backup.named_only.clone(),
         // Their revisions stay, since the data nodes' records are compared with them.
         collections: backup.collections.map(|row| {
             let purge_at_ms = row.purge_at_ms.filter(|_| is_on(Mutant::RestoreKeepsDeadlines));
@@ -237,26 +222,20 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         purged: backup.purged.emptied(),
         token_scopes: backup.token_scopes.clone(),
         removed_stores: backup.removed_stores.clone(),
-        drain_notices: backup.drain_notices.clone(),
-        maintenance_queue: backup
-            .maintenance_queue
-            .map(|waiting| Waiting { requested: raise.revision(waiting.requested), ..*waiting }),
-        maintenance_ends: backup.maintenance_ends.emptied(),
-        // Such a store may have been given copies since, among which the resume must choose.
-        new_stores: backup.new_stores.emptied(),
-        former_stores: backup.former_stores.clone(),
         brought: backup.brought.clone(),
     }
 }
 
-fn restored_node(row: &NodeRow, raise: Raise) -> NodeRow {
-    NodeRow {
+fn restored_node(record: &NodeRecord, raise: Raise) -> NodeRecord {
+    let NodeRecord { row, facts } = record;
+    let row = NodeRow {
         incarnation: Incarnation(raise.counter(row.incarnation.0)),
         assigned_revision: raise.revision(row.assigned_revision),
         assignments_revision: raise.now,
         revision: raise.now,
         ..row.clone()
-    }
+    };
+    NodeRecord { row, facts: Arc::new(facts.restored(|revision| raise.revision(revision))) }
 }
 
 fn restored_shard(row: &ShardRow, raise: Raise) -> ShardRow {

@@ -44,7 +44,7 @@ pub use load::RowsError;
 
 use super::command::FIRST_VERSION;
 use super::events::StoredEvent;
-use super::node::NodeRow;
+use super::node_record::NodeRecord;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
@@ -76,10 +76,10 @@ impl Layout {
         if command_version >= SEPARATES_TABLES { Self::Separate } else { Self::Combined }
     }
 
-    fn node_value(self, row: &NodeRow, tables: &Tables) -> Vec<u8> {
+    fn node_value(self, record: &NodeRecord) -> Vec<u8> {
         match self {
-            Self::Combined => combined::node_value(row, tables),
-            Self::Separate => value(row),
+            Self::Combined => combined::node_value(record),
+            Self::Separate => value(&record.row),
         }
     }
 
@@ -175,7 +175,7 @@ impl Metadata {
             RowId::Security => self.security.row.as_ref().map(value),
             RowId::Token(name) => self.security.tokens.get(&name).map(value),
             RowId::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
-            RowId::Node(id) => self.node(&id).map(|row| layout.node_value(row, &self.tables)),
+            RowId::Node(id) => self.nodes.get(&id).map(|record| layout.node_value(record)),
             RowId::Shard(id) => {
                 let row = self.shard(id).filter(|row| self.was_assigned(row))?;
                 Some(layout.shard_value(row, &self.tables))
@@ -218,11 +218,8 @@ impl Metadata {
         let once: Vec<Row> = once.collect();
         let never_assigned = self.founded().map(|founded| founded.revision);
         let shards = self.shards.owned().filter(move |(_, entry)| Some(entry.row.revision) != never_assigned);
-        let tables = self.tables.clone();
-        let nodes = self
-            .nodes
-            .owned()
-            .map(move |(id, row)| (RowId::Node(id).bytes(), layout.node_value(&row, &tables)));
+        let nodes =
+            self.nodes.owned().map(move |(id, record)| (RowId::Node(id).bytes(), layout.node_value(&record)));
         let tables = self.tables.clone();
         let shards = shards
             .map(move |(id, entry)| (RowId::Shard(id).bytes(), layout.shard_value(&entry.row, &tables)));

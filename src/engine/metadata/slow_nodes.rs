@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::Intent;
 use serde::{Deserialize, Serialize};
 
 use super::messages::AsideObstacle;
+use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
@@ -53,16 +54,17 @@ impl Metadata {
 
     /// Returns the node that is set aside.
     pub(crate) fn set_aside(&self) -> Option<(&NodeId, &AsideRow)> {
-        self.tables.set_aside.iter().find(|(_, row)| row.ended_ms.is_none())
+        let record = self.first_record_in(NodeSet::SetAside)?;
+        Some((&record.row.id, record.facts.aside.as_ref()?))
     }
 
     pub(crate) fn is_set_aside(&self, node: &NodeId) -> bool {
-        self.tables.set_aside.get(node).is_some_and(|row| row.ended_ms.is_none())
+        self.node_set(NodeSet::SetAside).contains(node)
     }
 
     /// Returns whether the node was readmitted too recently to be set aside at `log_ms`.
     pub(crate) fn was_just_readmitted(&self, node: &NodeId, log_ms: u64) -> bool {
-        let ended_ms = self.tables.set_aside.get(node).and_then(|row| row.ended_ms);
+        let ended_ms = self.facts(node).and_then(|facts| facts.aside?.ended_ms);
         ended_ms.is_some_and(|ended_ms| log_ms < ended_ms.saturating_add(COOLDOWN_MS))
     }
 
@@ -95,7 +97,7 @@ impl Metadata {
         node: &NodeId,
         is_impaired: impl Fn(&NodeId, ShardId) -> bool,
     ) -> Option<AsideObstacle> {
-        let aside = self.tables.set_aside.get(node).filter(|row| row.ended_ms.is_none());
+        let aside = self.facts(node).and_then(|facts| facts.aside).filter(|row| row.ended_ms.is_none());
         let has_restarted = |now: Incarnation| aside.is_some_and(|row| row.incarnation != now);
         if !self.sets_aside_slow_nodes() {
             return Some(AsideObstacle::TurnedOff);

@@ -12,7 +12,8 @@ use super::cow::CowMap;
 use super::events::Events;
 use super::holdings::Holdings;
 use super::migration::MigrationRow;
-use super::node::NodeRow;
+use super::node_index::NodeIndex;
+use super::node_record::NodeRecord;
 use super::outcome::Outcome;
 use super::recovery::Recovery;
 use super::runtime_settings::ClusterSettings;
@@ -38,7 +39,7 @@ pub struct Metadata {
     /// Wall-clock offsets, sorted by log time. Empty if log time has always matched the wall clock.
     pub(super) day: Arc<Vec<DayOffset>>,
     pub(super) security: SecurityState,
-    pub(super) nodes: CowMap<NodeId, Arc<NodeRow>>,
+    pub(super) nodes: CowMap<NodeId, Arc<NodeRecord>>,
     pub(super) shards: CowMap<ShardId, ShardEntry>,
     pub(super) retiring: CowMap<(ShardId, NodeId), Arc<RetiringRow>>,
     pub(super) migrations: CowMap<MigrationId, Arc<MigrationRow>>,
@@ -65,6 +66,7 @@ pub struct Metadata {
     pub(super) named_shards: CowMap<(CollectionId, ShardId), ()>,
     pub(super) ended: CowMap<(Revision, MigrationId), ()>,
     pub(super) keys: CowMap<Arc<str>, Revision>,
+    pub(super) node_index: NodeIndex,
     pub(super) holdings: CowMap<NodeId, Arc<Holdings>>,
 }
 

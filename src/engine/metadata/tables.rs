@@ -3,7 +3,7 @@
 //! A new kind of state needs one line in the list below. Storage, snapshots and backups then include it. A
 //! row's key is the table's name, a slash and the encoded key, so a name never changes once it is released.
 //!
-//! A table whose key is a [`NodeId`] belongs to the nodes: a node's rows are deleted with it.
+//! A fact about a node belongs in its record instead (`node_record.rs`), and a setting in theirs (`runtime_settings.rs`).
 //!
 //! Nodes, shards, migrations, events and security have their own codecs (`rows.rs`), since their formats are
 //! older than tables. Up to command version 7, the first tables are stored inside those rows
@@ -12,7 +12,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Position, ShardId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -20,14 +20,10 @@ use super::brought::BroughtCopy;
 use super::collections::row::{CollectionRow, DataRestore, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
-use super::labels::OwnedKeys;
-use super::maintenance::Waiting;
 use super::members::MembersRow;
-use super::removals::{DrainNotice, RemovedStore};
-use super::restarts::RestartRow;
+use super::removals::RemovedStore;
 use super::rows::encoding::{Row, value};
 use super::rows::id::{RowId, TableKey};
-use super::slow_nodes::AsideRow;
 use super::splits::SplitRow;
 
 macro_rules! tables {
@@ -51,13 +47,6 @@ macro_rules! tables {
                 [$(&self.$field as &dyn StoredTable),*].into_iter()
             }
 
-            /// Deletes the rows that belong to a node.
-            #[must_use = "pass the ids to `Tx::changed`, or the rows stay in storage"]
-            pub(super) fn delete_node(&mut self, node: &NodeId) -> Vec<RowId> {
-                let deleted = [$(<$key as TableKey>::of_node(node).and_then(|key| self.$field.delete(&key))),*];
-                deleted.into_iter().flatten().collect()
-            }
-
             pub(super) fn named_mut(&mut self, name: &str) -> Option<&mut dyn StoredTable> {
                 match name {
                     $($name => Some(&mut self.$field),)*
@@ -79,14 +68,6 @@ tables! {
     splits: ShardId => Arc<SplitRow> = "split";
     /// The position that every in-sync copy of a shard has on disk.
     checkpoints: ShardId => Position = "checkpoint";
-    /// A node's store id, and the highest incarnation that this store has persisted.
-    stores: NodeId => (String, Incarnation) = "store";
-    /// The incarnation of a node that has declared itself fenced by copies.
-    fenced: NodeId => Incarnation = "fenced";
-    /// The recent restarts of each node that has stopped gracefully or reported a start.
-    restarts: NodeId => RestartRow = "restart";
-    /// An incarnation that may still use the lease length of its registration, and the longest that this can be.
-    registered_leases: NodeId => (Incarnation, u64) = "registered_lease";
     /// The named collections, and `default` once it has had an alias or placement rules.
     collections: CollectionId => Arc<CollectionRow> = "collection";
     /// The highest shard id that a named collection has used. `last_shard` would lock out nodes that can't split.
@@ -97,34 +78,10 @@ tables! {
     data_restores: CollectionId => Vec<DataRestore> = "data_restore";
     /// The collections that were purged last, oldest first.
     purged: () => Arc<Vec<Purged>> = "purged";
-    /// The incarnation of a node that supports collections.
-    capable: NodeId => Incarnation = "capable";
-    /// The nodes whose incarnation in `capable` also supports partitions.
-    partition_support: NodeId => () = "partition_support";
-    /// The nodes whose current incarnation obeys the minimums of shards.
-    shard_minimums: NodeId => () = "shard_minimums";
-    /// What a node stores in named collections, if it has declared that.
-    kinds: NodeId => String = "kind";
-    /// The keys of a node's labels that an operator has edited.
-    owned_labels: NodeId => Arc<OwnedKeys> = "owned_labels";
-    /// The nodes that hold no copies of `default`.
-    named_only: NodeId => () = "named_only";
     /// The collections that a token is limited to, by the token's name.
     token_scopes: String => Arc<Vec<String>> = "token_scope";
     /// The stores of the nodes that were removed last, by store id.
     removed_stores: String => RemovedStore = "removed_store";
-    /// The draining or drained nodes that no operator has drained with their current store.
-    drain_notices: NodeId => DrainNotice = "drain_notice";
-    /// The nodes in maintenance that wait for their turn.
-    maintenance_queue: NodeId => Waiting = "maintenance_queue";
-    /// The log time at which a node's last maintenance ended.
-    maintenance_ends: NodeId => u64 = "maintenance_end";
-    /// The slow node that is set aside, and those that recently were.
-    set_aside: NodeId => AsideRow = "set_aside";
-    /// The nodes whose store is new: its first complete list of copies is not recorded yet.
-    new_stores: NodeId => () = "new_store";
-    /// The store that a node had before its current one, if all copies in it were this cluster's.
-    former_stores: NodeId => String = "former_store";
     /// The copies that data nodes have brought along, sorted by node. The shard may not exist.
     brought: ShardId => Vec<BroughtCopy> = "brought";
 }

@@ -13,6 +13,7 @@
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
+use super::node_index::NodeSet;
 use super::state::Metadata;
 
 /// The first command version in which the failure timeout can change.
@@ -68,8 +69,10 @@ impl Metadata {
 
     /// Iterates over the current incarnations that may use the lease length of their registration, with that length.
     pub(crate) fn registered_leases(&self) -> impl Iterator<Item = (&NodeId, Incarnation, u64)> {
-        let all = self.tables.registered_leases.iter().map(|(node, (run, lease_ms))| (node, *run, *lease_ms));
-        all.filter(|(node, run, _)| self.node(node).is_some_and(|row| row.incarnation == *run))
+        self.records_in(NodeSet::WithRegisteredLease).filter_map(|record| {
+            let (incarnation, lease_ms) = record.facts.registered_lease?;
+            (incarnation == record.row.incarnation).then_some((&record.row.id, incarnation, lease_ms))
+        })
     }
 
     /// Returns the longest failure timeout that applies to a live data node. After a lowering, that is above the setting.

@@ -23,11 +23,12 @@ impl Tx<'_> {
             return Ok(answer);
         }
         // The node may have started on an empty directory by mistake, and come back with its own.
-        let is_former = self.state.tables.former_stores.get(node) == Some(&register.store_id);
+        let is_former =
+            self.state.facts(node).and_then(|facts| facts.former_store.as_ref()) == Some(&register.store_id);
         if let Some(previous) = previous {
             let has_brought = self.forget_store(node);
             let former = Some(previous).filter(|store| !has_brought && *store != register.store_id);
-            self.rows.extend(self.state.tables.former_stores.set(node, former));
+            self.edit_facts(node, |facts| facts.former_store = former);
         }
         let state = &*self.state;
         let removed = state.tables.removed_stores.get(&register.store_id);
@@ -36,7 +37,7 @@ impl Tx<'_> {
         // The resume chooses among all copies of a suspended cluster. In shared storage, no copy belongs to a node.
         let is_new = !(is_former || was_removed || state.is_suspended())
             && state.attached_storage() != Some(AttachedStorage::Shared);
-        self.rows.extend(self.state.tables.new_stores.set(node, is_new.then_some(())));
+        self.edit_facts(node, |facts| facts.has_new_store = is_new);
         if is_new {
             self.release_from_writes(node);
         }
@@ -71,7 +72,7 @@ impl Tx<'_> {
         if is_due && state.restored().is_none() && state.shards().all(|row| row.epoch == Epoch(0)) {
             let nodes: Vec<NodeId> = state.nodes().map(|row| row.id.clone()).collect();
             for node in nodes {
-                self.rows.insert(self.state.tables.new_stores.put(node, ()));
+                self.edit_facts(&node, |facts| facts.has_new_store = true);
             }
         }
     }
@@ -91,7 +92,7 @@ impl Tx<'_> {
                 for (node, incarnation) in nodes {
                     // Every node passes here once, which no watcher needs to know.
                     if self.state.node(node).is_some_and(|row| row.incarnation == *incarnation) {
-                        self.unversioned.extend(self.state.tables.new_stores.delete(node));
+                        self.edit_facts(node, |facts| facts.has_new_store = false);
                     }
                 }
             }

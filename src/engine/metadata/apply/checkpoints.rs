@@ -45,18 +45,18 @@ impl Tx<'_> {
                 row.is_some_and(|row| row.store_id == *store_id && *incarnation <= row.incarnation);
             if is_possible && *incarnation > self.state.stored_incarnation(node) {
                 let stored = (store_id.clone(), *incarnation);
-                self.unversioned.insert(self.state.tables.stores.put(node.clone(), stored));
+                self.edit_facts(node, |facts| facts.stored_incarnation = Some(stored));
             }
         }
         for (node, incarnation) in &raise.fenced {
-            if self.node_at_incarnation(node, *incarnation).is_ok() && !self.state.is_fenced_by_copies(node) {
-                self.unversioned.insert(self.state.tables.fenced.put(node.clone(), *incarnation));
+            if self.node_at_incarnation(node, *incarnation).is_ok() {
+                self.edit_facts(node, |facts| facts.fenced_incarnation = Some(*incarnation));
             }
         }
         for (node, incarnation) in &raise.shard_minimums {
             if self.node_at_incarnation(node, *incarnation).is_ok() && !self.state.obeys_shard_minimums(node)
             {
-                self.unversioned.insert(self.state.tables.shard_minimums.put(node.clone(), ()));
+                self.edit_facts(node, |facts| facts.obeys_shard_minimums = true);
                 let shards = self.state.shards_of(node).collect();
                 self.settle_minimums_of(shards);
             }

@@ -27,6 +27,7 @@ use crate::engine::metadata::effects::Modified;
 use crate::engine::metadata::holdings::Holdings;
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::node_record::NodeFacts;
 use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::state::Metadata;
@@ -102,6 +103,7 @@ impl Tx<'_> {
         self.queue_returned();
         self.activate_collections();
         self.compare_settings();
+        self.compare_nodes();
         let mut touched = self.touched();
         let changed = self.founded
             || self.policy_changed
@@ -158,11 +160,10 @@ impl Tx<'_> {
         (stored, changes)
     }
 
-    /// Removes the rows that were rewritten with the same value from the change set.
+    /// Removes the rows that were rewritten with the same value from the change set. Nodes have [`Tx::compare_nodes`].
     fn drop_unchanged(&mut self) {
         let state = &*self.state;
         self.before.shards.retain(|id, before| state.shards.get(id).is_some_and(|now| now.row != *before));
-        self.before.nodes.retain(|id, before| state.nodes.get(id) != before.as_ref());
         self.before.retiring.retain(|key, before| {
             let (now, before) = (state.retiring.get(key), before.as_ref());
             now.map(|row| row.epoch) != before.map(|row| row.epoch)
@@ -177,20 +178,38 @@ impl Tx<'_> {
         }
     }
 
+    /// Finds the rows of the facts that have changed. Only the nodes whose row has changed then remain in the change set.
+    fn compare_nodes(&mut self) {
+        let state = &*self.state;
+        let no_facts = NodeFacts::default();
+        for (id, before) in &self.before.nodes {
+            let before = before.as_ref().map_or(&no_facts, |record| &*record.facts);
+            let now = state.facts(id).unwrap_or(&no_facts);
+            // Most commands write only the row, which leaves the facts shared.
+            if std::ptr::eq(before, now) {
+                continue;
+            }
+            let changed = stored::node::changed_rows(id, before, now);
+            if before.versioned() == now.versioned() {
+                self.unversioned.extend(changed);
+            } else {
+                self.rows.extend(changed);
+            }
+        }
+        self.before.nodes.retain(|id, before| state.node(id) != before.as_ref().map(|record| &record.row));
+    }
+
     /// Returns whether nothing changed but `rows`, and labels on which no decision depends.
     fn only_labels(&self) -> bool {
         let Before { settings: _, nodes, shards, retiring, migrations } = &self.before;
         let only_nodes = shards.is_empty() && retiring.is_empty() && migrations.is_empty();
         let settings = self.founded || self.policy_changed || self.day_set || self.upgraded || self.resumed;
-        let same = |(id, before): (&NodeId, &Option<Arc<NodeRow>>)| {
-            self.state
-                .node(id)
-                .zip(before.as_deref())
-                .is_some_and(|(now, before)| equal_except_labels(now, before))
+        let same = |(id, before): (&NodeId, Option<&NodeRow>)| {
+            self.state.node(id).zip(before).is_some_and(|(now, before)| equal_except_labels(now, before))
         };
         only_nodes
             && !settings
-            && nodes.iter().all(same)
+            && self.before.node_rows().all(same)
             && (nodes.is_empty() || !self.state.has_placement_rules())
     }
 
@@ -204,8 +223,8 @@ impl Tx<'_> {
                     || now.in_sync != before.in_sync
             })
         };
-        let is_relocated = |(id, before): (&NodeId, &Option<Arc<NodeRow>>)| {
-            self.state.node(id).zip(before.as_deref()).is_none_or(|(now, before)| {
+        let is_relocated = |(id, before): (&NodeId, Option<&NodeRow>)| {
+            self.state.node(id).zip(before).is_none_or(|(now, before)| {
                 now.addr != before.addr
                     || now.zone != before.zone
                     || now.rack != before.rack
@@ -219,7 +238,7 @@ impl Tx<'_> {
             || !self.collections.is_empty()
             || !self.split.is_empty()
             || self.before.shards.iter().any(is_rerouted)
-            || self.before.nodes.iter().any(is_relocated)
+            || self.before.node_rows().any(is_relocated)
     }
 
     /// Returns the nodes whose assignments changed, each with the affected shards. [`NodeEffects`] has the rest.
@@ -245,9 +264,9 @@ impl Tx<'_> {
         for row in self.collections.iter().flat_map(|id| self.state.shards_in(*id)) {
             touch_holders(&mut touched, self.state, row);
         }
-        for (node, before) in &self.before.nodes {
+        for (node, before) in self.before.node_rows() {
             let now = self.state.node(node);
-            if now.map(|row| row.incarnation) != before.as_ref().map(|row| row.incarnation) {
+            if now.map(|row| row.incarnation) != before.map(|row| row.incarnation) {
                 // The assignments response includes the node's own incarnation.
                 touched.entry(node.clone()).or_default();
             }
@@ -286,16 +305,16 @@ impl Tx<'_> {
     /// Stamps the changed rows with the command's revision.
     fn stamp(&mut self, changes: &mut Vec<Modified>) {
         let revision = self.revision;
-        for (id, before) in &self.before.nodes {
+        for (id, before) in self.before.node_rows() {
             let Some(now) = self.state.nodes.get_mut(id) else {
                 changes.push(Modified::NodeRemoved(id.clone()));
                 continue;
             };
             let is_same =
-                |before: &Arc<NodeRow>| equal_except_labels(before, now) && before.labels == now.labels;
+                |before: &NodeRow| equal_except_labels(before, &now.row) && before.labels == now.row.labels;
             // A change of only the assignment revisions keeps the node's ETag, and is no change for watchers.
-            if !before.as_ref().is_some_and(is_same) {
-                Arc::make_mut(now).revision = revision;
+            if !before.is_some_and(is_same) {
+                Arc::make_mut(now).row.revision = revision;
                 changes.push(Modified::Node(id.clone()));
             }
         }
@@ -340,11 +359,11 @@ impl Tx<'_> {
     /// node exists. A batch of assignments calls this for thousands of nodes, so it looks each up only once.
     fn reindex(&mut self, node: &NodeId, roles: &Roles, refreshed: Option<Vec<ShardId>>) -> bool {
         let revision = self.revision;
-        let Some(row) = self.state.nodes.get_mut(node) else {
+        let Some(record) = self.state.nodes.get_mut(node) else {
             self.state.holdings.remove(node);
             return false;
         };
-        Arc::make_mut(row).assignments_revision = revision;
+        Arc::make_mut(record).row.assignments_revision = revision;
         let mut created = None;
         let holdings = match self.state.holdings.get_mut(node) {
             Some(holdings) => Arc::make_mut(holdings),

@@ -1,7 +1,6 @@
 //! Gives the operator the label keys that an edit changes, and recovers them from a data node after a restore.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::NodeId;
 
@@ -36,8 +35,9 @@ impl Tx<'_> {
         node: &NodeId,
         values: &BTreeMap<String, Option<String>>,
     ) -> Result<(), Rejection> {
-        let before = self.shared_node(node)?;
-        let (mut row, mut owned) = (NodeRow::clone(&before), self.state.owned_keys(node).clone());
+        let before = self.node(node)?;
+        let mut row = before.clone();
+        let mut owned = self.state.owned_keys(node).clone();
         for (key, value) in values.iter().take(MAX_OWNED) {
             if key.len() <= MAX_NAME_BYTES && !is_current(&owned, key) {
                 set_label(&mut row.labels, key, value.as_ref());
@@ -65,8 +65,7 @@ impl Tx<'_> {
         }
         let has_changed = owned != *self.state.owned_keys(&node.id);
         if has_changed {
-            let row = self.state.tables.owned_labels.put(node.id.clone(), Arc::new(owned));
-            self.changed(row);
+            self.edit_facts(&node.id, |facts| facts.owned_labels = Some(owned));
         }
         has_changed
     }

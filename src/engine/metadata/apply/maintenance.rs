@@ -18,25 +18,23 @@ impl Tx<'_> {
             return;
         }
         let competes = self.state.nodes().any(|row| row.intent == Intent::Maintenance && row.id != *id);
-        let queue = &mut self.state.tables.maintenance_queue;
-        let own =
-            queue.get(id).copied().unwrap_or(Waiting { requested: self.revision, duration_ms, competes });
-        let lone = queue.iter().filter(|(node, waiting)| !waiting.competes && *node != id);
-        let mut rows: Vec<_> =
-            lone.map(|(node, waiting)| (node.clone(), Waiting { competes: true, ..*waiting })).collect();
-        rows.push((id.clone(), Waiting { duration_ms, ..own }));
-        for (node, waiting) in rows {
-            if queue.get(&node) != Some(&waiting) {
-                self.rows.insert(queue.put(node, waiting));
-            }
+        let queue = self.state.maintenance_queue();
+        let lone = queue.into_iter().filter(|node| *node != id && !self.state.is_standby(node));
+        for node in lone.cloned().collect::<Vec<_>>() {
+            self.edit_facts(&node, |facts| {
+                facts.waiting = facts.waiting.map(|waiting| Waiting { competes: true, ..waiting });
+            });
         }
+        let first = Waiting { requested: self.revision, duration_ms, competes };
+        let own = self.state.waiting_request(id).unwrap_or(first);
+        self.edit_facts(id, |facts| facts.waiting = Some(Waiting { duration_ms, ..own }));
     }
 
     /// Grants a waiting node's request, if its shards can still do without it.
     pub(super) fn grant_maintenance(&mut self, command: &GrantMaintenance) -> Result<(), Rejection> {
         self.require_serving()?;
         let (state, node) = (&*self.state, &command.node);
-        let Some(waiting) = state.tables.maintenance_queue.get(node).copied() else { return Ok(()) };
+        let Some(waiting) = state.waiting_request(node) else { return Ok(()) };
         if let Some(shortfall) =
             state.shortfall_without(node, |other| state.is_granted(other), |_| true, |_, _| None)
         {
@@ -46,7 +44,7 @@ impl Tx<'_> {
             let maintenance_until_ms = Some(self.log_ms().saturating_add(waiting.duration_ms));
             self.put_node(NodeRow { maintenance_until_ms, ..self.node(node)? });
         }
-        self.rows.extend(self.state.tables.maintenance_queue.delete(node));
+        self.edit_facts(node, |facts| facts.waiting = None);
         self.is_decisive = true;
         self.emit(
             About { node: Some(node), ..About::default() },
@@ -62,22 +60,26 @@ impl Tx<'_> {
             return;
         }
         let log_ms = self.log_ms();
-        for (id, before) in &self.before.nodes {
+        let returned = self
+            .before
+            .node_rows()
+            .filter(|(id, before)| before.is_some_and(NodeRow::is_down) && self.state.is_alive(id));
+        let returned: Vec<NodeId> = returned.map(|(id, _)| id.clone()).collect();
+        for id in &returned {
             let state = &*self.state;
-            let has_returned = before.as_ref().is_some_and(|row| row.is_down()) && state.is_alive(id);
             let is_other_granted = |node: &NodeId| node != id && state.is_granted(node);
             let shares_shard = || {
                 let mut shards = state.shards_of(id).filter_map(|shard| state.shard(shard));
                 shards.any(|shard| shard.full_copies().any(is_other_granted))
             };
-            if has_returned && state.is_granted(id) && shares_shard() {
+            if state.is_granted(id) && shares_shard() {
                 let until_ms = state.node(id).and_then(|row| row.maintenance_until_ms).unwrap_or(log_ms);
                 let waiting = Waiting {
                     requested: self.revision,
                     duration_ms: until_ms.saturating_sub(log_ms),
                     competes: true,
                 };
-                self.rows.insert(self.state.tables.maintenance_queue.put(id.clone(), waiting));
+                self.edit_facts(id, |facts| facts.waiting = Some(waiting));
             }
         }
     }
@@ -88,13 +90,16 @@ impl Tx<'_> {
             return;
         }
         let log_ms = self.log_ms();
-        for (id, before) in &self.before.nodes {
-            let was_in_maintenance = before.as_ref().is_some_and(|row| row.intent == Intent::Maintenance);
-            if was_in_maintenance && self.state.node(id).is_some_and(|row| row.intent != Intent::Maintenance)
-            {
-                self.rows.insert(self.state.tables.maintenance_ends.put(id.clone(), log_ms));
-                self.rows.extend(self.state.tables.maintenance_queue.delete(id));
-            }
+        let ended = self.before.node_rows().filter(|(id, before)| {
+            let was_in_maintenance = before.is_some_and(|row| row.intent == Intent::Maintenance);
+            was_in_maintenance && self.state.node(id).is_some_and(|row| row.intent != Intent::Maintenance)
+        });
+        let ended: Vec<NodeId> = ended.map(|(id, _)| id.clone()).collect();
+        for id in ended {
+            self.edit_facts(&id, |facts| {
+                facts.maintenance_ended_ms = Some(log_ms);
+                facts.waiting = None;
+            });
         }
     }
 }

@@ -129,10 +129,8 @@ impl Tx<'_> {
     /// Returns the collections to which this command may have given the last node that `auto` waits for.
     fn collections_with_third_node(&self) -> Vec<CollectionId> {
         let state = &*self.state;
-        let changed = self.before.nodes.iter().filter_map(|(id, before)| {
-            state
-                .node(id)
-                .filter(|now| before.as_deref().is_none_or(|was| may_differ_in_eligibility(was, now)))
+        let changed = self.before.node_rows().filter_map(|(id, before)| {
+            state.node(id).filter(|now| before.is_none_or(|was| may_differ_in_eligibility(was, now)))
         });
         let changed: Vec<&NodeRow> = changed.collect();
         if changed.is_empty() {

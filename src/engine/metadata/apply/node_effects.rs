@@ -24,8 +24,8 @@ impl NodeEffects {
     /// `state` has the command's rows, and the holdings from before it.
     pub(super) fn of(state: &Metadata, before: &Before) -> Self {
         let (mut shards, mut holders) = (Vec::new(), Holders { state, by_node: BTreeMap::new() });
-        for (node, row) in &before.nodes {
-            if state.node(node).map(shown) != row.as_deref().map(shown) {
+        for (node, row) in before.node_rows() {
+            if state.node(node).map(shown) != row.map(shown) {
                 shards.extend(state.shards_of(node));
                 // A retiring copy appears in no other node's assignment.
                 state.retiring_of(node).for_each(|row| holders.get(node).shards.push(row.shard));

@@ -81,7 +81,8 @@ impl Tx<'_> {
         if_match: Option<Revision>,
         patch: &PatchNodeRequest,
     ) -> Result<Answer, Rejection> {
-        let before = self.shared_node(id)?;
+        let record = self.node_record(id)?;
+        let before = &record.row;
         check_match(if_match, before.revision)?;
         check_domain("zone", patch.zone.as_deref())?;
         check_domain("rack", patch.rack.as_deref())?;
@@ -105,13 +106,13 @@ impl Tx<'_> {
             About { node: Some(id), ..About::default() },
             [id.as_str(), " was edited"].concat(),
         );
-        self.with_changes(Edit::of_node(&before, &row));
-        self.own_changed_labels(&before, &row);
+        self.with_changes(Edit::of_node(before, &row));
+        self.own_changed_labels(before, &row);
         // The event of a new location counts the copies that are too close, so it needs the new row in the state.
         let moved = ((&before.zone, &before.rack) != (&row.zone, &row.rack)).then(|| row.clone());
         let answer = if self.is_answer_read { Answer::Node { node: row.clone() } } else { Answer::Done };
         self.put_node(row);
-        moved.iter().for_each(|row| self.record_location_change(&before, row));
+        moved.iter().for_each(|row| self.record_location_change(before, row));
         Ok(answer)
     }
 
@@ -167,7 +168,7 @@ impl Tx<'_> {
         let copies = copies.filter(|_| changed.is_some() && intent == Intent::Draining);
         let row = NodeRow { intent, maintenance_until_ms, ..row };
         // The operator has ended the drain, or confirmed it.
-        self.rows.extend(self.state.tables.drain_notices.delete(id));
+        self.edit_facts(id, |facts| facts.drain_notice = None);
         self.put_node(row.clone());
         self.event("node_intent", About { node: Some(id), ..About::default() }, detail);
         self.with_changes(changed.into_iter().chain(copies));

@@ -13,6 +13,7 @@ use super::attached::check_settings;
 use super::collections::check_range;
 use super::tx::Tx;
 use crate::engine::metadata::messages::{CollectionReason, Reason};
+use crate::engine::metadata::node_index::NodeSet;
 use crate::engine::metadata::profile::{Feature, NodeProfile};
 use crate::engine::metadata::{Answer, Register, Rejection};
 
@@ -50,12 +51,13 @@ impl Tx<'_> {
 
     fn record_profile(&mut self, node: &NodeId, profile: &NodeProfile) {
         let incarnation = self.state.node(node).map(|row| row.incarnation);
-        let (tables, rows) = (&mut self.state.tables, &mut self.rows);
-        rows.extend(tables.capable.set(node, incarnation.filter(|_| profile.has(Feature::Collections))));
-        rows.extend(tables.partition_support.set(node, profile.has(Feature::Partitions).then_some(())));
-        rows.extend(tables.shard_minimums.set(node, profile.has(Feature::ShardMinimums).then_some(())));
-        rows.extend(tables.kinds.set(node, profile.kind.clone()));
-        rows.extend(tables.named_only.set(node, profile.named_only.then_some(())));
+        self.edit_facts(node, |facts| {
+            facts.capable_incarnation = if profile.has(Feature::Collections) { incarnation } else { None };
+            facts.supports_partitions = profile.has(Feature::Partitions);
+            facts.obeys_shard_minimums = profile.has(Feature::ShardMinimums);
+            facts.kind.clone_from(&profile.kind);
+            facts.is_named_only = profile.named_only;
+        });
     }
 
     /// Keeps attached servers apart from all other nodes, and from those with another storage.
@@ -76,18 +78,22 @@ impl Tx<'_> {
 
     /// Returns a node whose kind keeps this one out, and that kind.
     fn conflicting_kind(&self, request: &Register, kind: &str) -> Option<(NodeId, String)> {
-        let (kinds, node) = (&self.state.tables.kinds, &request.node);
+        let node = &request.node;
         if self.state.node(node).is_some_and(|row| row.store_id == request.store_id) {
             // Older releases let any node join. If a stray one is upgraded first, it must not lock the others out.
-            let former = kinds.get(node).filter(|former| former.as_str() != kind)?;
+            let former = self.state.kind_of(node).filter(|former| *former != kind)?;
             if self.state.roles_of(node).next().is_some() {
-                return Some((node.clone(), former.clone()));
+                return Some((node.clone(), former.to_owned()));
             }
         }
-        if kinds.iter().any(|(_, known)| known == kind) {
+        let kinds = || {
+            let records = self.state.records_in(NodeSet::WithKind);
+            records.filter_map(|record| Some((&record.row.id, record.facts.kind.as_ref()?)))
+        };
+        if kinds().any(|(_, known)| known == kind) {
             return None;
         }
-        kinds.iter().find(|(other, _)| *other != node).map(|(other, known)| (other.clone(), known.clone()))
+        kinds().find(|(other, _)| *other != node).map(|(other, known)| (other.clone(), known.clone()))
     }
 
     /// A node without partitions would route keys wrongly, and return all tenants' points.

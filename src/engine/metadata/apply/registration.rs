@@ -101,22 +101,22 @@ impl Tx<'_> {
             return row;
         }
         let node = row.id.clone();
-        let notices = &self.state.tables.drain_notices;
+        let notice = self.state.facts(&node).and_then(|facts| facts.drain_notice);
         let (intent, message) = if self.state.has_removed_store(&row) {
-            self.rows.insert(self.state.tables.drain_notices.put(node.clone(), DrainNotice::Removed));
+            self.edit_facts(&node, |facts| facts.drain_notice = Some(DrainNotice::Removed));
             // The resume of a restored cluster may find the newest copies on this node.
             let is_empty = self.state.is_emptied(&row) && !self.state.is_suspended();
             (
                 if is_empty { Intent::Drained } else { Intent::Draining },
                 Message::RemovedStoreReturned { node },
             )
-        } else if notices.get(&node) == Some(&DrainNotice::Removed) {
+        } else if notice == Some(DrainNotice::Removed) {
             // That drain was only for the removed store, so this is a new node.
-            self.rows.extend(self.state.tables.drain_notices.delete(&node));
+            self.edit_facts(&node, |facts| facts.drain_notice = None);
             (Intent::Schedulable, Message::RemovedStoreReplaced { node })
         } else {
             if row.is_leaving() {
-                self.rows.insert(self.state.tables.drain_notices.put(node, DrainNotice::NewStore));
+                self.edit_facts(&node, |facts| facts.drain_notice = Some(DrainNotice::NewStore));
             }
             return row;
         };

@@ -48,7 +48,7 @@ impl Tx<'_> {
     fn changed_verdicts(&self) -> Vec<NodeRow> {
         let differs =
             |old: &&NodeRow| self.state.node(&old.id).is_some_and(|new| new.is_down() != old.is_down());
-        self.before.nodes.values().filter_map(Option::as_deref).filter(differs).cloned().collect()
+        self.before.node_rows().filter_map(|(_, row)| row).filter(differs).cloned().collect()
     }
 
     /// Records the graceful stops of those nodes in `stopped` that this command has declared down.
@@ -83,7 +83,7 @@ impl Tx<'_> {
 
     /// Ends the restart of a node that is alive again, or has another store. `before` is its previous row.
     fn record_return(&mut self, before: &NodeRow) {
-        if !self.state.tables.restarts.contains(&before.id) {
+        if self.state.facts(&before.id).is_none_or(|facts| facts.restarts.is_none()) {
             return;
         }
         let row = self.restart_row(before);
@@ -107,13 +107,13 @@ impl Tx<'_> {
             Verdict::Down { since_ms } => since_ms,
             Verdict::Alive => self.log_ms(),
         };
-        let known = self.state.tables.restarts.get(&node.id).copied();
+        let known = self.state.facts(&node.id).and_then(|facts| facts.restarts);
         let recent = known.filter(|row| served_until_ms.saturating_sub(row.returned_ms) < STABLE_MS);
         recent.unwrap_or(RestartRow { returned_ms: self.log_ms(), ..RestartRow::default() })
     }
 
     fn put_restart(&mut self, node: &NodeId, row: RestartRow) {
-        self.unversioned.extend([self.state.tables.restarts.put(node.clone(), row)]);
+        self.edit_facts(node, |facts| facts.restarts = Some(row));
     }
 
     pub(super) fn set_restart_settings(&mut self, change: RestartSettings) {

@@ -38,15 +38,23 @@ impl Tx<'_> {
         {
             return Err(Reason::NotSetAside { node: node.clone(), obstacle }.into());
         }
-        let table = &mut self.state.tables.set_aside;
-        let is_old = |row: &AsideRow| row.ended_ms.is_some_and(|ms| log_ms >= ms.saturating_add(RELAPSE_MS));
-        let old: Vec<NodeId> =
-            table.iter().filter(|(_, row)| is_old(row)).map(|(id, _)| id.clone()).collect();
-        self.rows.extend(old.iter().filter_map(|id| table.delete(id)));
-        let wait_ms = table.get(node).map_or(FIRST_WAIT_MS, |row| row.wait_ms);
+        self.forget_old_readmissions();
+        let known = self.state.facts(node).and_then(|facts| facts.aside);
+        let wait_ms = known.map_or(FIRST_WAIT_MS, |row| row.wait_ms);
         let message = Message::NodeSetAside { node: node.clone(), wait_ms };
         self.put_aside_row(node, AsideRow { incarnation, wait_ms, ended_ms: None }, message);
         Ok(())
+    }
+
+    /// Forgets the readmissions after which slowness is no longer a relapse.
+    fn forget_old_readmissions(&mut self) {
+        let log_ms = self.log_ms();
+        let is_old = |row: AsideRow| row.ended_ms.is_some_and(|ms| log_ms >= ms.saturating_add(RELAPSE_MS));
+        let old = self.state.node_records().filter(|record| record.facts.aside.is_some_and(is_old));
+        let old: Vec<NodeId> = old.map(|record| record.row.id.clone()).collect();
+        for node in old {
+            self.edit_facts(&node, |facts| facts.aside = None);
+        }
     }
 
     fn readmit(&mut self, node: &NodeId, obstacle: Option<&AsideObstacle>) {
@@ -59,8 +67,7 @@ impl Tx<'_> {
     }
 
     fn put_aside_row(&mut self, node: &NodeId, row: AsideRow, message: Message) {
-        let id = self.state.tables.set_aside.put(node.clone(), row);
-        self.changed(id);
+        self.edit_facts(node, |facts| facts.aside = Some(row));
         self.is_decisive = true;
         self.emit(About { node: Some(node), ..About::default() }, message);
     }

@@ -51,11 +51,9 @@ impl Tx<'_> {
         let runs: Vec<(NodeId, Incarnation)> =
             unfenced.map(|row| (row.id.clone(), row.incarnation)).collect();
         for (node, run) in runs {
-            let known = self.state.tables.registered_leases.get(&node);
-            if known.is_none_or(|known| *known < (run, lease_ms)) {
-                let id = self.state.tables.registered_leases.put(node, (run, lease_ms));
-                self.changed(id);
-            }
+            self.edit_facts(&node, |facts| {
+                facts.registered_lease = facts.registered_lease.max(Some((run, lease_ms)));
+            });
         }
     }
 
@@ -67,8 +65,9 @@ impl Tx<'_> {
         }
         let mut is_shorter = row.waited_lease_ms > row.granted_lease_ms;
         for (node, run) in &command.following {
-            if self.state.tables.registered_leases.get(node).is_some_and(|(known, _)| known == run) {
-                self.rows.extend(self.state.tables.registered_leases.delete(node));
+            let lease = self.state.facts(node).and_then(|facts| facts.registered_lease);
+            if lease.is_some_and(|(known, _)| known == *run) {
+                self.edit_facts(node, |facts| facts.registered_lease = None);
                 is_shorter = true;
             }
         }

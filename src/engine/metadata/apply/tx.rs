@@ -15,6 +15,7 @@ use crate::engine::metadata::events::{Edit, EventRow, KEEPS_HISTORY, StoredEvent
 use crate::engine::metadata::messages::Message;
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::node_record::{NodeFacts, NodeRecord};
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
 use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::runtime_settings::ClusterSettings;
@@ -24,15 +25,22 @@ use crate::engine::metadata::state::Metadata;
 /// Maximum length of a stored text. Longer texts are truncated to keep rows small.
 const MAX_TEXT_BYTES: usize = 512;
 
-/// The rows as they were before the command. `None` for rows that it created.
+/// The records as they were before the command. `None` for those that it created.
 #[derive(Default)]
 pub(super) struct Before {
     /// Set once the command has edited the settings.
     pub(super) settings: Option<Arc<ClusterSettings>>,
-    pub(super) nodes: BTreeMap<NodeId, Option<Arc<NodeRow>>>,
+    pub(super) nodes: BTreeMap<NodeId, Option<Arc<NodeRecord>>>,
     pub(super) shards: BTreeMap<ShardId, Arc<ShardRow>>,
     pub(super) retiring: BTreeMap<(ShardId, NodeId), Option<Arc<RetiringRow>>>,
     pub(super) migrations: BTreeMap<MigrationId, Option<Arc<MigrationRow>>>,
+}
+
+impl Before {
+    /// Iterates over the nodes that the command has written, each with its previous row.
+    pub(super) fn node_rows(&self) -> impl Iterator<Item = (&NodeId, Option<&NodeRow>)> {
+        self.nodes.iter().map(|(id, record)| (id, record.as_ref().map(|record| &record.row)))
+    }
 }
 
 /// The transaction of one command.
@@ -53,7 +61,7 @@ pub(super) struct Tx<'a> {
     pub(super) upgraded: bool,
     /// The suspension ended, which changes all assignments.
     pub(super) resumed: bool,
-    /// The other changed rows: those of tables, security and restores.
+    /// The other changed rows: those of tables, security and restores. The commit adds those of settings and facts.
     pub(super) rows: BTreeSet<RowId>,
     /// One of those changes can affect the leader's decisions, so it wakes the coordinator.
     pub(super) is_decisive: bool,
@@ -118,13 +126,13 @@ impl<'a> Tx<'a> {
     }
 
     pub(super) fn node(&self, id: &NodeId) -> Result<NodeRow, Rejection> {
-        self.shared_node(id).map(Arc::unwrap_or_clone)
+        self.node_record(id).map(|record| record.row.clone())
     }
 
-    /// Like [`Tx::node`], without copying the row.
-    pub(super) fn shared_node(&self, id: &NodeId) -> Result<Arc<NodeRow>, Rejection> {
-        let row = self.state.nodes.get(id).cloned();
-        row.ok_or_else(|| reject(RejectionCode::NotFound, format!("there is no node {id}")))
+    /// Returns the node's whole record. Unlike [`Tx::node`], it copies nothing.
+    pub(super) fn node_record(&self, id: &NodeId) -> Result<Arc<NodeRecord>, Rejection> {
+        let record = self.state.nodes.get(id).cloned();
+        record.ok_or_else(|| reject(RejectionCode::NotFound, format!("there is no node {id}")))
     }
 
     /// Returns the node if `run` is its current incarnation.
@@ -137,15 +145,35 @@ impl<'a> Tx<'a> {
         Err(reject(RejectionCode::StaleIncarnation, detail))
     }
 
+    /// Writes a node's row, and keeps its facts.
     pub(super) fn put_node(&mut self, row: NodeRow) {
         let id = row.id.clone();
-        let before = self.state.nodes.insert(id.clone(), Arc::new(row));
+        let before = match self.state.nodes.get_mut(&id) {
+            Some(record) => {
+                let facts = Arc::clone(&record.facts);
+                Some(std::mem::replace(record, Arc::new(NodeRecord { row, facts })))
+            }
+            None => self.state.nodes.insert(id.clone(), Arc::new(NodeRecord::new(row))),
+        };
         self.before.nodes.entry(id).or_insert(before);
+    }
+
+    /// Edits a node's facts, if it is registered. If a [versioned](NodeFacts::versioned) one changes, the state's revision
+    /// rises, so the command must also emit an event.
+    pub(super) fn edit_facts(&mut self, id: &NodeId, edit: impl FnOnce(&mut NodeFacts)) {
+        let Some(before) = self.state.nodes.get(id) else { return };
+        let mut facts = NodeFacts::clone(&before.facts);
+        edit(&mut facts);
+        if facts != *before.facts {
+            self.before.nodes.entry(id.clone()).or_insert_with(|| Some(Arc::clone(before)));
+            self.state.set_facts(id, facts);
+        }
     }
 
     pub(super) fn remove_node(&mut self, id: &NodeId) {
         let before = self.state.nodes.remove(id);
-        self.rows.extend(self.state.tables.delete_node(id));
+        // A node without facts is in no set.
+        self.state.node_index.update(id, &NodeFacts::default());
         self.before.nodes.entry(id.clone()).or_insert(before);
     }
 

@@ -27,7 +27,7 @@ pub(super) fn check_shards(state: &Metadata, findings: &mut Findings) {
     let mut named = BTreeSet::new();
     for (id, entry) in state.shards.iter() {
         if entry.collection.is_default() {
-            let holder = entry.row.copies().find(|node| state.tables.named_only.contains(node));
+            let holder = entry.row.copies().find(|node| state.is_named_only(node));
             findings.require(holder.is_none(), 20, || format!("{holder:?} has a copy of shard {id}"));
         } else {
             findings.require(state.collection(entry.collection).is_some(), 19, || {

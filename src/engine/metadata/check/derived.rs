@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
 use super::super::bounds::{MAX_CACHED_OUTCOMES, MAX_HISTORY};
+use super::super::node_index::NodeSet;
 use super::super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS};
 use super::super::state::{Metadata, counts_of};
 use super::Findings;
@@ -14,6 +15,7 @@ use super::Findings;
 pub(super) fn check_derived(state: &Metadata, findings: &mut Findings) {
     check_counts(state, findings);
     check_holdings(state, findings);
+    check_node_index(state, findings);
     let active = state.migrations().filter(|row| !row.phase.is_ended());
     let same = active.map(|row| row.id).eq(state.active.iter().map(|(id, ())| *id));
     findings.require(same, 9, || "the index of active migrations does not match the rows".to_owned());
@@ -72,6 +74,15 @@ fn check_holdings(state: &Metadata, findings: &mut Findings) {
     }
     findings
         .require(held == indexed, 9, || "the index of copies per node does not match the rows".to_owned());
+}
+
+fn check_node_index(state: &Metadata, findings: &mut Findings) {
+    for set in NodeSet::ALL {
+        let included = state.node_records().filter(|record| set.includes(&record.facts));
+        let indexed = state.node_set(set).iter().map(|(node, ())| node);
+        let same = included.map(|record| &record.row.id).eq(indexed);
+        findings.require(same, 9, || format!("the index of the nodes {set:?} does not match their records"));
+    }
 }
 
 fn check_bounds(state: &Metadata, findings: &mut Findings) {

@@ -72,7 +72,7 @@ impl Metadata {
         separator: Option<Separator>,
         node: &NodeRow,
     ) -> Option<Exclusion> {
-        if collection.is_default() && self.tables.named_only.contains(&node.id) {
+        if collection.is_default() && self.is_named_only(&node.id) {
             return Some(Exclusion::NamedOnly);
         }
         if separator.is_some() && !self.supports_partitions(&node.id) {
@@ -90,13 +90,14 @@ impl Metadata {
 
     /// Whether the node's current incarnation supports collections.
     pub(crate) fn supports_collections(&self, node: &NodeId) -> bool {
-        let declared = self.tables.capable.get(node);
-        declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
+        self.nodes
+            .get(node)
+            .is_some_and(|record| record.facts.capable_incarnation == Some(record.row.incarnation))
     }
 
     /// Whether the node's current incarnation supports partitioned collections.
     pub(crate) fn supports_partitions(&self, node: &NodeId) -> bool {
-        self.tables.partition_support.contains(node) && self.supports_collections(node)
+        self.facts(node).is_some_and(|facts| facts.supports_partitions) && self.supports_collections(node)
     }
 
     /// Whether labels can affect the placement of any collection.

@@ -6,6 +6,7 @@
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 
+use crate::engine::metadata::node_index::NodeSet;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 
 impl NodeRow {
@@ -25,7 +26,7 @@ impl ShardRow {
 impl Metadata {
     /// Whether any data node holds only named collections.
     pub(crate) fn has_named_only_nodes(&self) -> bool {
-        self.tables.named_only.len() > 0
+        self.node_set(NodeSet::NamedOnly).len() > 0
     }
 
     /// Iterates over the data nodes that are able to hold `default`.
@@ -35,7 +36,7 @@ impl Metadata {
 
     /// Whether the node holds only named collections.
     pub(crate) fn is_named_only(&self, node: &NodeId) -> bool {
-        self.tables.named_only.contains(node)
+        self.node_set(NodeSet::NamedOnly).contains(node)
     }
 
     /// Whether data nodes are registered, and none of them holds `default` or is about to.
@@ -46,7 +47,7 @@ impl Metadata {
                 && self.shard(ShardId(0)).is_some_and(|row| row.primary.is_none())
         };
         self.has_named_only_nodes()
-            && (self.tables.named_only.len() == self.nodes.len()
+            && (self.node_set(NodeSet::NamedOnly).len() == self.nodes.len()
                 || (is_unassigned() && self.nodes_of_default().all(NodeRow::is_leaving)))
     }
 }

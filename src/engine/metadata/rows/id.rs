@@ -136,11 +136,6 @@ pub(in crate::engine::metadata) trait TableKey:
 {
     fn encode(&self) -> Vec<u8>;
     fn decode(bytes: &[u8]) -> Option<Self>;
-
-    /// Returns the key of the node's row, if such tables belong to the nodes.
-    fn of_node(_: &NodeId) -> Option<Self> {
-        None
-    }
 }
 
 impl TableKey for () {
@@ -180,10 +175,6 @@ impl TableKey for NodeId {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         Self::new(std::str::from_utf8(bytes).ok()?).ok()
-    }
-
-    fn of_node(node: &NodeId) -> Option<Self> {
-        Some(node.clone())
     }
 }
 

@@ -12,13 +12,14 @@ use super::super::command::COMMAND_VERSION;
 use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
+use super::super::node_record::{NodeFacts, NodeRecord};
 use super::super::recovery::RestoredRow;
 use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{Founded, Head, Metadata, Remembered, ShardEntry};
 use super::super::stored::combined::{CombinedNode, CombinedPolicy, CombinedShard};
 use super::super::stored::part::Part;
-use super::super::stored::settings;
+use super::super::stored::{node, settings};
 use super::super::wall_clock::DayOffset;
 use super::encoding::FORMAT;
 use super::id::TableKey;
@@ -63,6 +64,7 @@ pub enum RowsError {
 /// Rows that depend on others, buffered until all rows are read.
 #[derive(Default)]
 struct Pending {
+    facts: BTreeMap<NodeId, NodeFacts>,
     shards: Vec<ShardRow>,
     remembered: BTreeMap<(Revision, u32), Vec<u8>>,
 }
@@ -115,10 +117,10 @@ impl Metadata {
             }
             [b'n', b'/', ..] => {
                 let row: NodeRow = match json {
-                    [b'[', ..] => parse::<CombinedNode>(key, json)?.separate(&mut self.tables),
+                    [b'[', ..] => parse::<CombinedNode>(key, json)?.separate(&mut pending.facts),
                     _ => parse(key, json)?,
                 };
-                self.nodes.insert(row.id.clone(), Arc::new(row));
+                self.nodes.insert(row.id.clone(), Arc::new(NodeRecord::new(row)));
             }
             [b's', b'/', ..] => pending.shards.push(match json {
                 [b'[', ..] => parse::<CombinedShard>(key, json)?.separate(&mut self.tables),
@@ -153,17 +155,20 @@ impl Metadata {
                 let part = part_of(index).ok_or_else(|| RowsError::Key { key: readable(key) })?;
                 pending.remembered.insert(part, json.to_vec());
             }
-            _ => self.load_table_row(key, json)?,
+            _ => self.load_table_row(key, json, pending)?,
         }
         Ok(())
     }
 
-    fn load_table_row(&mut self, key: &[u8], json: &[u8]) -> Result<(), RowsError> {
+    fn load_table_row(&mut self, key: &[u8], json: &[u8], pending: &mut Pending) -> Result<(), RowsError> {
         let unknown = || RowsError::Key { key: readable(key) };
         let Some(RowId::Table(name, within)) = RowId::parse(key) else { return Err(unknown()) };
         let loaded = if let Some(part) = Part::find(settings::PARTS, name) {
             <()>::decode(&within).ok_or_else(unknown)?;
             (part.load)(Arc::make_mut(&mut self.settings), json)
+        } else if let Some(part) = Part::find(node::PARTS, name) {
+            let id = NodeId::decode(&within).ok_or_else(unknown)?;
+            (part.load)(pending.facts.entry(id).or_default(), json)
         } else {
             self.tables.named_mut(name).and_then(|table| table.load(&within, json)).ok_or_else(unknown)?
         };
@@ -176,6 +181,7 @@ impl Metadata {
         if let Some(founded) = self.founded.clone() {
             self.add_unassigned_shards(&founded);
         }
+        self.load_facts(pending.facts)?;
         self.load_shards(pending.shards)?;
         let mut requests: BTreeMap<Revision, Vec<u8>> = BTreeMap::new();
         for ((index, _), part) in pending.remembered {
@@ -195,6 +201,21 @@ impl Metadata {
         self.assignments_revision = self.head.revision;
         self.day_revision = self.head.revision;
         self.derive();
+        Ok(())
+    }
+
+    /// Adds the facts to the records of their nodes.
+    fn load_facts(&mut self, all: BTreeMap<NodeId, NodeFacts>) -> Result<(), RowsError> {
+        for (id, facts) in all {
+            // Every release deletes a node's facts with the node.
+            if self.node(&id).is_none() {
+                let first = node::changed_rows(&id, &NodeFacts::default(), &facts).next();
+                return Err(RowsError::Orphan {
+                    key: readable(&first.map(|row| row.bytes()).unwrap_or_default()),
+                });
+            }
+            self.set_facts(&id, facts);
+        }
         Ok(())
     }
 

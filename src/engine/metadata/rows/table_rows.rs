@@ -1,11 +1,13 @@
 //! Encodes the rows whose keys begin with the name of a table. Such a row holds a part of the settings
-//! (`stored/settings.rs`), or an entry of one of the state's tables (`tables.rs`).
+//! (`stored/settings.rs`), a fact about a node (`stored/node.rs`), or an entry of one of the state's tables (`tables.rs`).
+
+use ruvector_cluster_protocol::ids::NodeId;
 
 use super::encoding::Row;
-use super::id::RowId;
+use super::id::{RowId, TableKey};
 use crate::engine::metadata::state::Metadata;
 use crate::engine::metadata::stored::part::Part;
-use crate::engine::metadata::stored::settings;
+use crate::engine::metadata::stored::{node, settings};
 use crate::engine::metadata::tables::Tables;
 
 /// The order of the tables in snapshots, on which the state's hash depends. This list is frozen: a newer table follows these,
@@ -48,7 +50,8 @@ const ORDER: [&str; 32] = [
 /// Iterates over the names of all tables, in no particular order.
 pub(in crate::engine::metadata) fn table_names() -> impl Iterator<Item = &'static str> {
     let of_settings = settings::PARTS.iter().map(|part| part.table);
-    Tables::NAMES.iter().copied().chain(of_settings)
+    let of_nodes = node::PARTS.iter().map(|part| part.table);
+    Tables::NAMES.iter().copied().chain(of_settings).chain(of_nodes)
 }
 
 impl Metadata {
@@ -65,6 +68,12 @@ impl Metadata {
         if let Some(table) = self.tables.named(name) {
             return table.encode_all();
         }
+        if let Some(part) = Part::find(node::PARTS, name) {
+            return Box::new(self.nodes.owned().filter_map(move |(id, record)| {
+                let value = (part.encode)(&record.facts)?;
+                Some((RowId::Table(name, id.encode()).bytes(), value))
+            }));
+        }
         // A part of the settings has at most one row.
         let key = RowId::Table(name, Vec::new()).bytes();
         Box::new(self.table_row(name, &[]).map(|value| (key, value)).into_iter())
@@ -72,10 +81,13 @@ impl Metadata {
 
     /// Returns the value of one row. `key` is what follows the table's name and the slash.
     pub(super) fn table_row(&self, name: &str, key: &[u8]) -> Option<Vec<u8>> {
-        match Part::find(settings::PARTS, name) {
-            Some(part) if key.is_empty() => (part.encode)(&self.settings),
-            Some(_) => None,
-            None => self.tables.named(name)?.encode(key),
+        if let Some(table) = self.tables.named(name) {
+            return table.encode(key);
         }
+        if let Some(part) = Part::find(node::PARTS, name) {
+            return (part.encode)(self.facts(&NodeId::decode(key)?)?);
+        }
+        let part = Part::find(settings::PARTS, name)?;
+        if key.is_empty() { (part.encode)(&self.settings) } else { None }
     }
 }

@@ -13,6 +13,7 @@
 //!
 //! This format is frozen. A new table needs no change here.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, Revision, ShardId};
@@ -23,6 +24,7 @@ use super::logged;
 use crate::engine::metadata::integrity::IntegrityRow;
 use crate::engine::metadata::members::MembersRow;
 use crate::engine::metadata::node::NodeRow;
+use crate::engine::metadata::node_record::{NodeFacts, NodeRecord};
 use crate::engine::metadata::rows::encoding::{Row, value};
 use crate::engine::metadata::rows::id::{RowId, TableKey};
 use crate::engine::metadata::runtime_settings::{ClusterSettings, LimitsRow, QuorumRow, ReplicationRow};
@@ -126,8 +128,8 @@ impl CombinedPolicy {
     }
 }
 
-pub(in crate::engine::metadata) fn node_value(row: &NodeRow, tables: &Tables) -> Vec<u8> {
-    shortest(row, tables.stores.get(&row.id), tables.fenced.get(&row.id))
+pub(in crate::engine::metadata) fn node_value(record: &NodeRecord) -> Vec<u8> {
+    shortest(&record.row, record.facts.stored_incarnation.as_ref(), record.facts.fenced_incarnation)
 }
 
 pub(in crate::engine::metadata) fn shard_value(row: &ShardRow, tables: &Tables) -> Vec<u8> {
@@ -152,11 +154,12 @@ pub(in crate::engine::metadata) struct CombinedNode(
 );
 
 impl CombinedNode {
-    /// Moves the other elements into their tables.
-    pub(in crate::engine::metadata) fn separate(self, tables: &mut Tables) -> NodeRow {
+    /// Moves the other elements into the node's facts.
+    pub(in crate::engine::metadata) fn separate(self, facts: &mut BTreeMap<NodeId, NodeFacts>) -> NodeRow {
         let Self(row, stored, fenced) = self;
-        tables.stores.fill(stored.map(|stored| (row.id.clone(), stored)));
-        tables.fenced.fill(fenced.map(|fenced| (row.id.clone(), fenced)));
+        let facts = facts.entry(row.id.clone()).or_default();
+        facts.stored_incarnation = stored.or(facts.stored_incarnation.take());
+        facts.fenced_incarnation = fenced.or(facts.fenced_incarnation);
         row
     }
 }

@@ -60,3 +60,16 @@ impl<T: Serialize + DeserializeOwned> Field for Option<T> {
         Ok(())
     }
 }
+
+/// A flag has a row, whose value is `null`, while it is true.
+impl Field for bool {
+    fn to_row(&self) -> Option<Vec<u8>> {
+        self.then(|| value(&()))
+    }
+
+    fn load(&mut self, json: &[u8]) -> serde_json::Result<()> {
+        serde_json::from_slice::<()>(json)?;
+        *self = true;
+        Ok(())
+    }
+}

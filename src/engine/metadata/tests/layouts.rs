@@ -101,7 +101,7 @@ fn table_names_collide_with_no_other_row() {
 
 #[test]
 fn unknown_table_or_bad_key_is_refused() {
-    for key in [&b"colours/"[..], b"checkpoint/1", b"settings/x"] {
+    for key in [&b"colours/"[..], b"checkpoint/1", b"settings/x", b"kind/"] {
         assert!(matches!(Metadata::from_rows([(key, b"\x01{}")]), Err(RowsError::Key { .. })), "{key:?}");
     }
     assert!(matches!(Metadata::from_rows([(b"settings/", b"\x01[")]), Err(RowsError::Malformed { .. })));

@@ -33,7 +33,7 @@ fn register(cluster: &mut Cluster, name: &str, store: &str) -> (Intent, Option<D
     let Ok(Answer::Registered { node }) = cluster.apply(Command::Register(request)) else {
         panic!("rejected")
     };
-    (node.intent, cluster.state.tables.drain_notices.get(&node.id).copied())
+    (node.intent, cluster.state.facts(&node.id).unwrap().drain_notice)
 }
 
 #[test]

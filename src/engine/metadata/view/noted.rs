@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::{CollectionChange, ShardStatus, WatchChange
 
 use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
-use super::super::node::NodeRow;
+use super::super::node_record::NodeRecord;
 use super::super::shard::ShardRow;
 use super::super::{Metadata, Modified};
 use super::map_changes::ChangedRows;
@@ -25,7 +25,7 @@ pub struct Noted(Kind);
 enum Kind {
     /// Also has the shard that it was split off from.
     Shard(Arc<ShardRow>, ShardStatus, Option<ShardId>),
-    Node(Arc<NodeRow>, Option<Arc<Holdings>>),
+    Node(Arc<NodeRecord>, Option<Arc<Holdings>>),
     NodeRemoved(NodeId),
     Migration(Arc<MigrationRow>),
     Policy(Revision),
@@ -81,7 +81,7 @@ impl Noted {
     pub(crate) fn add_to(&self, rows: &mut ChangedRows) {
         match &self.0 {
             Kind::Shard(row, ..) => rows.shards.push(row.id),
-            Kind::Node(row, _) => _ = rows.nodes.insert(row.id.clone()),
+            Kind::Node(record, _) => _ = rows.nodes.insert(record.row.id.clone()),
             Kind::NodeRemoved(id) => _ = rows.nodes.insert(id.clone()),
             Kind::Collection(change) => match &**change {
                 CollectionChange::CollectionShard { shard, .. }
@@ -100,8 +100,8 @@ impl Noted {
     pub fn told(&self) -> WatchChange {
         match &self.0 {
             Kind::Shard(row, status, _) => WatchChange::Shard(shard_in(row, *status, ShardSoft::default())),
-            Kind::Node(row, holdings) => {
-                WatchChange::Node(node_holding(row, holdings.as_deref(), NodeSoft::default()))
+            Kind::Node(record, holdings) => {
+                WatchChange::Node(node_holding(&record.row, holdings.as_deref(), NodeSoft::default()))
             }
             Kind::NodeRemoved(id) => WatchChange::NodeRemoved { id: id.clone() },
             Kind::Migration(row) => WatchChange::Migration(migration(row, MigrationSoft::default())),

@@ -14,7 +14,7 @@ impl Tx<'_> {
     ) -> Result<(), Rejection> {
         self.node_at_incarnation(node, incarnation)?;
         if !self.state.supports_collections(node) {
-            self.rows.insert(self.state.tables.capable.put(node.clone(), incarnation));
+            self.edit_facts(node, |facts| facts.capable_incarnation = Some(incarnation));
             self.is_decisive = true;
             self.emit(
                 About { node: Some(node), ..About::default() },
@@ -31,7 +31,7 @@ impl Tx<'_> {
     ) -> Result<(), Rejection> {
         self.enable_collections(node, incarnation)?;
         if !self.state.supports_partitions(node) {
-            self.rows.insert(self.state.tables.partition_support.put(node.clone(), ()));
+            self.edit_facts(node, |facts| facts.supports_partitions = true);
             self.is_decisive = true;
             self.emit(
                 About { node: Some(node), ..About::default() },

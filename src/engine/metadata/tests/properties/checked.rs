@@ -129,7 +129,7 @@ fn assert_same_rows(found: impl Iterator<Item = (Vec<u8>, Vec<u8>)>, expected: &
 
 /// Equal rows don't prove this: a part of the state may be in no row, and the indexes are derived.
 fn assert_same_in_memory(loaded: &Metadata, state: &Metadata, at: &str) {
-    assert!(loaded.nodes().eq(state.nodes()), "{at}");
+    assert!(loaded.node_records().eq(state.node_records()), "{at}");
     assert!(loaded.shards().eq(state.shards()), "{at}");
     assert!(loaded.migrations().eq(state.migrations()), "{at}");
     assert!(loaded.retiring().eq(state.retiring()), "{at}");
