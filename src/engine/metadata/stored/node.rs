@@ -5,8 +5,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 
 use super::part::{Part, part};
 use crate::engine::metadata::node_record::NodeFacts;
-use crate::engine::metadata::rows::RowId;
-use crate::engine::metadata::rows::id::TableKey;
+use crate::engine::metadata::rows::id::{RowId, TableKey};
 
 /// A new fact needs one line here.
 pub(in crate::engine::metadata) const PARTS: &[Part<NodeFacts>] = &[

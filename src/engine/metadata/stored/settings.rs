@@ -4,8 +4,8 @@ use ruvector_cluster_protocol::ids::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::part::{Part, part};
-use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::rows::encoding::value;
+use crate::engine::metadata::rows::id::RowId;
 use crate::engine::metadata::runtime_settings::{ClusterSettings, LimitsRow, QuorumRow, ReplicationRow};
 use crate::engine::metadata::splits::SplitPolicy;
 
