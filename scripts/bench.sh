@@ -56,7 +56,6 @@
 #                                   kept between runs (operations)
 #                                 or of cost and neighbour (tenants)
 #   --nodes N, --shards N         the size of the cluster, by default 1000 and 100000; large has ten times the shards (fleet)
-#   --follow changes|watch        whether the data nodes follow /v1/map/changes, or /v1/watch as those before 0.1.17 do (fleet)
 #   --limit SECONDS               when an event counts as endless, by default 180 (fleet)
 #   --seeds N                     the number of seeds of each simulation, by default 20; a day or a week gets a tenth (planner)
 #   --first-seed N                the first of those seeds, by default 1000; the planner was tuned on lower ones (planner)

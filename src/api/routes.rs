@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use axum::Json;
 use axum::routing::MethodFilter;
-use ruvector_cluster_protocol::unstable::MapChanges;
+use ruvector_cluster_protocol::wire::MapChanges;
 use ruvector_cluster_protocol::wire::operator::{
     ClusterStatus, DebugReport, EventDetails, HealthReport, NodeDetails,
 };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::unstable::with_changes;
 use ruvector_cluster_protocol::wire::FullShardMap;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -68,8 +67,5 @@ async fn moved_shard_appears_once(served: &Served) {
         })
         .await;
     assert_eq!(difference["shards"].as_array().unwrap().len(), 1, "{difference}");
-    assert_eq!(
-        with_changes(&before, &serde_json::from_value(difference).unwrap()).to_full(),
-        after.to_full()
-    );
+    assert_eq!(before.with_changes(&serde_json::from_value(difference).unwrap()).to_full(), after.to_full());
 }

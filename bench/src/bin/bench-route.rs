@@ -26,9 +26,7 @@ use ruvector_cluster_bench::machine::resident_bytes;
 use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::map::{CompactMap, MapCache};
-use ruvector_cluster_protocol::wire::{
-    MapNode, MapShard, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
-};
+use ruvector_cluster_protocol::wire::{ChangedShard, MapChanges, MapNode, MapShard, NodeStatus, ShardMap};
 
 /// Number of keys that are routed in turn, enough that rows and nodes miss the L1 cache.
 const KEYS: usize = 200_000;
@@ -112,10 +110,9 @@ fn print_resident(shards: usize, nodes: usize) {
     cache.install_full(small.into());
     let mut random = StdRng::seed_from_u64(3);
     for first in (0..shards).step_by(1_000) {
-        let revision = Revision(2 + first as u64);
         let shards = first..shards.min(first + 1_000);
-        let changes = shards.map(|shard| change(shard, &ids, &mut random, revision)).collect();
-        cache.apply(&WatchEvent { revision, changes });
+        let changes = shards.map(|shard| change(shard, &ids, &mut random)).collect();
+        cache.apply(&difference(&cache, changes));
     }
     let after = resident_bytes(std::process::id()).unwrap();
     println!(
@@ -125,22 +122,27 @@ fn print_resident(shards: usize, nodes: usize) {
     black_box(cache);
 }
 
-fn change(shard: usize, ids: &[NodeId], random: &mut StdRng, revision: Revision) -> WatchChange {
+/// Moves `shard` to random nodes.
+fn change(shard: usize, ids: &[NodeId], random: &mut StdRng) -> ChangedShard {
     let first = random.random_range(0..ids.len());
     let id = |n: usize| ids[(first + n * 7) % ids.len()].clone();
-    WatchChange::Shard(Shard {
+    ChangedShard {
         id: ShardId(u32::try_from(shard).unwrap()),
+        collection: None,
+        from: None,
+        spread: None,
         epoch: Epoch(2),
         primary: Some(id(0)),
         replicas: vec![id(1), id(2)],
-        learners: vec![],
         in_sync: vec![id(0), id(1), id(2)],
-        in_sync_version: 1,
-        status: ShardStatus::Active,
-        size_bytes: None,
-        vectors: None,
-        revision,
-    })
+    }
+}
+
+/// Returns the difference that leads from the cached map to its next revision.
+fn difference(cache: &MapCache, shards: Vec<ChangedShard>) -> MapChanges {
+    let version = cache.version().unwrap();
+    let revision = Revision(version.revision.0 + 1);
+    MapChanges { generation: version.generation, revision, shards, ..MapChanges::default() }
 }
 
 /// A real caller has just read the key that it routes, so the key is in the CPU cache.
@@ -185,11 +187,10 @@ fn print_changes(cache: &MapCache, ids: &[NodeId], shards: usize) {
     let mut random = StdRng::seed_from_u64(4);
     let mut took = Vec::new();
     for _ in 0..2_000 {
-        let revision = Revision(cache.version().unwrap().revision.0 + 1);
-        let changes = vec![change(random.random_range(0..shards), ids, &mut random, revision)];
-        let event = WatchEvent { revision, changes };
+        let changes = vec![change(random.random_range(0..shards), ids, &mut random)];
+        let difference = difference(cache, changes);
         let begun = Instant::now();
-        cache.apply(&event);
+        cache.apply(&difference);
         took.push(begun.elapsed());
     }
     println!("apply a change of one shard: p50 {:?}, p99 {:?}", percentile(&took, 50), percentile(&took, 99));
@@ -221,9 +222,8 @@ fn main() {
         scope.spawn(|| {
             let mut random = StdRng::seed_from_u64(5);
             while !done.load(Ordering::Relaxed) {
-                let revision = Revision(cache.version().unwrap().revision.0 + 1);
-                let changes = vec![change(random.random_range(0..shards), &ids, &mut random, revision)];
-                cache.apply(&WatchEvent { revision, changes });
+                let changes = vec![change(random.random_range(0..shards), &ids, &mut random)];
+                cache.apply(&difference(&cache, changes));
                 applied.fetch_add(1, Ordering::Relaxed);
             }
         });

@@ -44,7 +44,6 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::map::MapGuard;
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus};
@@ -360,7 +359,7 @@ impl<S: ShardStore> Gateway<S> {
     ) -> Result<Option<Target>, GatewayError> {
         let held = self.router.cache().load();
         attempts.seen = held.as_ref().map(|map| map.revision);
-        let row = held.as_ref().and_then(|map| map::shard_of(map, shard));
+        let row = held.as_ref().and_then(|map| map.shard(shard));
         if self.lease.has_stopped() {
             return Ok(None);
         }

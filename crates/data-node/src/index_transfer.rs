@@ -19,7 +19,7 @@ use prometheus_client::metrics::counter::Counter;
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::map::{MapCache, shard_of};
+use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::metrics::Scrape;
 use ruvector_cluster_protocol::wire::{IndexBacklog, NodeAddr, Role};
 use tokio::sync::Semaphore;
@@ -165,7 +165,7 @@ impl<S: ShardStore> IndexTransfers<S> {
     /// Returns the other in-sync copies. The primary comes first, since it is the least likely to be cold.
     fn sources(&self, shard: ShardId) -> Vec<NodeAddr> {
         let map = self.map.get();
-        let Some(shard) = map.as_ref().and_then(|map| shard_of(map, shard)) else { return Vec::new() };
+        let Some(shard) = map.as_ref().and_then(|map| map.shard(shard)) else { return Vec::new() };
         let others = shard.in_sync().filter(|node| *node.id != self.node);
         let mut sources: Vec<_> = others
             .filter_map(|node| Some(NodeAddr { node: node.id.clone(), addr: node.addr()?.to_owned() }))

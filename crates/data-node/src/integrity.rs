@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 
 use prometheus_client::metrics::counter::ConstCounter;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_protocol::map::{MapCache, NodeView, shard_of};
+use ruvector_cluster_protocol::map::{MapCache, NodeView};
 use ruvector_cluster_protocol::metrics::Scrape;
 use ruvector_cluster_protocol::wire::{CopyIntegrity, IntegrityReport, NodeAddr};
 use tokio::sync::{Notify, mpsc};
@@ -92,7 +92,7 @@ impl<S: ShardStore> Integrity<S> {
 
     fn members(&self, shard: ShardId) -> Option<Members> {
         let map = self.map.get()?;
-        let shard = shard_of(&map, shard)?;
+        let shard = map.shard(shard)?;
         let is_in_sync = |id: &NodeId| shard.in_sync().any(|node| node.id == id);
         let locate =
             |node: NodeView<'_>| Some(NodeAddr { node: node.id.clone(), addr: node.addr()?.to_owned() });

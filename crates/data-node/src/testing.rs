@@ -4,7 +4,7 @@
 //! call the mock in-process ([`Coordinator::client`]). [Agents](crate::agent) and [routers](ruvector_cluster_protocol::router)
 //! reach the mock through such a client. Like the real control plane, the mock registers nodes, grants leases
 //! (docs/internals/design.md, "Leases"), validates heartbeats and reports, advances migrations when reports arrive, and serves
-//! long polls and watches.
+//! long polls.
 //!
 //! Unlike the real coordinator, the mock leaves these decisions to the test: the initial placement of shards
 //! ([`Coordinator::found`]), which nodes are down ([`Coordinator::expire`]), and which shards migrate. The test can also inject

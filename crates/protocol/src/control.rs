@@ -54,7 +54,7 @@ use serde::de::DeserializeOwned;
 use crate::ids::NodeId;
 use crate::wire::Problem;
 
-use attempt::{Attempt, Raw, classify};
+use attempt::{Attempt, Raw, classify, is_blocking_status, plain_problem};
 pub use backoff::Backoff;
 use binding::ClusterBinding;
 pub use binding::{CLUSTER_ID, NODE_ID, RESTORED_FROM, Stranger};
@@ -292,28 +292,6 @@ impl ControlClient {
             .map_err(|e| ControlError::Malformed { url: self.url_of(by), why: e.to_string() })
     }
 
-    /// Checks that the control node at `url` belongs to the client's cluster. Requests its cluster id unless it is already
-    /// verified.
-    async fn verify_cluster(&self, url: &str) -> Result<(), ExchangeError> {
-        // Every version that supports TLS rejects requests for another cluster on its own.
-        if self.inner.http.is_tls() || !self.inner.binding.is_unverified(url) {
-            return Ok(());
-        }
-        let request = Call::get("/v1/cluster").query("consistency", "stale");
-        match self.exchange(&request, url).await? {
-            Attempt::Answer(raw) => {
-                let view: ClusterName =
-                    serde_json::from_slice(&raw.body).map_err(|error| ExchangeError(error.to_string()))?;
-                let checked = self.inner.binding.check_cluster_id(url, &view.cluster_id);
-                checked.map_err(|foreign| ExchangeError(foreign.to_string()))
-            }
-            Attempt::Retryable { why, .. } | Attempt::NoResponse { why } => Err(ExchangeError(why)),
-            // The client lacks permission, but the error response still named the cluster.
-            Attempt::Refused(_) if !self.inner.binding.is_unverified(url) => Ok(()),
-            Attempt::Refused(problem) => Err(ExchangeError(problem.detail)),
-        }
-    }
-
     async fn exchange(&self, call: &Call, url: &str) -> Result<Attempt, ExchangeError> {
         let mut request =
             http::Request::builder().method(call.method.clone()).uri(format!("{url}{}", call.target()));
@@ -333,8 +311,15 @@ impl ControlClient {
             request = request.header(header::IF_MATCH, format!("\"{revision}\""));
         }
         request = request.header(header::ACCEPT, "application/json");
-        let (parts, body) =
-            self.open(url, request, call.body.clone().unwrap_or_default()).await?.into_parts();
+        let response = self.open(request, call.body.clone().unwrap_or_default()).await?;
+        let is_blocked = call.may_be_blocked
+            && is_blocking_status(response.status().as_u16())
+            && !response.headers().contains_key(CLUSTER_ID);
+        if is_blocked {
+            return Ok(Attempt::Refused(Box::new(plain_problem(response.status(), b""))));
+        }
+        self.check_sender(url, &response)?;
+        let (parts, body) = response.into_parts();
         let body = read_body(body, MAX_RESPONSE_BYTES).await?;
         if parts.status.is_success() || parts.status == StatusCode::NOT_MODIFIED {
             return Ok(Attempt::Answer(Raw::new(&parts, body)));
@@ -342,10 +327,9 @@ impl ControlClient {
         Ok(classify(parts.status, &parts.headers, &body))
     }
 
-    /// Sends a request to the control node at `url`. A response from another cluster is an error.
+    /// Sends a request with the headers that name the client. The response must then pass [`ControlClient::check_sender`].
     async fn open(
         &self,
-        url: &str,
         request: http::request::Builder,
         body: bytes::Bytes,
     ) -> Result<http::Response<Body>, ExchangeError> {
@@ -355,13 +339,17 @@ impl ControlClient {
             .add_headers(request)
             .body(body)
             .map_err(|error| ExchangeError(error.to_string()))?;
-        let response = self.inner.http.exchange(request).await?;
+        self.inner.http.exchange(request).await
+    }
+
+    /// Rejects a response from another cluster or another kind of server. Notes the control nodes that any other response lists.
+    fn check_sender(&self, url: &str, response: &http::Response<Body>) -> Result<(), ExchangeError> {
         let checked = self.inner.binding.check(url, response.status(), response.headers());
         checked.map_err(|foreign| ExchangeError(foreign.to_string()))?;
         if let Some(members) = response.headers().get(CONTROL_NODES) {
             self.inner.endpoints.note_header(members);
         }
-        Ok(response)
+        Ok(())
     }
 
     /// Opens a stream to the control node that [`Call::at`] selects, or else to the preferred one. Does not retry, since the
@@ -377,8 +365,8 @@ impl ControlClient {
         let unavailable = |last: String| ControlError::Unavailable { waited_ms: attempt_ms, last };
         let request = http::Request::get(&url).header(header::ACCEPT, "text/event-stream");
         let opening = async {
-            self.verify_cluster(&base).await?;
-            self.open(&base, request, bytes::Bytes::new()).await
+            let response = self.open(request, bytes::Bytes::new()).await?;
+            self.check_sender(&base, &response).map(|()| response)
         };
         let (parts, body) = match tokio::time::timeout(wait, opening).await {
             Err(_) => return Err(unavailable(format!("{url}: timed out waiting for a response"))),
@@ -398,12 +386,6 @@ impl ControlClient {
             Attempt::Answer(..) => Err(unavailable(format!("{url}: {}", parts.status))),
         }
     }
-}
-
-/// The part of `GET /v1/cluster` that names the cluster.
-#[derive(serde::Deserialize)]
-struct ClusterName {
-    cluster_id: String,
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -47,11 +47,5 @@ pub mod unstable {
     pub use crate::control::attempt::retry_delay_ms;
     pub use crate::control::consent::{Consent, ask_for_consent};
     pub use crate::rules::{BrokenRule, Labelled, broken_rule};
-    pub use crate::wire::map_changes::{ChangedShard, MapChanges};
     pub use crate::wire::settings::values::SettingValues;
-
-    /// Returns `map` with `changes`, as the cached map applies them.
-    pub fn with_changes(map: &crate::map::CompactMap, changes: &MapChanges) -> crate::map::CompactMap {
-        map.with_changes(changes)
-    }
 }

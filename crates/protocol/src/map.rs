@@ -13,7 +13,6 @@
 
 mod collections;
 mod compact;
-mod compat;
 mod freshness;
 mod node_table;
 #[cfg(test)]
@@ -31,9 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use crate::ids::{Revision, ShardId};
-use crate::wire::map_changes::MapChanges;
-use crate::wire::{CollectionEvent, FullShardMap, WatchEvent};
+use crate::wire::{FullShardMap, MapChanges, ShardMap};
 
 pub use collections::CollectionView;
 pub use compact::{CompactMap, MapVersion};
@@ -107,72 +104,32 @@ impl MapCache {
         if self.version().is_some_and(|cached| cached >= version) {
             return false;
         }
-        self.install_compact(CompactMap::from_full(full))
-    }
-
-    /// Like [`MapCache::install_full`], for a map that is already in compact form.
-    pub fn install_compact(&self, map: CompactMap) -> bool {
+        // The conversion is slow, so it runs before the lock is taken.
+        let map = CompactMap::from_full(full);
         let _guard = self.update_lock();
-        let newer = self.version().is_none_or(|cached| cached < map.version())
-            && !self.load().is_some_and(|cached| map.lacks_cuts_of(&cached));
-        if newer {
+        let is_newer =
+            self.load().is_none_or(|cached| cached.version() < version && !map.lacks_cuts_of(&cached));
+        if is_newer {
             self.publish(map);
         }
-        newer
+        is_newer
     }
 
-    /// Applies the changes of one revision. Returns false if there is no cached map, or if it already has that revision.
-    pub fn apply(&self, event: &WatchEvent) -> bool {
-        self.apply_all(std::slice::from_ref(event), event.revision)
+    /// Like [`MapCache::install_full`], for a map with only the shards from bootstrap.
+    pub fn install(&self, map: ShardMap) -> bool {
+        self.install_full(map.into())
     }
 
-    /// Applies `events` in order and advances the map to `revision`. They must be all changes up to that revision. Readers see
-    /// only the final result. Returns false if there is no cached map, or if it already has that revision.
-    ///
-    /// A [`WatchEvent`] lacks the changes of collections. To keep those up to date, use [`watch`](crate::watch).
-    pub fn apply_all(&self, events: &[WatchEvent], revision: Revision) -> bool {
-        self.apply_with(events, revision, &[], &[])
-    }
-
-    /// Like [`MapCache::apply_all`], with what a [`WatchEvent`] lacks. `cuts` has the parent and the id of each new shard of
-    /// `default`, oldest first.
-    pub(crate) fn apply_with(
-        &self,
-        events: &[WatchEvent],
-        revision: Revision,
-        cuts: &[(ShardId, ShardId)],
-        collections: &[CollectionEvent],
-    ) -> bool {
+    /// Applies `changes`, which must start at or before the cached revision. Readers see only the result. Returns false unless the
+    /// cache has an older map of the same generation.
+    pub fn apply(&self, changes: &MapChanges) -> bool {
         let _guard = self.update_lock();
-        let Some(cached) = self.get().filter(|cached| cached.revision < revision) else { return false };
-        let mut map = CompactMap::clone(&cached);
-        drop(cached);
-        cuts.iter().for_each(|(from, into)| map.add_cut(*from, *into));
-        let cached_revision = map.revision;
-        let newer = collections.iter().filter(|event| event.revision > cached_revision);
-        newer.for_each(|event| map.apply_to_collections(event));
-        for event in events {
-            if event.revision > map.revision {
-                map.apply(event);
-            }
-        }
-        map.revision = map.revision.max(revision);
-        self.publish(map);
-        true
-    }
-
-    /// Applies `changes`, unless the cached map is as new. They must start at or before its revision.
-    pub(crate) fn apply_changes(&self, changes: &MapChanges) {
-        let _guard = self.update_lock();
-        let Some(cached) = self.get() else { return };
-        if cached.generation == changes.generation && cached.revision < changes.revision {
+        let Some(cached) = self.get() else { return false };
+        let is_newer = cached.generation == changes.generation && cached.revision < changes.revision;
+        if is_newer {
             self.publish(cached.with_changes(changes));
         }
-    }
-
-    /// Records that nothing has changed up to `revision`.
-    pub fn bookmark(&self, revision: Revision) {
-        self.apply_all(&[], revision);
+        is_newer
     }
 
     /// Routes `key` by the cached map. Returns `None` until a map has been loaded.
@@ -211,9 +168,4 @@ impl MapCache {
     fn freshness_state(&self) -> MutexGuard<'_, FreshnessState> {
         self.inner.freshness_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Looks up a shard in the map.
-pub fn shard_of(map: &CompactMap, shard: ShardId) -> Option<ShardView<'_>> {
-    map.shard(shard)
 }

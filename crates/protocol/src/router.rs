@@ -19,7 +19,7 @@ use crate::control::ControlClient;
 use crate::hashing::PartitionError;
 use crate::ids::{Revision, ShardId};
 use crate::map::{self, Freshness, MapCache, Routed};
-use crate::watch::{FollowOptions, follow_map_by};
+use crate::watch::follow_map;
 use crate::wire::{NodeStatus, RouteNode};
 use refresh::{Demand, refresh_on_demand};
 
@@ -34,13 +34,8 @@ pub struct Router {
 impl Router {
     /// Starts following the map. Must be called within a tokio runtime.
     pub fn start(control: ControlClient, shutdown: CancellationToken) -> Self {
-        Self::start_by(FollowOptions::default(), control, shutdown)
-    }
-
-    /// Like [`Router::start`], with custom options.
-    pub fn start_by(options: FollowOptions, control: ControlClient, shutdown: CancellationToken) -> Self {
         let (cache, demand) = (MapCache::new(), Arc::new(Demand::default()));
-        let follow = follow_map_by(options, control.clone(), cache.clone(), shutdown.clone());
+        let follow = follow_map(control.clone(), cache.clone(), shutdown.clone());
         let refresh = refresh_on_demand(control, cache.clone(), demand.clone(), shutdown);
         let tasks = [tokio::spawn(follow), tokio::spawn(refresh)].map(AbortOnDropHandle::new);
         Self { cache, demand, _tasks: Arc::new(tasks) }
@@ -84,7 +79,7 @@ impl Router {
     /// Returns the primary of `shard`, or `None` if the shard has none or that node is down.
     pub fn primary(&self, shard: ShardId) -> Option<RouteNode> {
         let map = self.cache.load()?;
-        let primary = map::shard_of(&map, shard)?.primary()?;
+        let primary = map.shard(shard)?.primary()?;
         primary.to_wire().filter(|_| primary.status() != Some(NodeStatus::Down))
     }
 
@@ -92,7 +87,7 @@ impl Router {
     /// random, so that reads spread evenly. Send the read to the first node, and to the next one if that fails.
     pub fn in_sync_copies(&self, shard: ShardId) -> Vec<RouteNode> {
         let Some(map) = self.cache.load() else { return Vec::new() };
-        let in_sync = map::shard_of(&map, shard).into_iter().flat_map(|row| row.in_sync());
+        let in_sync = map.shard(shard).into_iter().flat_map(|row| row.in_sync());
         let alive = in_sync.filter(|node| node.status() != Some(NodeStatus::Down));
         let mut nodes: Vec<RouteNode> = alive.filter_map(|node| node.to_wire()).collect();
         for last in 1..nodes.len() {

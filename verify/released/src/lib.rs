@@ -15,5 +15,4 @@ mod embedded;
 mod origin;
 #[rustfmt::skip]
 mod readme;
-#[allow(deprecated, reason = "clients/rust/README.md shows `ControlClient::map`")]
 mod routing;

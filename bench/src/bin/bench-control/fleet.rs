@@ -37,9 +37,6 @@ pub(crate) struct Options {
     /// The number of shards, with three copies each.
     #[arg(long, default_value_t = 100_000, value_parser = at_least::<1>)]
     shards: usize,
-    /// How the data nodes follow the map after their first start.
-    #[arg(long, value_enum, default_value = "changes")]
-    follow: Follow,
     /// The seconds after which an event counts as endless.
     #[arg(long, default_value_t = 180)]
     limit: u64,
@@ -52,15 +49,6 @@ impl Options {
     fn wants(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|wanted| wanted == name)
     }
-}
-
-/// How the nodes follow the map.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Follow {
-    /// `/v1/map/changes`, if the control nodes have it.
-    Changes,
-    /// `/v1/watch`, as data nodes before 0.1.17 do.
-    Watch,
 }
 
 /// The events, in the order in which they happen.
@@ -147,9 +135,6 @@ async fn measure_events(
         if !has_ended {
             break;
         }
-        if event == Event::Start && options.follow == Follow::Watch {
-            run.follow_watch().await;
-        }
     }
     run.end()?;
     let title = title(options, "three control nodes", build);
@@ -193,11 +178,7 @@ async fn measure_large(
 fn title(options: &Options, control_nodes: &str, build: &str) -> String {
     let nodes = rounded(options.nodes as f64);
     let shards = rounded(options.shards as f64);
-    let route = match options.follow {
-        Follow::Changes => "",
-        Follow::Watch => " that follow /v1/watch",
-    };
-    format!("{nodes} data nodes{route}, {shards} shards, and {control_nodes} of {build}")
+    format!("{nodes} data nodes, {shards} shards, and {control_nodes} of {build}")
 }
 
 const OUTCOME_HEAD: [&str; 9] = [

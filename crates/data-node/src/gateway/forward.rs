@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_protocol::map::{self, CompactMap};
+use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus};
 use tokio::sync::watch;
 
@@ -99,7 +99,7 @@ impl<S: ShardStore> Gateway<S> {
 }
 
 fn is_superseded(map: &CompactMap, node: &NodeId, (shard, epoch): (ShardId, Option<Epoch>)) -> bool {
-    map::shard_of(map, shard)
+    map.shard(shard)
         .is_some_and(|row| Some(row.epoch) > epoch && row.primary().is_none_or(|primary| primary.id != node))
 }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::wire::MinInSync;
 use tokio::time::timeout;
 
@@ -65,13 +64,13 @@ impl<S: ShardStore> Gateway<S> {
             && mode.is_some()
             && factor >= MinInSync::AUTO_FROM
             && held.node_count() >= MinInSync::AUTO_FROM as usize
-            && map::shard_of(&held, shard).is_some_and(|row| row.replicas().next().is_some());
+            && held.shard(shard).is_some_and(|row| row.replicas().next().is_some());
         if is_raised { MinInSync::AUTO_COPIES } else { setting.lowest() }
     }
 
     fn shortfall(&self, shard: ShardId) -> Option<String> {
         let (held, minimum) = (self.router.cache().load()?, self.min_in_sync(shard) as usize);
-        let count = map::shard_of(&held, shard)?.in_sync().count();
+        let count = held.shard(shard)?.in_sync().count();
         let copies = if count == 1 { "copy" } else { "copies" };
         // An empty set belongs to a shard that is not assigned yet.
         (1..minimum).contains(&count).then(|| {

@@ -61,6 +61,7 @@ mod tests {
     use std::cell::Cell;
     use std::future::ready;
 
+    use ruvector_cluster_protocol::wire::MapChanges;
     use serde_json::json;
 
     use super::*;
@@ -76,7 +77,7 @@ mod tests {
         assert!(map.install_full(serde_json::from_value(full).unwrap()));
         let (request, at) = (Revision(2), |n: u64| Some(Position::from((1_u64, n))));
         assert!(!catch_up(&map, request, ready(at(5)), || at(5)).await, "the map predates the request");
-        map.bookmark(request);
+        map.apply(&MapChanges { generation: 1, revision: request, ..MapChanges::default() });
         assert!(!catch_up(&map, request, ready(None), || at(5)).await, "the copy is out of sync");
         assert!(!catch_up(&map, request, ready(at(5)), || at(4)).await, "the copy stays behind");
         let next = Cell::new(1);

@@ -206,7 +206,7 @@ impl Coordinator {
                 list("nodes", &nodes)
             }
             ("GET", ["v1", "map"]) => json(200, &rows().map()),
-            ("GET", ["v1", "watch"]) => self.watch(&request.query),
+            ("GET", ["v1", "map", "changes"]) => self.poll_map_changes(&request.query).await,
             ("GET", ["v1", "cluster"]) => json(200, &rows().cluster(&request.authority)),
             ("GET", ["v1", "members"]) => list("members", &rows().cluster(&request.authority).members),
             ("GET", ["v1", "shards"]) => {

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    Assignment, HeldShard, Migration, MigrationKind, Node, Phase, RegisterRequest, Shard, Time, WatchEvent,
-    WithoutQuorum,
+    Assignment, HeldShard, Migration, MigrationKind, Node, Phase, RegisterRequest, Shard, Time, WithoutQuorum,
 };
 use tokio::time::Instant;
 
@@ -17,7 +16,7 @@ use super::{CoordinatorOptions, Taken};
 /// The cluster's generation. It never changes, since nothing is ever restored.
 pub(super) const GENERATION: u64 = 1;
 
-/// The rows as last published to watchers, without soft state. Each has the revision of its last change.
+/// The rows as last published, without soft state. Each has the revision of its last change.
 #[derive(Default)]
 pub(super) struct Views {
     pub(super) shards: BTreeMap<ShardId, Shard>,
@@ -101,7 +100,6 @@ pub(super) struct Rows {
     pub(super) migrations: Vec<MigrationRow>,
     pub(super) views: Views,
     pub(super) histories: BTreeMap<NodeId, NodeHistory>,
-    pub(super) events: Vec<WatchEvent>,
     /// The history of changes up to this revision was dropped.
     pub(super) compacted: Revision,
     pub(super) answered: BTreeMap<String, Answered>,
@@ -120,7 +118,6 @@ impl Rows {
             migrations: Vec::new(),
             views: Views::default(),
             histories: BTreeMap::new(),
-            events: Vec::new(),
             compacted: Revision(1),
             answered: BTreeMap::new(),
             taken: Vec::new(),
@@ -136,21 +133,18 @@ impl Rows {
         self.revision = Revision(before.0 + 1);
         let named: Vec<Revision> = self.nodes.values().map(|row| row.assigned).collect();
         let result = f(self);
-        let event = self.refresh();
+        let has_changed = self.refresh();
         let moved = self.note_assignments();
         // A revision that lease grants refer to must be published.
         let named = named != self.nodes.values().map(|row| row.assigned).collect::<Vec<_>>();
-        if event.changes.is_empty() && !moved && !named {
+        if !has_changed && !moved && !named {
             self.revision = before;
-        } else {
-            self.events.push(event);
         }
         result
     }
 
     pub(super) fn compact(&mut self) {
         self.compacted = self.revision;
-        self.events.clear();
     }
 
     pub(super) fn row(&self, shard: ShardId) -> Result<ShardRow, Refusal> {

@@ -160,7 +160,7 @@ async fn assignments_are_deltas_until_compacted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_router_follows_the_watch() {
+async fn a_router_follows_the_map() {
     let cluster = Cluster::start(3).await;
     let client = cluster.coordinator.client().unwrap();
     let router = Router::start(client.clone(), CancellationToken::new());

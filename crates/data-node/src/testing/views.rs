@@ -1,56 +1,51 @@
-//! Converts the state of the mock control plane to the API's types. This module also builds the watch events that describe
-//! changes to that state.
+//! Converts the state of the mock control plane to the API's types.
 
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    ClusterView, FullShardMap, HeldShard, Intent, LeaderInfo, MapNode, MapShard, Member, MemberRole,
-    Migration, Node, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
+    ChangedShard, ClusterView, FullShardMap, HeldShard, Intent, LeaderInfo, MapChanges, MapNode, MapShard,
+    Member, MemberRole, Migration, Node, NodeStatus, Shard, ShardMap, ShardStatus,
 };
 
 use super::rows::{GENERATION, MigrationRow, NodeRow, Rows, ShardRow};
 
-/// Recomputes a view. If anything but its revision changed, stores and returns it with the revision `at`.
-fn renew<K: Ord, V: Clone + PartialEq>(
+/// Recomputes a view. If anything but its revision changed, stores it with the revision `at`, and returns true.
+fn renew<K: Ord, V: PartialEq>(
     held: &mut BTreeMap<K, V>,
     key: K,
     make: impl Fn(Revision) -> V,
     revision_of: impl Fn(&V) -> Revision,
     at: Revision,
-) -> Option<V> {
+) -> bool {
     if let Some(old) = held.get(&key)
         && *old == make(revision_of(old))
     {
-        return None;
+        return false;
     }
-    let new = make(at);
-    held.insert(key, new.clone());
-    Some(new)
+    held.insert(key, make(at));
+    true
 }
 
 impl Rows {
-    /// Recomputes all views, and returns the changes as a watch event.
-    pub(super) fn refresh(&mut self) -> WatchEvent {
+    /// Recomputes all views, and returns whether any has changed.
+    pub(super) fn refresh(&mut self) -> bool {
         let (mut views, at) = (std::mem::take(&mut self.views), self.revision);
-        let mut changes = Vec::new();
+        let mut has_changed = false;
         for (row, id) in self.shards.iter().zip(0..) {
             let make = |revision| self.view_of_shard(ShardId(id), row, revision);
-            let new = renew(&mut views.shards, ShardId(id), make, |view| view.revision, at);
-            changes.extend(new.map(WatchChange::Shard));
+            has_changed |= renew(&mut views.shards, ShardId(id), make, |view| view.revision, at);
         }
         for (id, row) in &self.nodes {
             let make = |revision| self.view_of_node(id, row, revision);
-            let new = renew(&mut views.nodes, id.clone(), make, |view| view.revision, at);
-            changes.extend(new.map(WatchChange::Node));
+            has_changed |= renew(&mut views.nodes, id.clone(), make, |view| view.revision, at);
         }
         for row in &self.migrations {
             let make = |revision| view_of_migration(row, revision);
-            let new = renew(&mut views.migrations, row.id, make, |view| view.revision, at);
-            changes.extend(new.map(WatchChange::Migration));
+            has_changed |= renew(&mut views.migrations, row.id, make, |view| view.revision, at);
         }
         self.views = views;
-        WatchEvent { revision: at, changes }
+        has_changed
     }
 
     fn view_of_shard(&self, id: ShardId, row: &ShardRow, revision: Revision) -> Shard {
@@ -169,6 +164,22 @@ impl Rows {
             nodes: nodes.collect(),
             shards: shards.collect(),
         })
+    }
+
+    /// Returns all nodes and shards, which updates a map of any earlier revision. The mock never removes a node.
+    pub(super) fn map_changes(&self) -> MapChanges {
+        let ShardMap { generation, revision, nodes, shards, .. } = self.map().map;
+        let shards = shards.into_iter().zip(0..).map(|(shard, id)| ChangedShard {
+            id: ShardId(id),
+            collection: None,
+            from: None,
+            spread: None,
+            epoch: shard.epoch,
+            primary: shard.primary,
+            replicas: shard.replicas,
+            in_sync: shard.in_sync,
+        });
+        MapChanges { generation, revision, nodes, shards: shards.collect(), ..MapChanges::default() }
     }
 
     /// Returns a cluster view with a single control node as the leader. `at` is the address that the client used.

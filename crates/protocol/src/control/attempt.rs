@@ -12,7 +12,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::wire::Problem;
 
 /// A header that every response of a control node has.
-const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
+pub(super) const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
 
 /// The longest wait that a `Retry-After` can cause.
 const MAX_RETRY_AFTER_MS: u64 = 5_000;
@@ -56,7 +56,17 @@ pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> 
         // Another server, for example a data node whose address was configured as a control node's.
         return Attempt::NoResponse { why: format!("{status}: the server is not a control node") };
     }
-    let problem = problem.unwrap_or_else(|_| Problem {
+    let problem = problem.unwrap_or_else(|_| plain_problem(status, body));
+    if is_refusal {
+        return Attempt::Refused(Box::new(problem));
+    }
+    let why = format!("{status} {}: {}", problem.code, problem.detail);
+    Attempt::Retryable { why, retry_after_ms: retry_delay_ms(headers), leader_url: problem.leader_url }
+}
+
+/// Describes an error response whose body is not a problem document.
+pub(super) fn plain_problem(status: StatusCode, body: &[u8]) -> Problem {
+    Problem {
         r#type: "about:blank".to_owned(),
         title: status.canonical_reason().unwrap_or("").to_owned(),
         status: status.as_u16(),
@@ -65,12 +75,12 @@ pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> 
         retryable: false,
         leader_url: None,
         request_id: String::new(),
-    });
-    if is_refusal {
-        return Attempt::Refused(Box::new(problem));
     }
-    let why = format!("{status} {}: {}", problem.code, problem.detail);
-    Attempt::Retryable { why, retry_after_ms: retry_delay_ms(headers), leader_url: problem.leader_url }
+}
+
+/// Whether proxies use this status to refuse a path. Most use 403 or 404.
+pub(crate) fn is_blocking_status(status: u16) -> bool {
+    matches!(status, 400 | 403 | 404 | 405 | 406 | 415 | 501)
 }
 
 /// Returns the delay that `Retry-After` requests, or 0. It is capped, so that one bad response can't keep a data node from renewing

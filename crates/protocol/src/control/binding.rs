@@ -2,25 +2,21 @@
 //!
 //! Addresses outlive clusters: containers and DHCP reuse addresses, and a control node that lost its disk may bootstrap a new
 //! cluster at its old address. So each request carries the client's cluster id, and each response carries the control node's
-//! cluster id. Each side compares the id that it receives with its own. A control node whose build predates this check neither
-//! compares nor sends the id. So before using such a node, the client asks it for its cluster id, with `GET /v1/cluster`. The
-//! client asks again whenever a request to that node has failed.
+//! cluster id. Each side compares the id that it receives with its own.
 //!
 //! A cluster that is restored from a backup has a new id. If the backup came from the client's cluster, directly or through
 //! earlier restores, the restored cluster's responses name the client's cluster as a predecessor. The client then binds to the
 //! new id.
 //!
-//! Invariant: without TLS, a bound client verifies that a URL belongs to the client's cluster before using the URL. The only
-//! request that the client sends to an unverified URL is `GET /v1/cluster`.
-//!
-//! Caveat: a control node that doesn't send its cluster id is checked again only after a failure. If another cluster takes over
-//! that node's address between two successful requests, the client doesn't notice.
+//! Caveat: some responses name no cluster, such as those of a proxy, or of a control node before bootstrap. The client passes
+//! these on, unless it can tell that another server has taken over the address.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http::{HeaderMap, HeaderName, StatusCode};
 
+use super::attempt::CLUSTER_REVISION;
 use crate::ids::NodeId;
 
 /// The header with the sender's cluster id, in both requests and responses.
@@ -32,7 +28,7 @@ pub const RESTORED_FROM: HeaderName = HeaderName::from_static("x-cluster-restore
 /// The request header with the id of the sending data node.
 pub const NODE_ID: HeaderName = HeaderName::from_static("x-node-id");
 
-/// The client's cluster binding, and the URLs that are verified to belong to that cluster.
+/// The client's cluster binding, and the URLs at which that cluster has responded.
 #[derive(Debug, Default)]
 pub(super) struct ClusterBinding(Mutex<State>);
 
@@ -41,19 +37,10 @@ struct State {
     cluster: Option<Arc<str>>,
     /// The data node that the client is part of, if any.
     node: Option<NodeId>,
-    /// Keyed by base URL, with at most one entry per endpoint.
-    proofs: BTreeMap<String, Proof>,
+    /// The base URLs whose responses have named the client's cluster, so at most one entry per endpoint.
+    verified: BTreeSet<String>,
     /// The last response from another cluster.
     foreign_node: Option<Stranger>,
-}
-
-/// How a control node identifies its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Proof {
-    /// In a header of every response.
-    EachResponse,
-    /// Only in its response to `GET /v1/cluster`, as older versions do.
-    ClusterView,
 }
 
 /// A response from a control node of another cluster.
@@ -93,7 +80,7 @@ impl ClusterBinding {
     pub(super) fn rebind(&self, cluster: &str) {
         let mut state = self.state();
         if state.cluster.replace(cluster.into()).is_some_and(|before| *before != *cluster) {
-            state.proofs.clear();
+            state.verified.clear();
         }
     }
 
@@ -119,23 +106,6 @@ impl ClusterBinding {
         self.state().foreign_node.clone()
     }
 
-    /// Whether the client must verify the cluster of `url` before using it.
-    pub(super) fn is_unverified(&self, url: &str) -> bool {
-        let state = self.state();
-        state.cluster.is_some() && !state.proofs.contains_key(url)
-    }
-
-    /// Marks `url` as unverified after a failure, since another server may take over the address.
-    pub(super) fn drop_proof(&self, url: &str) {
-        self.state().proofs.remove(url);
-    }
-
-    /// Marks `url` as unverified after a timeout, but only if it runs an older version. A newer control node may just be slow,
-    /// and each of its responses is checked anyway.
-    pub(super) fn drop_proof_of_older_build(&self, url: &str) {
-        self.state().proofs.retain(|other, proof| other != url || *proof == Proof::EachResponse);
-    }
-
     /// Checks which cluster a response came from, using its status and headers.
     ///
     /// # Errors
@@ -144,12 +114,17 @@ impl ClusterBinding {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         match text(CLUSTER_ID) {
             Some(theirs) if self.follow_restore(theirs, text(RESTORED_FROM)) => Ok(()),
-            Some(theirs) => self.verify(url, theirs, Proof::EachResponse),
+            Some(theirs) => self.verify(url, theirs),
             // The response is from a proxy or an overloaded control node. The client tries another node anyway.
             None if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => Ok(()),
             // A control node that has sent the header once always sends it, so this is a different server.
-            None if self.state().proofs.get(url) == Some(&Proof::EachResponse) => {
-                self.verify(url, "unknown", Proof::EachResponse)
+            None if self.state().verified.contains(url) => self.verify(url, "unknown"),
+            // A data node responds like this to the paths of a control node. Its 404 must not end the call.
+            None if status == StatusCode::NOT_FOUND
+                && !headers.contains_key(CLUSTER_REVISION)
+                && self.cluster().is_some() =>
+            {
+                self.verify(url, "unknown")
             }
             None => Ok(()),
         }
@@ -162,32 +137,20 @@ impl ClusterBinding {
         if is_successor {
             tracing::info!(from = restored_from, to = theirs, "the cluster was restored from a backup");
             state.cluster = Some(theirs.into());
-            state.proofs.clear();
+            state.verified.clear();
             state.foreign_node = None;
         }
         is_successor
     }
 
-    /// Checks the cluster id that the control node at `url` returned for `GET /v1/cluster`.
-    ///
-    /// # Errors
-    /// [`Stranger`] if it is another cluster's.
-    pub(super) fn check_cluster_id(&self, url: &str, theirs: &str) -> Result<(), Stranger> {
-        if self.state().proofs.contains_key(url) {
-            return Ok(());
-        }
-        self.verify(url, theirs, Proof::ClusterView)
-    }
-
-    fn verify(&self, url: &str, theirs: &str, proof: Proof) -> Result<(), Stranger> {
+    fn verify(&self, url: &str, theirs: &str) -> Result<(), Stranger> {
         let mut state = self.state();
         let ours = state.cluster.get_or_insert_with(|| theirs.into()).clone();
         if *ours == *theirs {
-            state.proofs.insert(url.to_owned(), proof);
+            state.verified.insert(url.to_owned());
             state.foreign_node = None;
             return Ok(());
         }
-        state.proofs.remove(url);
         let foreign_node =
             Stranger { url: url.to_owned(), theirs: theirs.to_owned(), ours: ours.as_ref().to_owned() };
         state.foreign_node = Some(foreign_node.clone());
@@ -207,10 +170,8 @@ mod tests {
     #[test]
     fn client_binds_to_first_responding_cluster() {
         let own = ClusterBinding::default();
-        assert!(!own.is_unverified("http://a"), "an unbound client accepts any cluster");
         own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
         assert_eq!(own.cluster().as_deref(), Some("c1"));
-        assert!(!own.is_unverified("http://a") && own.is_unverified("http://b"));
         let foreign_node = own.check("http://b", StatusCode::OK, &response_headers(Some("c2"))).unwrap_err();
         assert_eq!((foreign_node.theirs.as_str(), foreign_node.ours.as_str()), ("c2", "c1"));
         assert_eq!(own.foreign_node(), Some(foreign_node));
@@ -222,7 +183,6 @@ mod tests {
         let own = ClusterBinding::default();
         own.check("http://a", StatusCode::OK, &response_headers(Some("c2"))).unwrap();
         own.rebind("c1");
-        assert!(own.is_unverified("http://a"));
         own.check("http://a", StatusCode::OK, &response_headers(Some("c2"))).unwrap_err();
     }
 
@@ -249,25 +209,17 @@ mod tests {
         own.bind("c1");
         own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
         own.check("http://a", StatusCode::OK, &response_headers(None)).unwrap_err();
-        assert!(own.is_unverified("http://a"), "the URL must be verified before the next request");
-        own.check_cluster_id("http://a", "c2").unwrap_err();
-        assert!(own.is_unverified("http://a"));
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c2"))).unwrap_err();
+        own.check("http://a", StatusCode::OK, &response_headers(None)).unwrap_err();
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
+        assert_eq!(own.foreign_node(), None);
     }
 
     #[test]
-    fn older_control_node_stays_verified_until_it_fails() {
+    fn bound_client_rejects_the_404_of_another_kind_of_server() {
         let own = ClusterBinding::default();
         own.bind("c1");
-        assert!(own.is_unverified("http://a"));
-        own.check_cluster_id("http://a", "c1").unwrap();
-        own.check("http://a", StatusCode::OK, &response_headers(None)).unwrap();
-        assert!(!own.is_unverified("http://a"));
-        own.drop_proof_of_older_build("http://a");
-        assert!(own.is_unverified("http://a"));
-        own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
-        own.drop_proof_of_older_build("http://a");
-        assert!(!own.is_unverified("http://a"), "a timeout keeps the proof, since each response is checked");
-        own.drop_proof("http://a");
-        assert!(own.is_unverified("http://a"));
+        own.check("http://a", StatusCode::NOT_FOUND, &response_headers(None)).unwrap_err();
+        own.check("http://a", StatusCode::NOT_FOUND, &response_headers(Some("c1"))).unwrap();
     }
 }

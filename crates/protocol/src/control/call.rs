@@ -28,6 +28,8 @@ pub struct Call {
     pub(super) is_hedged: bool,
     /// A response says nothing about the control node's quorum, so other calls don't come to prefer that node.
     pub(super) is_stale_read: bool,
+    /// The caller has an alternative if a proxy refuses the path. Such a refusal then ends the call, instead of being retried.
+    pub(super) may_be_blocked: bool,
 }
 
 impl Call {
@@ -55,6 +57,7 @@ impl Call {
             is_long: false,
             is_hedged: false,
             is_stale_read: false,
+            may_be_blocked: false,
         }
     }
 

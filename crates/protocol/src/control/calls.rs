@@ -2,7 +2,6 @@
 //! requests for the shard map.
 
 mod collections;
-mod compat;
 
 use std::time::Duration;
 
@@ -10,14 +9,13 @@ use http::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::attempt::Attempt;
-use super::{Answered, Call, ClusterName, ControlClient, ControlError};
+use super::{Answered, Call, ControlClient, ControlError};
 use crate::ids::{Epoch, ShardId};
 use crate::ids::{NodeId, Revision};
-use crate::wire::map_changes::MapChanges;
 use crate::wire::{
-    ClusterView, CollectionEvent, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration,
-    FullShardMap, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails,
-    SplitRequest, StartReport, StartResponse, WatchEvent, WatchResponse,
+    ClusterView, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration, FullShardMap,
+    MapChanges, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails,
+    ShardMap, SplitRequest, StartReport, StartResponse, WatchResponse,
 };
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
@@ -28,7 +26,7 @@ impl ControlClient {
     /// Sends `POST /v1/nodes/{id}/starting`. The timeouts are as for [`ControlClient::send_heartbeat`].
     ///
     /// # Errors
-    /// [`ControlError`]. Control nodes before 0.1.15 respond with 404.
+    /// [`ControlError`].
     pub async fn send_start_report(
         &self,
         node: &NodeId,
@@ -46,7 +44,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::Malformed`].
     pub fn full_registration(node: &NodeId, request: &FullRegistration) -> Result<Call, ControlError> {
-        registration_call(node, request)
+        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
     }
 
     /// Sends `POST /v1/nodes/{id}/heartbeat`. After `attempt_timeout_ms`, the next control node is tried too. A late response
@@ -143,6 +141,25 @@ impl ControlClient {
         Ok(Changed::Yes { body: self.parse_map(&raw.body, by)?, tag: raw.tag })
     }
 
+    /// Like [`ControlClient::full_map`], with only the nodes and the shards from bootstrap.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn map(&self, stale: StaleReads) -> Result<ShardMap, ControlError> {
+        Ok(self.full_map(stale).await?.map)
+    }
+
+    /// Like [`ControlClient::full_map_unless`], with only the nodes and the shards from bootstrap.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn map_unless(&self, tag: Option<String>) -> Result<Changed<ShardMap>, ControlError> {
+        Ok(match self.full_map_unless(tag).await? {
+            Changed::No => Changed::No,
+            Changed::Yes { body, tag } => Changed::Yes { body: body.map, tag },
+        })
+    }
+
     fn parse_map(&self, body: &[u8], by: usize) -> Result<FullShardMap, ControlError> {
         FullShardMap::from_json(body)
             .map_err(|error| ControlError::Malformed { url: self.url_of(by), why: error.to_string() })
@@ -217,6 +234,7 @@ impl ControlClient {
         let deadline_ms = timeout_ms.saturating_add(self.inner.options.deadline_ms);
         let mut call = Call::get("/v1/map/changes").query("from", from).query("wait_ms", wait_ms);
         call.is_stale_read = true;
+        call.may_be_blocked = true;
         self.send(&call.at(at).long().within(timeout_ms, deadline_ms)).await
     }
 
@@ -230,39 +248,25 @@ impl ControlClient {
         wait_ms: u64,
         at: usize,
     ) -> Result<WatchResponse, ControlError> {
-        Ok(self.all_changes(from, wait_ms, at).await?.0)
+        let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
+        let deadline_ms = timeout_ms.saturating_add(self.inner.options.deadline_ms);
+        let call = Call::get("/v1/watch").query("from", from).query("wait_ms", wait_ms);
+        Ok(self.send(&call.at(at).within(timeout_ms, deadline_ms)).await?.body)
     }
 
-    /// Like [`ControlClient::changes`], with the changes of collections in the same events.
-    pub(crate) async fn all_changes(
-        &self,
-        from: Revision,
-        wait_ms: u64,
-        at: usize,
-    ) -> Result<(WatchResponse, Vec<CollectionEvent>), ControlError> {
-        #[derive(serde::Deserialize)]
-        struct Collections {
-            events: Vec<CollectionEvent>,
-        }
-        let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
-        let call = Call::get("/v1/watch").query("from", from).query("wait_ms", wait_ms);
-        let call = call.at(at).within(timeout_ms, timeout_ms.saturating_add(self.inner.options.deadline_ms));
-        let (raw, by) = self.send_raw(&call).await?;
-        let changes: WatchResponse = self.parse(&raw.body, by)?;
-        if !changes.events.iter().any(WatchEvent::has_other) {
-            return Ok((changes, Vec::new()));
-        }
-        Ok((changes, self.parse::<Collections>(&raw.body, by)?.events))
+    /// Asks for the cluster's id in a stale read, which any control node serves. `at` is the index of the one to try first.
+    pub(crate) async fn read_cluster_id(&self, at: usize) -> Result<String, ControlError> {
+        let call = Call::get("/v1/cluster").query("consistency", "stale").urgent();
+        let attempt_ms = self.inner.options.attempt_timeout_ms;
+        Ok(self.send::<ClusterName>(&call.at(at).within(attempt_ms, attempt_ms)).await?.body.cluster_id)
     }
 
     /// Returns the client's cluster id, requesting it from a control node if necessary. Returns `None` if that fails.
     pub async fn learn_cluster_id(&self) -> Option<std::sync::Arc<str>> {
         if self.cluster_id().is_none() {
-            let call = Call::get("/v1/cluster").query("consistency", "stale").urgent();
-            let attempt_ms = self.inner.options.attempt_timeout_ms;
-            match self.send::<ClusterName>(&call.at(self.preferred()).within(attempt_ms, attempt_ms)).await {
-                Ok(answered) => {
-                    self.bind(&answered.body.cluster_id);
+            match self.read_cluster_id(self.preferred()).await {
+                Ok(cluster_id) => {
+                    self.bind(&cluster_id);
                 }
                 Err(error) => tracing::debug!(%error, "cannot fetch the cluster id"),
             }
@@ -271,7 +275,7 @@ impl ControlClient {
     }
 
     /// Refreshes the control cluster's members and leader, unless they were refreshed recently.
-    pub async fn keep_members(&self) {
+    pub(crate) async fn keep_members(&self) {
         if self.inner.endpoints.is_refresh_due(MEMBERS_EVERY_MS) {
             let until = Instant::now() + Duration::from_millis(self.inner.options.attempt_timeout_ms);
             self.refresh_members(self.preferred(), until).await;
@@ -292,8 +296,10 @@ impl ControlClient {
     }
 }
 
-fn registration_call(node: &NodeId, body: &impl serde::Serialize) -> Result<Call, ControlError> {
-    Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), body)?.urgent())
+/// The part of `GET /v1/cluster` that names the cluster.
+#[derive(serde::Deserialize)]
+struct ClusterName {
+    cluster_id: String,
 }
 
 fn map_call(stale: StaleReads) -> Call {

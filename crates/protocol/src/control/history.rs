@@ -32,8 +32,7 @@ impl ControlClient {
         self.inner.endpoints.set_member_urls(urls.iter().map(String::as_str));
     }
 
-    /// Sends `POST /v1/nodes/{id}/history`. Returns the cluster's generation, or `None` if the control nodes run an older version
-    /// or reject the content.
+    /// Sends `POST /v1/nodes/{id}/history`. Returns the cluster's generation, or `None` if the control nodes reject the content.
     ///
     /// # Errors
     /// [`ControlError`].
@@ -46,7 +45,6 @@ impl ControlClient {
             Call::write(Method::POST, format!("/v1/nodes/{node}/history"), history)?.unkeyed().urgent();
         match self.send::<CurrentGeneration>(&call).await {
             Ok(answered) => Ok(Some(answered.body.generation)),
-            Err(error) if matches!(error.status(), Some(404 | 405)) => Ok(None),
             // A retry would be rejected too, and it is better for the node to serve its copies than to stay out.
             Err(error) if matches!(error.status(), Some(400 | 413 | 422)) => {
                 tracing::warn!(%node, %error, "the control nodes rejected this node's history (its stored cluster id, generation, epoch and peers); the node continues anyway, and drops no data");

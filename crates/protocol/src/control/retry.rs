@@ -78,10 +78,8 @@ impl ControlClient {
 
     /// Makes one attempt, which is cancelled at `until`.
     pub(super) async fn attempt(&self, call: &Call, by: usize, until: Instant) -> Attempt {
-        let url = self.url_of(by);
-        tokio::time::timeout_at(until, self.attempt_at(call, url.clone()))
-            .await
-            .unwrap_or_else(|_| self.timed_out(&url))
+        let attempt = self.attempt_at(call, self.url_of(by));
+        tokio::time::timeout_at(until, attempt).await.unwrap_or_else(|_| timed_out())
     }
 
     /// Makes the next attempt of a call. If the call is hedged, the result may be that of an earlier attempt at another node.
@@ -95,25 +93,12 @@ impl ControlClient {
         if !call.is_hedged {
             return (by, self.attempt(call, by, until).await);
         }
-        let url = self.url_of(by);
-        let first = late.race(by, Box::pin(self.attempt_at(call, url.clone())), until).await;
-        first.unwrap_or_else(|| (by, self.timed_out(&url)))
+        let first = late.race(by, Box::pin(self.attempt_at(call, self.url_of(by))), until).await;
+        first.unwrap_or_else(|| (by, timed_out()))
     }
 
     async fn attempt_at(&self, call: &Call, url: String) -> Attempt {
-        let exchange = async {
-            self.verify_cluster(&url).await?;
-            self.exchange(call, &url).await
-        };
-        exchange.await.unwrap_or_else(|error| {
-            self.inner.binding.drop_proof(&url);
-            Attempt::NoResponse { why: error.to_string() }
-        })
-    }
-
-    fn timed_out(&self, url: &str) -> Attempt {
-        self.inner.binding.drop_proof_of_older_build(url);
-        Attempt::NoResponse { why: "timed out waiting for a response".to_owned() }
+        self.exchange(call, &url).await.unwrap_or_else(|error| Attempt::NoResponse { why: error.to_string() })
     }
 
     fn answered(&self, call: &Call, raw: Raw, by: usize) -> (Raw, usize) {
@@ -122,4 +107,8 @@ impl ControlClient {
         }
         (raw, by)
     }
+}
+
+fn timed_out() -> Attempt {
+    Attempt::NoResponse { why: "timed out waiting for a response".to_owned() }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 /// A request that the control node received.
@@ -16,7 +16,6 @@ pub struct Request {
     pub method: String,
     pub target: String,
     pub key: Option<String>,
-    pub accept: Option<String>,
     pub if_none_match: Option<String>,
     pub body: String,
 }
@@ -24,10 +23,6 @@ pub struct Request {
 impl Request {
     pub fn path(&self) -> &str {
         self.target.split('?').next().unwrap()
-    }
-
-    pub fn wants_stream(&self) -> bool {
-        self.accept.as_deref() == Some("text/event-stream")
     }
 }
 
@@ -40,8 +35,6 @@ pub enum Response {
     Tagged(u16, &'static str, String),
     /// Sends the inner response once the watched value is true.
     When(watch::Receiver<bool>, Box<Response>),
-    /// An event stream that forwards chunks until the channel closes.
-    Stream(mpsc::UnboundedReceiver<String>),
     /// Keeps the connection open and never responds.
     Silence,
 }
@@ -107,7 +100,6 @@ async fn serve<F: Fn(&Request) -> Response>(
                 (status, format!("Retry-After: {seconds}\r\n"), "{}".to_owned())
             }
             Response::Tagged(status, tag, body) => (status, format!("ETag: {tag}\r\n"), body),
-            Response::Stream(pieces) => return stream_out(stream, pieces).await,
             Response::Silence | Response::When(..) => std::future::pending().await,
         };
         let length = body.len();
@@ -115,18 +107,6 @@ async fn serve<F: Fn(&Request) -> Response>(
         if stream.write_all(answer.as_bytes()).await.is_err() {
             return;
         }
-    }
-}
-
-/// Writes the chunks, then closes the connection to end the body.
-async fn stream_out(mut stream: TcpStream, mut pieces: mpsc::UnboundedReceiver<String>) {
-    let head = "HTTP/1.1 200 X\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n";
-    let mut piece = Some(head.to_owned());
-    while let Some(text) = piece {
-        if stream.write_all(text.as_bytes()).await.is_err() {
-            return;
-        }
-        piece = pieces.recv().await;
     }
 }
 
@@ -144,9 +124,9 @@ async fn read_request(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<Re
                 let mut words = head.split(' ').map(str::to_owned);
                 let (method, target) = (words.next()?, words.next()?);
                 let key = field("idempotency-key");
-                let (accept, if_none_match) = (field("accept"), field("if-none-match"));
+                let if_none_match = field("if-none-match");
                 buffer.drain(..end + 4 + length);
-                return Some(Request { method, target, key, accept, if_none_match, body });
+                return Some(Request { method, target, key, if_none_match, body });
             }
         }
         if stream.read_buf(buffer).await.ok()? == 0 {

@@ -8,7 +8,7 @@ use super::table::ShardTable;
 use super::view::ShardView;
 use crate::hashing::{self, Lineage, Partition, PartitionError, PartitionHash, Separator};
 use crate::ids::{CollectionId, ShardId};
-use crate::wire::{CollectionChange, CollectionRecord, CollectionState, MapCollection};
+use crate::wire::{CollectionRecord, CollectionState, MapCollection};
 
 /// The collections that have a record in the map.
 #[derive(Clone, Debug, Default)]
@@ -51,38 +51,18 @@ impl Collections {
         candidates.map(|(_, entry)| entry).find(|entry| entry.shards.has(shard))
     }
 
-    /// Applies the changes of one revision.
-    pub(super) fn apply(&mut self, changes: &[CollectionChange], nodes: &mut NodeTable) {
-        let mut has_new_names = false;
-        for change in changes {
-            match change {
-                CollectionChange::Collection(record) | CollectionChange::PartitionedCollection(record) => {
-                    let count = if record.id.is_default() { 0 } else { record.num_shards as usize };
-                    let known = self.by_id.remove(&record.id).map(|entry| entry.shards);
-                    let shards = known.unwrap_or_else(|| ShardTable::unassigned(record.id, count));
-                    self.by_id.insert(record.id, Entry { record: Arc::new(record.clone()), shards });
-                    has_new_names = true;
-                }
-                CollectionChange::CollectionShard { collection, shard, from } => {
-                    let Some(entry) = self.by_id.get_mut(collection) else { continue };
-                    from.iter().for_each(|from| entry.shards.add_cut(*from, shard.id, None));
-                    entry.shards.set(nodes, shard);
-                }
-                CollectionChange::PartitionedShard { collection, shard, from, spread } => {
-                    let Some(entry) = self.by_id.get_mut(collection) else { continue };
-                    from.iter().for_each(|from| entry.shards.add_cut(*from, shard.id, *spread));
-                    entry.shards.set(nodes, shard);
-                }
-                CollectionChange::CollectionRemoved { id } => {
-                    self.by_id.remove(id);
-                    has_new_names = true;
-                }
-                CollectionChange::Other => {}
-            }
+    /// Adds or replaces `records`, and then removes the collections in `removed`. The shards of a new collection start unassigned.
+    pub(super) fn update(&mut self, records: &[CollectionRecord], removed: &[CollectionId]) {
+        for record in records {
+            let count = if record.id.is_default() { 0 } else { record.num_shards as usize };
+            let known = self.by_id.remove(&record.id).map(|entry| entry.shards);
+            let shards = known.unwrap_or_else(|| ShardTable::unassigned(record.id, count));
+            self.by_id.insert(record.id, Entry { record: Arc::new(record.clone()), shards });
         }
-        if has_new_names {
-            self.index_names();
+        for id in removed {
+            self.by_id.remove(id);
         }
+        self.index_names();
     }
 
     fn index_names(&mut self) {

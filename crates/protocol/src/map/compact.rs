@@ -14,9 +14,7 @@ use super::table::ShardTable;
 use super::view::{NodeView, ShardView};
 use crate::hashing::{self, PartitionHash};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
-use crate::wire::map_changes::MapChanges;
-use crate::wire::{CollectionChange, CollectionEvent, CollectionState, DEFAULT_COLLECTION, FullShardMap};
-use crate::wire::{MapNode, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
+use crate::wire::{CollectionState, DEFAULT_COLLECTION, FullShardMap, MapChanges, ShardMap};
 
 /// The map is rebuilt when the empty slots in its node table outnumber the registered nodes by more than this.
 const MAX_EMPTY_SLOTS: usize = 1_024;
@@ -109,6 +107,16 @@ impl CompactMap {
         let all = self.collections.to_wire(&self.node_table).into_iter();
         let (partitioned, collections) = all.partition(|entry| entry.record.partition_separator.is_some());
         FullShardMap { map, split_off, collections, partitioned }
+    }
+
+    /// Like [`CompactMap::from_full`], for a map with only the shards from bootstrap.
+    pub fn from_wire(map: ShardMap) -> Self {
+        Self::from_full(map.into())
+    }
+
+    /// Like [`CompactMap::to_full`], with only the nodes and the shards from bootstrap.
+    pub fn to_wire(&self) -> ShardMap {
+        self.to_full().map
     }
 
     /// Returns the map's generation and revision.
@@ -206,23 +214,10 @@ impl CompactMap {
         self.default.has(shard).then_some(CollectionId::DEFAULT).or_else(named)
     }
 
-    /// Adds a split-off shard with an empty row, unless the map has it.
-    pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId) {
-        self.default.add_cut(from, into, None);
-    }
-
     /// Whether this map omits split-off shards of an earlier one. Only a restore can undo a cut.
     pub(super) fn lacks_cuts_of(&self, earlier: &Self) -> bool {
         let count = |map: &Self| map.default.splits.split_off.len();
         self.generation == earlier.generation && count(self) < count(earlier)
-    }
-
-    /// Whether the event changes a shard that the map lacks.
-    pub(crate) fn lacks_shard_of(&self, event: &WatchEvent) -> bool {
-        event
-            .changes
-            .iter()
-            .any(|change| matches!(change, WatchChange::Shard(shard) if !self.default.has(shard.id)))
     }
 
     /// Looks up a shard of any collection.
@@ -264,22 +259,9 @@ impl CompactMap {
         self.is_loaded
     }
 
-    /// Applies the event's changes and advances the map to its revision.
-    pub(super) fn apply(&mut self, event: &WatchEvent) {
-        for change in &event.changes {
-            match change {
-                WatchChange::Shard(shard) => self.default.set(&mut self.node_table, shard),
-                WatchChange::Node(node) => self.node_table.set(&node.id, Some(map_node(node))),
-                WatchChange::NodeRemoved { id } => self.node_table.set(id, None),
-                WatchChange::Migration(_) | WatchChange::Policy { .. } | WatchChange::Other => {}
-            }
-        }
-        self.revision = event.revision;
-        self.free_node_slots();
-    }
-
     /// Returns the map with `changes`. They must start at or before its revision.
-    pub(crate) fn with_changes(&self, changes: &MapChanges) -> Self {
+    #[must_use]
+    pub fn with_changes(&self, changes: &MapChanges) -> Self {
         let mut map = self.clone();
         for (id, node) in &changes.nodes {
             map.node_table.set(id, Some(node.clone()));
@@ -287,12 +269,8 @@ impl CompactMap {
         for id in &changes.removed_nodes {
             map.node_table.set(id, None);
         }
-        let records = changes.collections.iter().cloned().map(CollectionChange::Collection);
-        let removals =
-            changes.removed_collections.iter().map(|&id| CollectionChange::CollectionRemoved { id });
-        let of_collections: Vec<_> = records.chain(removals).collect();
-        if !of_collections.is_empty() {
-            Arc::make_mut(&mut map.collections).apply(&of_collections, &mut map.node_table);
+        if !changes.collections.is_empty() || !changes.removed_collections.is_empty() {
+            Arc::make_mut(&mut map.collections).update(&changes.collections, &changes.removed_collections);
         }
         for shard in &changes.shards {
             let table = match shard.collection {
@@ -316,23 +294,9 @@ impl CompactMap {
         }
     }
 
-    /// Applies the changes of collections in an event. It leaves the map's revision to [`CompactMap::apply`].
-    pub(super) fn apply_to_collections(&mut self, event: &CollectionEvent) {
-        Arc::make_mut(&mut self.collections).apply(&event.changes, &mut self.node_table);
-    }
-
     /// Counts the chunks of rows that are not shared with `other`.
     #[cfg(test)]
     pub(super) fn unshared(&self, other: &Self) -> usize {
         self.default.rows.unshared(&other.default.rows)
     }
-}
-
-fn map_node(node: &Node) -> MapNode {
-    let status = match node.status {
-        NodeStatus::Down => NodeStatus::Down,
-        // The map has only committed statuses, and `Suspect` is never committed.
-        NodeStatus::Alive | NodeStatus::Suspect => NodeStatus::Alive,
-    };
-    MapNode { addr: node.addr.clone(), zone: node.zone.clone(), rack: node.rack.clone(), status }
 }

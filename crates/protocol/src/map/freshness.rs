@@ -7,11 +7,9 @@ use super::MapVersion;
 /// How the map is kept up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// An event stream of `GET /v1/watch`.
-    Stream,
-    /// Long polls of `GET /v1/map/changes`, or of `GET /v1/watch` at an older control node.
+    /// Long polls of `GET /v1/map/changes`.
     LongPoll,
-    /// Periodic requests for `GET /v1/map`.
+    /// Requests for `GET /v1/map`.
     Poll,
 }
 

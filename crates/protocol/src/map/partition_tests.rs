@@ -7,9 +7,10 @@ use proptest::sample::Index;
 use serde_json::{Value, from_value, json};
 
 use super::CompactMap;
+use super::tests::difference;
 use crate::hashing::{Cut, Cuts, MAX_CUTS, PartitionError, PartitionHash, Separator, hash_of_key, jump_hash};
 use crate::ids::{CollectionId, Epoch, ShardId};
-use crate::wire::{CollectionRecord, FullShardMap, WatchChange};
+use crate::wire::{CollectionRecord, FullShardMap, MapChanges};
 
 const DOCS: CollectionId = CollectionId(100);
 const TENANTS: [&str; 5] = ["a", "ab", "acme", "acme.", "向量"];
@@ -18,29 +19,22 @@ fn slash() -> Separator {
     Separator::new('/').unwrap()
 }
 
-fn apply(map: &mut CompactMap, change: Value) {
-    map.apply_to_collections(&from_value(json!({"revision": 2, "changes": [&change]})).unwrap());
-    assert_eq!(from_value::<WatchChange>(change).unwrap(), WatchChange::Other);
-}
-
-/// Returns a map that has learned of the collection `docs` from the watch.
+/// Returns a map that has learned of the collection `docs` from a difference.
 fn map_with(id: CollectionId, num_shards: u32, separator: Separator) -> CompactMap {
-    let (mut map, name) = (CompactMap::from_full(super::tests::map(1, 1).into()), "docs".to_owned());
+    let name = "docs".to_owned();
     let record =
         CollectionRecord { id, name, num_shards, partition_separator: Some(separator), ..Default::default() };
-    let mut change = json!(record);
-    change["type"] = json!("partitioned_collection");
-    apply(&mut map, change);
-    map
+    let changes = MapChanges { collections: vec![record], ..difference(1, Vec::new()) };
+    CompactMap::from_full(super::tests::map(1, 1).into()).with_changes(&changes)
 }
 
-/// Applies the watch's change for a cut, which is given as in the map's `split_off`.
+/// Applies the difference for a cut, which is given as in the map's `split_off`.
 fn split_off(map: &mut CompactMap, collection: CollectionId, cut: &Value) {
-    let change = json!({
-        "type": "partitioned_shard", "collection": collection, "id": cut["id"], "from": cut["from"], "spread": cut["spread"],
-        "epoch": 3, "replicas": [], "learners": [], "in_sync": [], "in_sync_version": 1, "status": "active", "revision": 2,
+    let shard = json!({
+        "collection": collection, "id": cut["id"], "from": cut["from"], "spread": cut["spread"],
+        "epoch": 3, "replicas": [], "in_sync": [],
     });
-    apply(map, change);
+    *map = map.with_changes(&difference(1, vec![from_value(shard).unwrap()]));
 }
 
 fn reloaded(map: &CompactMap) -> CompactMap {
@@ -218,10 +212,10 @@ fn copies_refuse_a_key_without_a_partition() {
 
 #[test]
 fn partitioned_collections_are_only_in_their_own_list() {
-    let mut map = map_with(DOCS, 2, slash());
+    let map = map_with(DOCS, 2, slash());
     let full = map.to_full();
     assert_eq!((full.collections.len(), full.partitioned.len()), (0, 1));
-    apply(&mut map, json!({"type": "collection_removed", "id": DOCS}));
+    let map = map.with_changes(&MapChanges { removed_collections: vec![DOCS], ..difference(1, Vec::new()) });
     assert_eq!(json!(map.to_full()), json!(super::tests::map(1, 1)));
 }
 

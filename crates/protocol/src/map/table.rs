@@ -8,8 +8,7 @@ use super::splits::Splits;
 use super::view::{NodeView, ShardView};
 use crate::hashing::{self, PartitionHash};
 use crate::ids::{CollectionId, Epoch, NodeId, ShardId};
-use crate::wire::map_changes::ChangedShard;
-use crate::wire::{MapShard, Shard, SplitOffShard};
+use crate::wire::{ChangedShard, MapShard, SplitOffShard};
 
 /// A collection's shards. Clones share memory.
 #[derive(Clone, Debug)]
@@ -87,18 +86,11 @@ impl ShardTable {
     }
 
     /// Adds a split-off shard with an empty row, unless the table has it.
-    pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId, spread: Option<PartitionHash>) {
+    fn add_cut(&mut self, from: ShardId, into: ShardId, spread: Option<PartitionHash>) {
         if !self.has(into) {
             let row = self.len();
             self.rows.push();
             Arc::make_mut(&mut self.splits).add(from, into, spread, row);
-        }
-    }
-
-    /// Replaces a shard's row. Ignores a shard that the table lacks.
-    pub(super) fn set(&mut self, nodes: &mut NodeTable, shard: &Shard) {
-        if let Some(row) = self.row_of(shard.id) {
-            self.set_row(nodes, row, shard.epoch, (shard.primary.as_ref(), &shard.replicas), &shard.in_sync);
         }
     }
 

@@ -1,12 +1,8 @@
-use std::collections::BTreeMap;
-
 use proptest::prelude::*;
 
 use super::*;
-use crate::ids::{Epoch, Incarnation, NodeId, Thousandths};
-use crate::wire::{
-    Intent, MapNode, MapShard, Node, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
-};
+use crate::ids::{Epoch, NodeId, Revision, ShardId};
+use crate::wire::{ChangedShard, MapNode, MapShard, NodeStatus};
 
 fn node(id: &str) -> NodeId {
     NodeId::new(id).unwrap()
@@ -36,23 +32,21 @@ pub(super) fn map(generation: u64, revision: u64) -> ShardMap {
     }
 }
 
-fn shard(id: u32, row: MapShard) -> WatchChange {
-    WatchChange::Shard(Shard {
+fn shard(id: u32, row: MapShard) -> ChangedShard {
+    let MapShard { epoch, primary, replicas, in_sync } = row;
+    ChangedShard {
         id: ShardId(id),
-        epoch: row.epoch,
-        primary: row.primary,
-        replicas: row.replicas,
-        learners: vec![],
-        in_sync: row.in_sync,
-        in_sync_version: 3,
-        status: ShardStatus::Active,
-        size_bytes: None,
-        vectors: None,
-        revision: Revision(11),
-    })
+        collection: None,
+        from: None,
+        spread: None,
+        epoch,
+        primary,
+        replicas,
+        in_sync,
+    }
 }
 
-fn moved(id: u32, primary: &str) -> WatchChange {
+fn moved(id: u32, primary: &str) -> ChangedShard {
     let (primary, replica) = (node(primary), node("d1"));
     shard(
         id,
@@ -65,26 +59,13 @@ fn moved(id: u32, primary: &str) -> WatchChange {
     )
 }
 
-fn registered(id: &NodeId, at: &MapNode) -> WatchChange {
-    WatchChange::Node(Node {
-        id: id.clone(),
-        addr: at.addr.clone(),
-        store_id: "s".to_owned(),
-        zone: at.zone.clone(),
-        rack: at.rack.clone(),
-        labels: BTreeMap::new(),
-        capacity: Thousandths::ONE,
-        capacity_bytes: None,
-        status: at.status,
-        intent: Intent::Schedulable,
-        incarnation: Incarnation(1),
-        shards: vec![],
-        primaries: 0,
-        size_bytes: None,
-        last_heartbeat: None,
-        heard_by_gossip: None,
-        revision: Revision(11),
-    })
+fn split_off(from: u32, into: u32) -> ChangedShard {
+    ChangedShard { from: Some(ShardId(from)), ..moved(into, "d2") }
+}
+
+/// Returns a difference of generation 1.
+pub(super) fn difference(revision: u64, shards: Vec<ChangedShard>) -> MapChanges {
+    MapChanges { generation: 1, revision: Revision(revision), shards, ..MapChanges::default() }
 }
 
 #[test]
@@ -101,14 +82,15 @@ fn maps_are_ordered_by_generation_then_revision() {
 #[test]
 fn a_change_moves_the_route_and_is_applied_once() {
     let cache = MapCache::new();
-    let event = WatchEvent { revision: Revision(11), changes: (0..4).map(|id| moved(id, "d2")).collect() };
-    assert!(!cache.apply(&event), "there is no map to apply it to");
+    let changes = difference(11, (0..4).map(|id| moved(id, "d2")).collect());
+    assert!(!cache.apply(&changes), "there is no map to apply it to");
     assert!(cache.route("k").is_none() && cache.version().is_none());
     cache.install_full(map(1, 10).into());
     let before = cache.get().unwrap();
     assert_eq!(cache.route("k").unwrap().primary().unwrap().addr(), Some("h:1"));
-    assert!(cache.apply(&event));
-    assert!(!cache.apply(&event));
+    assert!(!cache.apply(&MapChanges { generation: 2, ..changes.clone() }), "that needs the whole map");
+    assert!(cache.apply(&changes));
+    assert!(!cache.apply(&changes));
     let route = cache.route("k").unwrap();
     assert_eq!(
         (route.primary().unwrap().addr(), route.epoch(), route.revision()),
@@ -137,27 +119,17 @@ fn route_borrows_from_the_map_and_has_an_owned_form() {
 }
 
 #[test]
-fn unknown_change_type_is_ignored() {
-    let text = r#"{"revision":12,"changes":[{"type":"balloon","x":1},{"type":"node_removed","id":"d2"}]}"#;
-    let event: WatchEvent = serde_json::from_str(text).unwrap();
-    assert_eq!(event.changes[0], WatchChange::Other);
+fn removed_node_stays_in_its_rows_but_not_in_routes() {
     let cache = MapCache::new();
     cache.install_full(map(1, 10).into());
-    cache.apply(&event);
+    cache.apply(&MapChanges { removed_nodes: vec![node("d2")], ..difference(12, Vec::new()) });
     assert_eq!(cache.get().unwrap().node_count(), 1);
     let routed = cache.route("k").unwrap();
     assert_eq!(routed.replicas().count(), 0, "a route omits a node without an address");
     let row = cache.get().unwrap().to_full().map.shards.remove(0);
     assert_eq!(row.replicas, [node("d2")], "but it stays in the row until that changes");
-    cache.bookmark(Revision(15));
+    cache.apply(&difference(15, Vec::new()));
     assert_eq!(cache.get().unwrap().revision, Revision(15));
-}
-
-#[test]
-fn a_change_round_trips_with_its_type() {
-    let text = serde_json::to_string(&moved(1, "d2")).unwrap();
-    assert!(text.starts_with(r#"{"type":"shard","id":1"#), "{text}");
-    assert_eq!(serde_json::from_str::<WatchChange>(&text).unwrap(), moved(1, "d2"));
 }
 
 #[test]
@@ -168,9 +140,9 @@ fn shard_change_copies_only_one_chunk() {
     let cache = MapCache::new();
     cache.install_full(wire.into());
     let before = cache.get().unwrap();
-    cache.apply(&WatchEvent { revision: Revision(11), changes: vec![moved(5_000, "d2")] });
+    cache.apply(&difference(11, vec![moved(5_000, "d2")]));
     assert_eq!(cache.get().unwrap().unshared(&before), 1);
-    cache.bookmark(Revision(12));
+    cache.apply(&difference(12, Vec::new()));
     assert_eq!(cache.get().unwrap().unshared(&before), 1);
 }
 
@@ -180,13 +152,14 @@ fn node_churn_does_not_grow_the_map() {
     cache.install_full(map(1, 10).into());
     for turn in 0..5_000_u64 {
         let id = node(&format!("guest-{turn}"));
-        let changes = vec![registered(&id, &place("h:3")), WatchChange::NodeRemoved { id }];
-        cache.apply(&WatchEvent { revision: Revision(11 + turn), changes });
+        let nodes = [(id.clone(), place("h:3"))].into();
+        cache.apply(&MapChanges { nodes, ..difference(11 + 2 * turn, Vec::new()) });
+        cache.apply(&MapChanges { removed_nodes: vec![id], ..difference(12 + 2 * turn, Vec::new()) });
     }
     let held = cache.get().unwrap();
     assert!(held.bytes() < 1 << 20, "{} bytes", held.bytes());
     assert_eq!(held.to_full().map.shards, map(1, 10).shards);
-    assert_eq!(held.revision, Revision(5_010));
+    assert_eq!(held.revision, Revision(10_010));
 }
 
 #[test]
@@ -215,7 +188,7 @@ fn concurrent_readers_see_consistent_maps() {
             for turn in 0..3_000_u64 {
                 let primary = if turn % 2 == 0 { "d2" } else { "d1" };
                 let changes = (0..4).map(|id| moved(id, primary)).collect();
-                cache.apply(&WatchEvent { revision: Revision(11 + turn), changes });
+                cache.apply(&difference(11 + turn, changes));
             }
             done.store(true, std::sync::atomic::Ordering::Release);
         });
@@ -297,35 +270,37 @@ proptest! {
         let cache = MapCache::new();
         cache.install_full(whole.clone().into());
         prop_assert_eq!(&cache.get().unwrap().to_full().map, &whole);
-        let mut published = Vec::new();
+        // Each difference starts at revision 10, so it may repeat changes that were applied already.
+        let mut since_start = difference(10, Vec::new());
         for changes in events {
             whole.revision.0 += 1;
-            let mut event = WatchEvent { revision: whole.revision, changes: Vec::new() };
+            since_start.revision = whole.revision;
             for change in changes {
                 match change {
                     Change::Row(id, row) => {
                         if let Some(held) = whole.shards.get_mut(id as usize) {
                             *held = row.clone();
                         }
-                        event.changes.push(shard(id, row));
+                        since_start.shards.retain(|shard| shard.id != ShardId(id));
+                        since_start.shards.push(shard(id, row));
                     }
                     Change::Node(id, at) => {
-                        event.changes.push(registered(&id, &at));
+                        since_start.removed_nodes.retain(|removed| *removed != id);
+                        since_start.nodes.insert(id.clone(), at.clone());
                         whole.nodes.insert(id, at);
                     }
                     Change::Gone(id) => {
                         whole.nodes.remove(&id);
-                        event.changes.push(WatchChange::NodeRemoved { id });
+                        since_start.nodes.remove(&id);
+                        since_start.removed_nodes.push(id);
                     }
                 }
             }
             if !together {
-                cache.apply(&event);
+                cache.apply(&since_start);
             }
-            published.push(event);
         }
-        // A long poll may repeat events that were applied already, which changes nothing.
-        cache.apply_all(&published, whole.revision);
+        cache.apply(&since_start);
         prop_assert_eq!(&cache.get().unwrap().to_full().map, &whole);
         prop_assert_eq!(&CompactMap::from_full(whole.clone().into()).to_full().map, &whole);
     }
@@ -333,14 +308,9 @@ proptest! {
 
 #[test]
 fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
-    let mut split = CompactMap::from_full(map(1, 10).into());
-    let event = WatchEvent { revision: Revision(11), changes: vec![moved(7, "d2"), moved(1 << 20, "d2")] };
-    assert!(split.lacks_shard_of(&event));
-    for (from, into) in [(1, 7), (1, 7), (7, 1 << 20)] {
-        split.add_cut(ShardId(from), ShardId(into));
-    }
-    assert!(!split.lacks_shard_of(&event));
-    split.apply(&event);
+    let cuts = difference(11, vec![split_off(1, 7), split_off(7, 1 << 20)]);
+    // A repeated cut adds no shard.
+    let split = CompactMap::from_full(map(1, 10).into()).with_changes(&cuts).with_changes(&cuts);
     for map in [CompactMap::from_full(split.to_full()), split] {
         assert_eq!((map.shard_count(), map.to_full().map.shards.len()), (6, 4));
         assert_eq!(map.parts_of(ShardId(1), 0), [1, 7, 1 << 20].map(ShardId));
@@ -362,17 +332,16 @@ fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
 fn only_a_later_generation_drops_split_off_shards() {
     let cache = MapCache::new();
     cache.install_full(map(1, 10).into());
-    cache.apply_with(&[], Revision(11), &[(ShardId(1), ShardId(7))], &[]);
+    cache.apply(&difference(11, vec![split_off(1, 7)]));
     assert!(!cache.install_full(map(1, 12).into()));
     assert!(cache.install_full(map(2, 12).into()));
 }
 
 #[test]
-#[allow(deprecated, reason = "tests the adapters")]
-fn released_methods_handle_the_shards_from_bootstrap() {
+fn shard_map_has_only_the_shards_from_bootstrap() {
     let cache = MapCache::new();
     assert!(cache.install(map(1, 10)));
-    cache.apply_with(&[], Revision(11), &[(ShardId(1), ShardId(7))], &[]);
+    cache.apply(&difference(11, vec![split_off(1, 7)]));
     assert_eq!(cache.get().unwrap().to_wire(), map(1, 11));
     assert_eq!(CompactMap::from_wire(map(1, 10)).to_full(), map(1, 10).into());
 }

@@ -122,7 +122,7 @@ impl Refresher {
                 .read_difference(wait_ms, self.control.preferred().wrapping_add(self.turn))
                 .await?
             {
-                Difference::NotOffered => return self.reader.catch_up(WAIT_MS, self.turn).await.map(drop),
+                Difference::Blocked => return self.reader.read_map().await,
                 Difference::Applied(_) | Difference::Behind(_) if self.is_newer_map_wanted() => {}
                 Difference::Applied(_) | Difference::Behind(_) => break,
             }

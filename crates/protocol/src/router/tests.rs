@@ -6,9 +6,9 @@ use super::*;
 use crate::control::ControlOptions;
 use crate::control::scripted::{Request, Response, Scripted, problem};
 use crate::map::Way;
-use crate::watch::tests::{Streams, changes, map_at};
+use crate::watch::tests::{difference, map_at};
 
-/// Starts a router whose stream has no events.
+/// Starts a router, and waits for its first long poll.
 async fn router_at(node: &Scripted) -> Router {
     let mut options = ControlOptions::new(vec![node.addr.to_string()]);
     options.attempt_timeout_ms = 10_000;
@@ -16,19 +16,27 @@ async fn router_at(node: &Scripted) -> Router {
     let control = ControlClient::new(options).unwrap();
     let router = Router::start(control, CancellationToken::new());
     assert!(router.newer_than(None, 10_000).await, "there is a map");
+    while node.requests_for("/v1/map/changes").is_empty() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     router
 }
 
-fn polls_for_changes(node: &Scripted) -> usize {
-    node.requests_for("/v1/watch").iter().filter(|request| !request.wants_stream()).count()
+/// Whether this is a long poll of the task that follows the map, rather than a refresh.
+fn is_from_follower(request: &Request) -> bool {
+    request.target.ends_with("wait_ms=5000")
 }
 
-/// Serves the map, and opens streams that send nothing. Returns `None` for a long poll.
-fn silent_stream(streams: &Streams, request: &Request) -> Option<Response> {
+fn polls_for_changes(node: &Scripted) -> usize {
+    node.requests_for("/v1/map/changes").iter().filter(|request| !is_from_follower(request)).count()
+}
+
+/// Serves the map, and leaves the follower's long polls unanswered. Returns `None` for a refresh.
+fn silent_follower(request: &Request) -> Option<Response> {
     match request.path() {
         "/v1/map" => Some(Response::Json(200, map_at(1, 10))),
-        "/v1/watch" if request.wants_stream() => Some(streams.open(request)),
-        "/v1/watch" => None,
+        "/v1/map/changes" if is_from_follower(request) => Some(Response::Silence),
+        "/v1/map/changes" => None,
         _ => Some(problem(404, "not_found")),
     }
 }
@@ -36,10 +44,9 @@ fn silent_stream(streams: &Streams, request: &Request) -> Option<Response> {
 #[tokio::test]
 async fn concurrent_refreshes_share_one_request() {
     let (release, released) = tokio::sync::watch::channel(false);
-    let streams = Streams::default();
     let node = Scripted::start(move |request| {
-        silent_stream(&streams, request)
-            .unwrap_or_else(|| Response::When(released.clone(), Box::new(changes(11))))
+        silent_follower(request)
+            .unwrap_or_else(|| Response::When(released.clone(), Box::new(difference(1, 11))))
     })
     .await;
     let router = router_at(&node).await;
@@ -64,9 +71,7 @@ async fn concurrent_refreshes_share_one_request() {
 
 #[tokio::test]
 async fn refresh_times_out_and_returns_false() {
-    let streams = Streams::default();
-    let node =
-        Scripted::start(move |request| silent_stream(&streams, request).unwrap_or(Response::Silence)).await;
+    let node = Scripted::start(move |request| silent_follower(request).unwrap_or(Response::Silence)).await;
     let router = router_at(&node).await;
     assert!(!router.refresh(Some(Revision(10)), 100).await);
     assert!(!router.newer_than(Some(Revision(10)), 10).await);
@@ -75,12 +80,11 @@ async fn refresh_times_out_and_returns_false() {
 #[tokio::test]
 async fn failed_refresh_is_retried_while_a_caller_waits() {
     let count = AtomicU32::new(0);
-    let streams = Streams::default();
     let node = Scripted::start(move |request| {
-        silent_stream(&streams, request).unwrap_or_else(|| match count.fetch_add(1, Ordering::Relaxed) {
-            0 => problem(403, "forbidden"),
-            1 => Response::Json(200, r#"{"revision":9,"events":[]}"#.to_owned()),
-            _ => changes(11),
+        silent_follower(request).unwrap_or_else(|| match count.fetch_add(1, Ordering::Relaxed) {
+            0 => problem(401, "unauthenticated"),
+            1 => difference(1, 9),
+            _ => difference(1, 11),
         })
     })
     .await;
@@ -90,10 +94,22 @@ async fn failed_refresh_is_retried_while_a_caller_waits() {
 }
 
 #[tokio::test]
+async fn refresh_loads_the_map_if_a_proxy_refuses_differences() {
+    let loads = AtomicU32::new(0);
+    let node = Scripted::start(move |request| match request.path() {
+        "/v1/map" if loads.fetch_add(1, Ordering::Relaxed) > 0 => Response::Json(200, map_at(1, 11)),
+        _ => silent_follower(request).unwrap_or(Response::Json(403, "<html>".to_owned())),
+    })
+    .await;
+    let router = router_at(&node).await;
+    assert!(router.refresh(Some(Revision(10)), 20_000).await);
+    assert_eq!(polls_for_changes(&node), 1);
+}
+
+#[tokio::test]
 async fn no_request_without_a_waiting_caller() {
-    let streams = Streams::default();
     let node =
-        Scripted::start(move |request| silent_stream(&streams, request).unwrap_or_else(|| changes(11))).await;
+        Scripted::start(move |request| silent_follower(request).unwrap_or_else(|| difference(1, 11))).await;
     let router = router_at(&node).await;
     assert!(!router.newer_than(Some(Revision(10)), 50).await);
     assert!(router.refresh(Some(Revision(9)), 50).await);

@@ -242,10 +242,3 @@ pub enum CollectionChange {
     #[serde(other)]
     Other,
 }
-
-/// A `change` event, read for its changes of collections.
-#[derive(Debug, Deserialize)]
-pub(crate) struct CollectionEvent {
-    pub(crate) revision: Revision,
-    pub(crate) changes: Vec<CollectionChange>,
-}

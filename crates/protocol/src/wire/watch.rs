@@ -42,13 +42,6 @@ pub struct WatchEvent {
     pub changes: Vec<WatchChange>,
 }
 
-impl WatchEvent {
-    /// Whether it has a change that [`WatchChange`] can't represent, such as that of a collection.
-    pub(crate) fn has_other(&self) -> bool {
-        self.changes.iter().any(|change| matches!(change, WatchChange::Other))
-    }
-}
-
 /// The response of `GET /v1/watch` to a long poll (`wait_ms`, or `Accept: application/json`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -64,4 +57,30 @@ pub struct WatchResponse {
 pub struct WatchBookmark {
     /// The event's id.
     pub revision: Revision,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_change_type_is_read_as_other() {
+        let text =
+            r#"{"revision":12,"changes":[{"type":"balloon","x":1},{"type":"node_removed","id":"d2"}]}"#;
+        let event: WatchEvent = serde_json::from_str(text).unwrap();
+        assert_eq!(
+            event.changes,
+            [WatchChange::Other, WatchChange::NodeRemoved { id: "d2".parse().unwrap() }]
+        );
+    }
+
+    #[test]
+    fn a_change_round_trips_with_its_type() {
+        let text = concat!(
+            r#"{"type":"shard","id":1,"epoch":2,"primary":"d2","replicas":["d1"],"learners":[],"in_sync":["d2"],"#,
+            r#""in_sync_version":3,"status":"active","size_bytes":null,"vectors":null,"revision":11}"#
+        );
+        let change: WatchChange = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&change).unwrap(), text);
+    }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::unstable::MapChanges;
+use ruvector_cluster_protocol::wire::MapChanges;
 use ruvector_cluster_raft::StateMachine;
 use tokio::time::{Instant, sleep};
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::unstable::{ChangedShard, MapChanges};
 use ruvector_cluster_protocol::wire::MapNode;
+use ruvector_cluster_protocol::wire::{ChangedShard, MapChanges};
 
 use super::{collections, committed_status};
 use crate::engine::metadata::{Metadata, ShardRow};

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use ruvector_cluster_protocol::chance::seeded;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::map::{MapCache, shard_of};
+use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::{FullShardMap, NodeAddr};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -431,7 +431,7 @@ impl Client {
         if let Some(target) = self.hint.take().filter(|target| target.shard == shard) {
             return Some(target);
         }
-        let row = shard_of(&map, shard)?;
+        let row = map.shard(shard)?;
         let mix = self.parts.mix;
         let named = if self.rng.per_mille(mix.misrouted_per_mille) {
             let nodes: Vec<NodeId> = map.nodes().map(|node| node.id.clone()).collect();

@@ -27,17 +27,11 @@ pub(super) struct Link {
 impl Exchange for Link {
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Body>, ExchangeError> {
         let path = request.uri().path();
-        if path == "/v1/map/changes" && self.tally.follows_watch.load(Relaxed) {
-            let refusal = Response::builder().status(StatusCode::NOT_FOUND).header("x-cluster-revision", 0);
-            return refusal.body(body_of(Bytes::new())).map_err(failed);
-        }
         if path.ends_with("/heartbeat") {
             return self.send_heartbeat(request).await;
         }
         match &self.undecoded {
-            Some(client) if path.starts_with("/v1/map") || path == "/v1/watch" => {
-                self.fetch_revision(client, request).await
-            }
+            Some(client) if path.starts_with("/v1/map") => self.fetch_revision(client, request).await,
             _ => self.http.exchange(request).await,
         }
     }
@@ -64,7 +58,6 @@ impl Link {
         request: Request<Bytes>,
     ) -> Result<Response<Body>, ExchangeError> {
         let path = request.uri().path();
-        let is_stream = request.headers()[header::ACCEPT] == "text/event-stream";
         let sending = client.get(request.uri().to_string()).headers(request.headers().clone());
         let mut received = sending.header(header::ACCEPT_ENCODING, "gzip").send().await.map_err(failed)?;
         let mut response = Response::new(body_of(Bytes::new()));
@@ -72,10 +65,6 @@ impl Link {
         *response.headers_mut() = received.headers().clone();
         if received.status() != StatusCode::OK {
             *response.body_mut() = body_of(received.bytes().await.map_err(failed)?);
-            return Ok(response);
-        }
-        if is_stream {
-            *response.body_mut() = bookmarks(received, self.tally.clone());
             return Ok(response);
         }
         while let Some(chunk) = received.chunk().await.map_err(failed)? {
@@ -96,31 +85,11 @@ impl Link {
                     "num_shards": 0, "replication_factor": 0, "nodes": {}, "shards": [],
                 })
             }
-            "/v1/watch" => json!({"revision": revision, "events": []}),
             _ => json!({"generation": 1, "revision": revision}),
         };
         *response.body_mut() = body_of(empty.to_string().into());
         Ok(response)
     }
-}
-
-/// Turns each chunk of a watch into a bookmark of the last event that begins in it.
-fn bookmarks(received: reqwest::Response, tally: Arc<Tally>) -> Body {
-    let bookmark = move |chunk: reqwest::Result<Bytes>| {
-        let chunk = chunk.map_err(failed)?;
-        tally.map_bytes.add(chunk.len() as u64);
-        if !chunk.starts_with(b"event: bookmark") {
-            tally.note_activity();
-        }
-        // JSON has no line breaks, so this is an event's field.
-        let id = str::from_utf8(&chunk).ok().and_then(|text| text.rsplit_once("\nid: "));
-        let revision =
-            id.filter(|(_, rest)| rest.contains('\n')).and_then(|(_, rest)| number(rest.as_bytes()));
-        let event =
-            revision.map(|revision| format!("event: bookmark\ndata: {{\"revision\":{revision}}}\n\n"));
-        Ok(Bytes::from(event.unwrap_or_default()))
-    };
-    received.bytes_stream().map(bookmark).boxed()
 }
 
 /// Parses the digits at the start of `text`.

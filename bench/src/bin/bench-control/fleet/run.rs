@@ -122,12 +122,6 @@ impl<'a> Run<'a> {
         self.fleet.tally.is_serving.store(is_serving, Relaxed);
     }
 
-    /// Makes the nodes fall back to the watch, as soon as their long polls have ended.
-    pub(super) async fn follow_watch(&self) {
-        self.fleet.tally.follows_watch.store(true, Relaxed);
-        sleep(2 * LEASE).await;
-    }
-
     pub(super) async fn measure(&mut self, event: Event) -> Result<Outcome> {
         let tally = self.fleet.tally.clone();
         self.cluster.update_leader(&self.client).await?;

@@ -39,8 +39,6 @@ pub(super) struct Tally {
     began: Instant,
     /// Whether the copies serve searches and writes.
     pub(super) is_serving: AtomicBool,
-    /// Whether the nodes find `/v1/map/changes` missing, and follow `/v1/watch`.
-    pub(super) follows_watch: AtomicBool,
     /// Whether installations wait for their turn.
     pub(super) installs_gently: AtomicBool,
     installing: tokio::sync::Mutex<()>,
@@ -67,7 +65,6 @@ impl Tally {
         Self {
             began: Instant::now(),
             is_serving: AtomicBool::new(false),
-            follows_watch: AtomicBool::new(false),
             installs_gently: AtomicBool::new(false),
             installing: tokio::sync::Mutex::default(),
             heartbeats: Arc::default(),

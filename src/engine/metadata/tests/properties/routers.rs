@@ -1,7 +1,6 @@
 //! Routers that follow `GET /v1/map/changes`: after each response, a router has exactly the map of that revision.
 
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::unstable::with_changes;
 use ruvector_cluster_protocol::wire::FullShardMap;
 
 use crate::engine::metadata::view::{self, ChangedRows, Noted};
@@ -39,7 +38,7 @@ impl Routers {
                     continue;
                 }
                 let response = serde_json::from_slice(&serde_json::to_vec(&response).unwrap()).unwrap();
-                *map = with_changes(map, &response);
+                *map = map.with_changes(&response);
                 assert_eq!(map.to_full(), whole.to_full(), "a router that asks every {period} entries, {at}");
             }
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ruvector_cluster_data_node::unstable::Origin;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
-use ruvector_cluster_protocol::map::{MapCache, shard_of};
+use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::write_id::WriteId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -51,7 +51,7 @@ impl Primaries {
     fn route(&self, map: &MapCache, key: &PlacedKey) -> Option<Target> {
         let map = map.get()?;
         let shard = map.shard_of_key(&key.key);
-        let row = shard_of(&map, shard)?;
+        let row = map.shard(shard)?;
         let node = row.primary()?.id.clone();
         let addr = map.node(&node)?.addr()?.to_owned();
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(row.epoch, node.clone());
