@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, Report, ReportResult, Trouble};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeartbeatResponse, Report, ReportResult, Trouble};
 use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeError, ReadError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -233,8 +233,8 @@ impl Coordinator {
     pub(crate) async fn respond_to_heartbeat(
         &self,
         node: &NodeId,
-        request: FullHeartbeat,
-    ) -> Result<FullHeartbeatResponse, HeartbeatError> {
+        request: HeartbeatRequest,
+    ) -> Result<HeartbeatResponse, HeartbeatError> {
         self.shared.lateness.note_arrival(&self.shared.state(), node, &request, self.shared.clock.boot_ms());
         if request.trouble.stopped {
             // Releasing a lease needs no quorum. So the failover starts now, even if this request fails or is dropped.
@@ -249,8 +249,8 @@ impl Coordinator {
     async fn confirm_and_handle(
         &self,
         node: &NodeId,
-        request: FullHeartbeat,
-    ) -> Result<FullHeartbeatResponse, HeartbeatError> {
+        request: HeartbeatRequest,
+    ) -> Result<HeartbeatResponse, HeartbeatError> {
         let shared = &self.shared;
         let received = shared.now();
         let leadership = shared.leading().as_ref().map(|leading| leading.leadership);
@@ -273,7 +273,7 @@ impl Coordinator {
             handle_heartbeat(&state, &mut leading.leader_view, &mut shared.observed(), heartbeat, boot_ms)?;
         drop(guard);
         if !mutants::is_on(mutants::Mutant::GrantFromLaterState) {
-            response.lease.lease_ms = response.lease.lease_ms.min(longest_ms);
+            response.lease_ms = response.lease_ms.min(longest_ms);
         }
         if has_new_trouble {
             shared.reported.notify_one();

@@ -4,8 +4,8 @@
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Event;
 use ruvector_cluster_protocol::wire::Time;
-use ruvector_cluster_protocol::wire::operator::EventDetails;
 use ruvector_cluster_security::now_ms;
 use serde_json::{Value, json};
 
@@ -107,8 +107,8 @@ fn revision(event: &Value) -> u64 {
 }
 
 fn row(event: &Value) -> Result<Vec<String>, Failure> {
-    let EventDetails { event, address, .. } = typed(event)?;
-    let who = address.map_or(event.actor.clone(), |address| format!("{} from {address}", event.actor));
+    let event: Event = typed(event)?;
+    let who = event.address.map_or(event.actor.clone(), |address| format!("{} from {address}", event.actor));
     let what = event.shard.map_or(event.detail.clone(), |shard| format!("shard {shard}: {}", event.detail));
     Ok(vec![time(event.at), event.kind, who, what, maybe(event.node), event.revision.to_string()])
 }

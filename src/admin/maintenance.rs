@@ -123,10 +123,9 @@ impl Maintenance {
 /// Explains why the first shard whose primary is on `node` has not moved. Returns `None` if there is no such shard.
 async fn explain_first_primary(cluster: &Connected, node: &NodeId) -> Result<Option<String>, Failure> {
     let (_, shards) = all_shards(cluster, &Call::get("/v1/shards").query("node", node)).await?;
-    let Some(first) = shards.iter().find(|details| details.shard.primary.as_ref() == Some(node)) else {
+    let Some(first) = shards.iter().find(|shard| shard.primary.as_ref() == Some(node)) else {
         return Ok(None);
     };
-    let (_, explanation) =
-        cluster.get::<Explanation>(&format!("/v1/shards/{}/explain", first.shard.id)).await?;
+    let (_, explanation) = cluster.get::<Explanation>(&format!("/v1/shards/{}/explain", first.id)).await?;
     Ok(Some(explanation.summary))
 }

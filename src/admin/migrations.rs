@@ -4,7 +4,7 @@ use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::ClusterStatus;
-use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{MigrateRequest, Migration, MigrationKind, Phase};
 use serde_json::{Value, json};
 
 use super::caveats::try_get;
@@ -66,7 +66,7 @@ impl Verb {
                 return target.output.print(&json, &view(&migrations));
             }
             Self::Watch => return watch(target, &cluster).await,
-            Self::Show { id } => cluster.get::<MigrationDetails>(&format!("/v1/migrations/{id}")).await?.0,
+            Self::Show { id } => cluster.get::<Migration>(&format!("/v1/migrations/{id}")).await?.0,
             Self::Start { shard, to, from, wait } => {
                 let request = MigrateRequest { shard: ShardId(shard), to, from, if_epoch: None };
                 let Some(json) = repeated::start_migration(&cluster, &request).await? else {
@@ -79,7 +79,7 @@ impl Verb {
                 cluster.write(Method::DELETE, &format!("/v1/migrations/{id}"), &json!({})).await?
             }
         };
-        let migration: MigrationDetails = typed(&json)?;
+        let migration: Migration = typed(&json)?;
         let below = migration.waiting_for.iter().map(waiting_line).collect();
         target.output.print(&json, &View { below, ..view(&[migration]).upright() })
     }
@@ -88,16 +88,18 @@ impl Verb {
 async fn ended(cluster: &Connected, id: MigrationId, wait: &Wait) -> Result<Value, Failure> {
     let unfinished = format!("the migration continues; `migrations cancel {id}` cancels it");
     waiting::until(wait.timeout, &unfinished, async |progress| {
-        let (json, details) = cluster.get::<MigrationDetails>(&format!("/v1/migrations/{id}")).await?;
-        match details.migration.phase {
+        let (json, migration) = cluster.get::<Migration>(&format!("/v1/migrations/{id}")).await?;
+        match migration.phase {
             Phase::Done => return Ok(Some(json)),
             Phase::Aborted => {
                 return Err(Failure::failed(format!(
                     "migration {id} was aborted: {}",
-                    maybe(details.migration.error)
+                    maybe(migration.error)
                 )));
             }
-            phase => progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&details)),
+            phase => {
+                progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&migration))
+            }
         }
         Ok(None)
     })
@@ -124,32 +126,31 @@ async fn watch(target: &Target, cluster: &Connected) -> Result<(), Failure> {
 }
 
 /// Formats the copied bytes and the time left of one migration.
-fn progress_suffix(details: &MigrationDetails) -> String {
-    let migration = &details.migration;
+fn progress_suffix(migration: &Migration) -> String {
     let copied = match migration.bytes_done.zip(migration.bytes_total) {
         Some((done, total)) => {
             format!(", {} of {}{}", bytes(done), bytes(total), time_left(migration.eta_ms))
         }
         None => String::new(),
     };
-    match awaited_index(details) {
+    match awaited_index(migration) {
         Some(index) => format!("{copied}; {index}"),
         None => copied,
     }
 }
 
 /// Describes the index that a migration waits for. Before the handover, it needs a heartbeat for nothing else.
-fn awaited_index(one: &MigrationDetails) -> Option<&str> {
+fn awaited_index(one: &Migration) -> Option<&str> {
     let may_wait = matches!(
-        (one.migration.kind, one.migration.phase),
+        (one.kind, one.phase),
         (MigrationKind::Move, Phase::Copying) | (MigrationKind::Promote, Phase::Queued)
     );
     let awaited = one.waiting_for.iter().find(|awaited| may_wait && awaited.report == "heartbeat")?;
     Some(&awaited.detail)
 }
 
-fn view(migrations: &[MigrationDetails]) -> View {
-    let row = |MigrationDetails { migration: one, .. }: &MigrationDetails| {
+fn view(migrations: &[Migration]) -> View {
+    let row = |one: &Migration| {
         vec![
             one.id.to_string(),
             one.shard.to_string(),

@@ -4,9 +4,7 @@
 mod what_if;
 
 use http::Method;
-use ruvector_cluster_protocol::wire::{
-    HotNodeDetails, HotShardDetails, HotspotDetails, Move, Plan, RebalanceRequest,
-};
+use ruvector_cluster_protocol::wire::{Hotspots, Move, Plan, RebalanceRequest};
 use serde_json::json;
 
 use super::connected::{Connected, typed};
@@ -159,14 +157,13 @@ pub(super) fn view(plan: &Plan, outcome: &str) -> View {
 }
 
 pub(super) async fn hotspots(target: &Target) -> Result<(), Failure> {
-    let (json, HotspotDetails { shards, nodes, .. }) =
-        target.connect_for_data().await?.get("/v1/hotspots").await?;
-    let shards = shards.into_iter().map(|HotShardDetails { shard, time_us_per_s, .. }| {
-        (shard.id.to_string(), "shard", shard.load, time_us_per_s, shard.factor, shard.advice)
+    let (json, Hotspots { shards, nodes }) = target.connect_for_data().await?.get("/v1/hotspots").await?;
+    let shards = shards.into_iter().map(|shard| {
+        (shard.id.to_string(), "shard", shard.load, shard.time_us_per_s, shard.factor, shard.advice)
     });
-    let nodes = nodes.into_iter().map(|HotNodeDetails { node, time_us_per_s, .. }| {
-        (node.id.to_string(), "node", node.load, time_us_per_s, node.factor, node.advice)
-    });
+    let nodes = nodes
+        .into_iter()
+        .map(|node| (node.id.to_string(), "node", node.load, node.time_us_per_s, node.factor, node.advice));
     let rows: Vec<_> = shards
         .chain(nodes)
         .map(|(id, kind, load, time_us, factor, advice)| {

@@ -9,8 +9,7 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::operator::EventDetails;
-use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, Phase, ShardDetails};
+use ruvector_cluster_protocol::wire::{Event, MigrateRequest, Migration, Phase, Shard};
 use serde_json::{Value, json};
 
 use super::connected::Connected;
@@ -37,7 +36,7 @@ impl Removal<'_> {
             Self::Key(id) => ("key_cleared", id),
             Self::Token(name) => return Named::Token(name).was_removed(cluster).await,
         };
-        Ok(events(cluster, kind).await?.iter().any(|details| details.event.node.as_ref() == Some(id)))
+        Ok(events(cluster, kind).await?.iter().any(|event| event.node.as_ref() == Some(id)))
     }
 
     /// Sends the removal request. Returns `{"already_done": true}` if the object was removed earlier.
@@ -72,12 +71,12 @@ impl Named<'_> {
             Self::Alias(name) => ("collection_alias_changed", name),
             Self::Collection(name) => ("collection_purged", name),
         };
-        let names_it = |details: &EventDetails| details.removed.iter().any(|removed| removed == name);
+        let names_it = |event: &Event| event.removed.iter().any(|removed| removed == name);
         Ok(events(cluster, kind).await?.iter().any(names_it))
     }
 }
 
-async fn events(cluster: &Connected, kind: &str) -> Result<Vec<EventDetails>, Failure> {
+async fn events(cluster: &Connected, kind: &str) -> Result<Vec<Event>, Failure> {
     let (_, events) = cluster.list("events", &Call::get("/v1/events").query("kind", kind)).await?;
     Ok(events)
 }
@@ -94,32 +93,28 @@ pub(super) async fn start_migration(
     let MigrateRequest { shard, to, from, .. } = request;
     // Read the shard last, so that it reflects a migration that ends between the two reads.
     let call = Call::get("/v1/migrations").query("shard", shard);
-    let (json, migrations) = cluster.list::<MigrationDetails>("migrations", &call).await?;
-    let (_, ShardDetails { shard, .. }) = cluster.get(&format!("/v1/shards/{shard}")).await?;
+    let (json, migrations) = cluster.list::<Migration>("migrations", &call).await?;
+    let (_, shard) = cluster.get::<Shard>(&format!("/v1/shards/{shard}")).await?;
     let is_primary = shard.primary.as_ref() == Some(to);
     let source = from.as_ref().or(shard.primary.as_ref());
-    let is_same = |MigrationDetails { migration: it, .. }: &MigrationDetails| {
+    let is_same = |it: &Migration| {
         it.to.as_ref() == Some(to) && (it.from.as_ref() == source || (from.is_none() && is_primary))
     };
-    if let Some(running) = migrations.iter().position(|it| is_same(it) && !it.migration.phase.is_ended()) {
+    if let Some(running) = migrations.iter().position(|it| is_same(it) && !it.phase.is_ended()) {
         return Ok(Some(json["migrations"][running].clone()));
     }
     let holds = from.as_ref().map_or(is_primary, |from| {
         let has_left = !shard.primary.iter().chain(&shard.replicas).any(|node| node == from);
         (is_primary || (has_left && shard.in_sync.contains(to)))
-            && migrations.iter().any(|it| is_same(it) && it.migration.phase == Phase::Done)
+            && migrations.iter().any(|it| is_same(it) && it.phase == Phase::Done)
     });
     if holds { Ok(None) } else { Err(failure) }
 }
 
 /// Returns whether `node` is the primary of `shard` because of a `force-primary`.
-pub(super) async fn was_forced(
-    cluster: &Connected,
-    ShardDetails { shard, .. }: &ShardDetails,
-    node: &NodeId,
-) -> Result<bool, Failure> {
+pub(super) async fn was_forced(cluster: &Connected, shard: &Shard, node: &NodeId) -> Result<bool, Failure> {
     let call = Call::get("/v1/events").query("kind", "primary_forced").query("shard", shard.id);
-    let (_, events) = cluster.list::<EventDetails>("events", &call).await?;
+    let (_, events) = cluster.list::<Event>("events", &call).await?;
     Ok(shard.primary.as_ref() == Some(node)
-        && events.last().is_some_and(|last| last.event.node.as_ref() == Some(node)))
+        && events.last().is_some_and(|last| last.node.as_ref() == Some(node)))
 }

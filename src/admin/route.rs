@@ -2,9 +2,7 @@
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::wire::{
-    PartitionRoute, RouteBatch, RouteDetails, RouteHealth, RouteRequest, ShardRoute,
-};
+use ruvector_cluster_protocol::wire::{PartitionRoute, RouteHealth, RouteRequest, RouteResponse, ShardRoute};
 
 use super::caveats;
 use super::collections::reference;
@@ -43,15 +41,11 @@ impl Lookup {
         }
         let request = RouteRequest { keys: self.keys };
         let call = in_collection(Call::write(Method::POST, "/v1/route", &request)?.unkeyed());
-        let (json, RouteBatch { routes, .. }) = cluster.read(&call).await?;
-        if self.collection.is_none() && routes.iter().all(|details| details.route.primary.is_none()) {
+        let (json, RouteResponse { routes, .. }) = cluster.read(&call).await?;
+        if self.collection.is_none() && routes.iter().all(|route| route.primary.is_none()) {
             caveats::note_unused_default(&cluster, "Name a collection with --collection.").await;
         }
-        let rows = routes.into_iter().map(|RouteDetails { route, health, .. }| {
-            let (key, mut route) = (route.key.clone(), ShardRoute::from(route));
-            route.health = health;
-            row(key, route)
-        });
+        let rows = routes.into_iter().map(|route| row(route.key.clone(), route.into()));
         target.output.print(&json, &table(KEY_COLUMNS, rows.collect()))
     }
 }

@@ -4,7 +4,7 @@ use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
-    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, ShardDetails,
+    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, Shard,
 };
 
 use super::collections::catalog::{Catalog, all_shards};
@@ -93,7 +93,7 @@ impl Verb {
                 target.output.print(&json, &view(&shards, &Catalog::fetch(&cluster).await?))
             }
             Self::Show { id } => {
-                let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
+                let (json, shard) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
                 let below = shard
                     .waiting_for
                     .iter()
@@ -111,7 +111,7 @@ impl Verb {
                 target.output.print_all(&json, &explained(&explanation, node.as_ref())?)
             }
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
-                let (before, details) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
+                let (before, details) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
                 let is_complete =
                     details.complete.as_ref().is_some_and(|complete| complete.nodes.contains(&node));
                 if !accept_data_loss && !is_complete {
@@ -146,39 +146,41 @@ impl Verb {
 }
 
 /// Fetches the collections only if `shard` belongs to a named one.
-async fn catalog_for(cluster: &Connected, shard: &ShardDetails) -> Result<Catalog, Failure> {
+async fn catalog_for(cluster: &Connected, shard: &Shard) -> Result<Catalog, Failure> {
     if shard.collection.is_some() { Catalog::fetch(cluster).await } else { Ok(Catalog::default()) }
 }
 
 /// Describes what is lost if `node` is forced to become the primary.
-fn consequences(details: &ShardDetails, catalog: &Catalog, node: &NodeId) -> String {
-    let ShardDetails { shard, must_stop, .. } = details;
-    let loss = newest_copy::content_of(details, node);
-    let (id, status, stop) = (shard.id, word(&shard.status), must_stop::warning(must_stop));
-    let of = details.collection.map(|_| format!(" of {}", catalog.name_of(details))).unwrap_or_default();
+fn consequences(shard: &Shard, catalog: &Catalog, node: &NodeId) -> String {
+    let loss = newest_copy::content_of(shard, node);
+    let (id, status, stop) = (shard.id, word(&shard.status), must_stop::warning(&shard.must_stop));
+    let of = shard.collection.map(|_| format!(" of {}", catalog.name_of(shard))).unwrap_or_default();
     let mut lines =
         vec![format!("Shard {id}{of} is {status}. {node} will become its primary. {loss}.{stop}")];
-    lines.extend(newest_copy::comparison(details));
-    lines.extend(newest_copy::newer_than(details, node).map(|newest| {
+    lines.extend(newest_copy::comparison(shard));
+    lines.extend(newest_copy::newer_than(shard, node).map(|newest| {
         format!("WARNING: the newer copy on {newest} will be overwritten. To keep it, use --node={newest}.")
     }));
     lines.join("\n")
 }
 
 /// Describes a shard that has too few in-sync copies for a write.
-fn minimum_line(details: &ShardDetails) -> Option<String> {
-    let minimum = details
-        .min_in_sync
-        .filter(|minimum| (1..*minimum as usize).contains(&details.shard.in_sync.len()))?;
+fn minimum_line(shard: &Shard) -> Option<String> {
+    let minimum =
+        shard.min_in_sync.filter(|minimum| (1..*minimum as usize).contains(&shard.in_sync.len()))?;
     let mut line = format!("It refuses writes until {minimum} copies are in sync (min_in_sync).");
-    if let Some(complete) = &details.complete {
+    if let Some(complete) = &shard.complete {
         line += &format!(" These copies also have every acknowledged write: {}.", list(&complete.nodes));
     }
     Some(line)
 }
 
-fn newest_line(ShardDetails { shard, candidates, .. }: &ShardDetails) -> Option<String> {
-    Some(format!("Shard {}: the newest copy on a live node is on {}.", shard.id, candidates.first()?.node))
+fn newest_line(shard: &Shard) -> Option<String> {
+    Some(format!(
+        "Shard {}: the newest copy on a live node is on {}.",
+        shard.id,
+        shard.candidates.first()?.node
+    ))
 }
 
 /// Fails if the cluster would refuse to force `node` because it is unknown or down, so that the operator stops no node in vain.
@@ -197,10 +199,9 @@ pub(super) fn waiting_line(awaited: &AwaitedReport) -> String {
 }
 
 /// The table has a column for the collection only if `catalog` has named collections.
-fn view(shards: &[ShardDetails], catalog: &Catalog) -> View {
+fn view(shards: &[Shard], catalog: &Catalog) -> View {
     let has_named = catalog.has_named();
-    let row = |details: &ShardDetails| {
-        let ShardDetails { shard, from, into, .. } = details;
+    let row = |shard: &Shard| {
         let mut cells = vec![
             shard.id.to_string(),
             word(&shard.status),
@@ -211,11 +212,11 @@ fn view(shards: &[ShardDetails], catalog: &Catalog) -> View {
             maybe(shard.size_bytes.map(bytes)),
             list(&shard.learners),
             shard.epoch.to_string(),
-            maybe(*from),
-            list(into),
+            maybe(shard.from),
+            list(&shard.into),
         ];
         if has_named {
-            cells.insert(1, catalog.name_of(details));
+            cells.insert(1, catalog.name_of(shard));
         }
         cells
     };

@@ -3,8 +3,7 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
-use ruvector_cluster_protocol::wire::operator::EventDetails;
-use ruvector_cluster_protocol::wire::{ShardDetails, SplitRequest};
+use ruvector_cluster_protocol::wire::{Event, Shard, SplitRequest};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, typed};
@@ -39,7 +38,7 @@ impl Split {
         let mut request = SplitRequest::default();
         request.if_epoch = self.if_epoch.map(Epoch);
         let json = cluster.write(Method::POST, &path, &request).await?;
-        let shard: ShardDetails = typed(&json)?;
+        let shard: Shard = typed(&json)?;
         let into =
             shard.requested.ok_or_else(|| Failure::failed("the response does not name the new shard"))?;
         // The response to a retry may arrive after the split has ended.
@@ -61,10 +60,10 @@ impl Split {
         let id = self.id;
         let unfinished = format!("the split continues; `shards split {id} --cancel` cancels it");
         waiting::until(self.wait.timeout, &unfinished, async |progress| {
-            let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
+            let (json, shard) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
             if shard.into.contains(&into) {
-                let (_, new) = cluster.get::<ShardDetails>(&format!("/v1/shards/{into}")).await?;
-                if new.shard.size_bytes.is_some() {
+                let (_, new) = cluster.get::<Shard>(&format!("/v1/shards/{into}")).await?;
+                if new.size_bytes.is_some() {
                     return Ok(Some(json));
                 }
                 progress
@@ -87,9 +86,9 @@ impl Split {
             .query("shard", self.id)
             .query("kind", "split_cancelled")
             .query("order", "newest");
-        let event: Option<EventDetails> =
+        let event: Option<Event> =
             cluster.first_of("events", &call, 1).await?.first().map(typed).transpose()?;
-        let why = event.map(|details| format!(": {}", details.event.detail)).unwrap_or_default();
+        let why = event.map(|event| format!(": {}", event.detail)).unwrap_or_default();
         Ok(Failure::failed(format!("the split of shard {} was cancelled{why}", self.id)))
     }
 }
@@ -99,8 +98,8 @@ fn waiting_suffix(waits_for: Option<&str>) -> String {
 }
 
 /// Describes the shard's split in progress.
-pub(super) fn line(ShardDetails { shard, split, .. }: &ShardDetails) -> Option<String> {
-    let split = split.as_ref()?;
+pub(super) fn line(shard: &Shard) -> Option<String> {
+    let split = shard.split.as_ref()?;
     Some(format!(
         "Shard {} is splitting off shard {} ({}{}): {}.",
         shard.id,

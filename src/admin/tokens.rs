@@ -5,9 +5,7 @@ use std::io::{self, Write};
 use http::Method;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::security::{
-    CreateTokenRequest, FullTokenRequest, SecurityStatus, TokenDetails,
-};
+use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, SecurityStatus, TokenInfo};
 use ruvector_cluster_security::{Access, Role, Token, now_ms};
 
 use super::failure::{Exit, Failure};
@@ -52,7 +50,7 @@ Examples:
 #[derive(serde::Deserialize)]
 pub(super) struct Tokens {
     #[serde(default)]
-    pub(super) tokens: Vec<TokenDetails>,
+    pub(super) tokens: Vec<TokenInfo>,
 }
 
 impl Verb {
@@ -70,13 +68,13 @@ impl Verb {
                     (cluster.get::<SecurityStatus>("/v1/security").await?, Token::generate()?);
                 check_one_ca(&status)?;
                 let again = format!("run `ruvector-cluster tokens revoke {name}`, and create it again");
-                let mut request = FullTokenRequest::from(CreateTokenRequest {
+                let request = CreateTokenRequest {
                     name,
                     role,
                     sha256: token.digest(),
                     expires_in_ms: expires,
-                });
-                request.collections = collections;
+                    collections,
+                };
                 cluster.write(Method::POST, "/v1/tokens", &request).await.map_err(|failure| match failure
                     .exit
                 {
@@ -105,7 +103,7 @@ impl Verb {
 impl Tokens {
     pub(super) fn view(&self) -> View {
         let has_scopes = self.tokens.iter().any(|token| token.collections.is_some());
-        let row = |TokenDetails { token, collections, .. }: &TokenDetails| {
+        let row = |token: &TokenInfo| {
             let end = match token.expires_at {
                 Some(end) if end.timestamp_millis().unsigned_abs() <= now_ms() => {
                     format!("{} (expired)", time(end))
@@ -113,8 +111,8 @@ impl Tokens {
                 Some(end) => time(end),
                 None => "never".to_owned(),
             };
-            let scope =
-                has_scopes.then(|| collections.as_ref().map_or("all".to_owned(), |names| names.join(",")));
+            let scope = has_scopes
+                .then(|| token.collections.as_ref().map_or("all".to_owned(), |names| names.join(",")));
             [token.name.clone(), token.role.to_string(), end].into_iter().chain(scope).collect()
         };
         View {

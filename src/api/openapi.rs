@@ -48,7 +48,9 @@ fn with_named_variants(mut schemas: Map<String, Value>) -> Map<String, Value> {
             let own =
                 ["type", "properties", "required"].map(|key| Some((key.to_owned(), variant.remove(key)?)));
             let own: Map<String, Value> = own.into_iter().flatten().collect();
-            let name = format!("{}{union}", target.rsplit('/').next().unwrap_or_default());
+            // The variant that extends `Shard` is `ShardWatchChange`.
+            let subject = target.rsplit('/').next().unwrap_or_default().trim_end_matches("Details");
+            let name = format!("{subject}{union}");
             variant.insert("$ref".to_owned(), format!("#/components/schemas/{name}").into());
             named.insert(name, json!({ "allOf": [{ "$ref": target }, own] }));
         }

@@ -10,23 +10,20 @@ use std::sync::LazyLock;
 
 use axum::Json;
 use axum::routing::MethodFilter;
-use ruvector_cluster_protocol::wire::MapChanges;
-use ruvector_cluster_protocol::wire::operator::{
-    ClusterStatus, DebugReport, EventDetails, HealthReport, NodeDetails,
-};
+use ruvector_cluster_protocol::wire::operator::{ClusterStatus, DebugReport, HealthReport, NodeDetails};
 use ruvector_cluster_protocol::wire::security::{
-    CertificateRequest, EnforceRequest, FullTokenRequest, RosterResponse, SecurityReport, SecurityStatus,
-    TokenDetails,
+    CertificateRequest, CreateTokenRequest, EnforceRequest, RosterResponse, SecurityReport, SecurityStatus,
+    TokenInfo,
 };
 use ruvector_cluster_protocol::wire::{
-    AddMemberRequest, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
-    CreateCollectionRequest, CurrentGeneration, DiscardRequest, DrainRequest, Explanation,
-    ForcePrimaryRequest, Forecast, FullAssignments, FullHeartbeat, FullRegistration, FullShardMap,
-    HotspotDetails, MaintenanceRequest, Member, MigrateRequest, MigrationDetails, NodeHistory,
-    PartitionRoute, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
-    RebalanceRequest, Resources, RestoreRequest, RouteBatch, RouteDetails, RouteRequest, RuntimeSettings,
-    ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
-    VerificationRequest, WatchResponse, WhatIfRequest,
+    self, AddMemberRequest, AliasesRequest, AliasesResponse, AssignmentsResponse, BackupReport,
+    BackupResponse, Collection, CreateCollectionRequest, CurrentGeneration, DiscardRequest, DrainRequest,
+    Event, Explanation, ForcePrimaryRequest, Forecast, FullRegistration, FullShardMap, HeartbeatRequest,
+    Hotspots, MaintenanceRequest, MapChanges, Member, MigrateRequest, Migration, NodeHistory, PartitionRoute,
+    PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest,
+    Resources, RestoreRequest, RouteRequest, RouteResponse, RuntimeSettings, Shard, SplitRequest,
+    StartReport, StartResponse, TransferRequest, UndropRequest, Verification, VerificationRequest,
+    WatchResponse, WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -82,21 +79,21 @@ pub const ROUTES: &[Route] = routes! {
     /// Streams changes to the map; with `wait_ms` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
     /// Returns the shard and nodes for a key, or the shards of a partition
-    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "partition", "collection", "consistency"]), () => Or<RouteDetails, PartitionRoute>, shards::route;
+    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "partition", "collection", "consistency"]), () => Or<wire::Route, PartitionRoute>, shards::route;
     /// Returns the shards and nodes for up to 10,000 keys
-    POST   "/v1/route",                     Routing,  Any,                  Only(&["collection", "consistency"]), RouteRequest => RouteBatch, shards::route_many;
+    POST   "/v1/route",                     Routing,  Any,                  Only(&["collection", "consistency"]), RouteRequest => RouteResponse, shards::route_many;
     /// Lists shards
-    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "collection", "node", "rack", "zone", "status", "splitting", "consistency"]), () => Page<ShardDetails>, shards::list;
+    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "collection", "node", "rack", "zone", "status", "splitting", "consistency"]), () => Page<Shard>, shards::list;
     /// Returns a shard
-    GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => ShardDetails, shards::get;
+    GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => Shard, shards::get;
     /// Explains the placement of a shard's copies
     GET    "/v1/shards/{id}/explain",       Reader,   Leader(LeaderRead),   READ,    () => Explanation, explain::explain;
     /// Promotes an out-of-sync copy, losing the writes that it lacks
-    POST   "/v1/shards/{id}/force-primary", Admin,    Leader(Write),        NOTHING, ForcePrimaryRequest => ShardDetails, shards::force_primary;
+    POST   "/v1/shards/{id}/force-primary", Admin,    Leader(Write),        NOTHING, ForcePrimaryRequest => Shard, shards::force_primary;
     /// Queues a split of a shard
-    POST   "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, SplitRequest => With<202, ShardDetails>, splits::start;
+    POST   "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, SplitRequest => With<202, Shard>, splits::start;
     /// Cancels the split of a shard
-    DELETE "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, () => With<202, ShardDetails>, splits::cancel;
+    DELETE "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, () => With<202, Shard>, splits::cancel;
     /// Makes the data nodes read, compare and repair the copies of one shard or of all
     POST   "/v1/verifications",             Operator, Leader(Write),        NOTHING, VerificationRequest => With<202, Verification>, verifications::start;
     /// Returns the progress or the result of a verification
@@ -150,23 +147,23 @@ pub const ROUTES: &[Route] = routes! {
     /// Registers a data node
     PUT    "/v1/nodes/{id}",                OwnNode,  Leader(Registration), NOTHING, FullRegistration => nodes::Registered, nodes::register;
     /// Renews a data node's lease
-    POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, FullHeartbeat => nodes::LeaseRenewal, nodes::heartbeat;
+    POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, HeartbeatRequest => nodes::LeaseRenewal, nodes::heartbeat;
     /// Reports a data node's persisted history to a restored cluster
     POST   "/v1/nodes/{id}/history",        OwnNode,  Leader(Registration), NOTHING, NodeHistory => CurrentGeneration, resume::recovery::history;
     /// Returns or streams the shard copies assigned to a data node
-    GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "state_id", "consistency"]), () => Events<FullAssignments>, assignments::assignments;
+    GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "state_id", "consistency"]), () => Events<AssignmentsResponse>, assignments::assignments;
     /// Reports migration progress and the state of a data node's copies
     POST   "/v1/nodes/{id}/reports",        OwnNode,  Leader(NodeWrite),    NOTHING, reports::ReportsRequest => reports::ReportsResponse, reports::report;
 
     // Migrations and the planner.
     /// Lists migrations
-    GET    "/v1/migrations",                Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "active", "shard", "consistency"]), () => Page<MigrationDetails>, migrations::list;
+    GET    "/v1/migrations",                Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "active", "shard", "consistency"]), () => Page<Migration>, migrations::list;
     /// Starts a migration that moves one copy
-    POST   "/v1/migrations",                Operator, Leader(Write),        NOTHING, MigrateRequest => With<202, MigrationDetails>, migrations::start;
+    POST   "/v1/migrations",                Operator, Leader(Write),        NOTHING, MigrateRequest => With<202, Migration>, migrations::start;
     /// Returns a migration
-    GET    "/v1/migrations/{id}",           Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => MigrationDetails, migrations::get;
+    GET    "/v1/migrations/{id}",           Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => Migration, migrations::get;
     /// Cancels a migration
-    DELETE "/v1/migrations/{id}",           Operator, Leader(Write),        NOTHING, () => With<202, MigrationDetails>, migrations::cancel;
+    DELETE "/v1/migrations/{id}",           Operator, Leader(Write),        NOTHING, () => With<202, Migration>, migrations::cancel;
     /// Plans the moves that balance the cluster, and starts them unless it is a dry run
     POST   "/v1/rebalance",                 Operator, Leader(Write),        NOTHING, RebalanceRequest => Or<Plan, With<202, Plan>>, rebalance::rebalance;
     /// Predicts the effects of added nodes, lost nodes or more data, and changes nothing
@@ -180,7 +177,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Resumes automatic migrations; returns `{paused, revision}`
     POST   "/v1/rebalance/resume",          Operator, Leader(Write),        NOTHING, () => Value, rebalance::resume;
     /// Lists shards and nodes with a disproportionate load
-    GET    "/v1/hotspots",                  Reader,   Leader(LeaderRead),   NOTHING, () => HotspotDetails, hotspots::hotspots;
+    GET    "/v1/hotspots",                  Reader,   Leader(LeaderRead),   NOTHING, () => Hotspots, hotspots::hotspots;
     /// Lists each data node's memory, disk and load, now and after the current plan
     GET    "/v1/resources",                 Reader,   Leader(LeaderRead),   NOTHING, () => Resources, resources::resources;
 
@@ -204,7 +201,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Raises the command version, after which the control nodes can't be downgraded
     POST   "/v1/cluster/upgrade",           Admin,    Leader(Write),        NOTHING, () => upgrade::Upgraded, upgrade::upgrade;
     /// Lists events and their actors
-    GET    "/v1/events",                    Reader,   Any,                  Only(&["since", "kind", "node", "shard", "after", "before", "order", "limit", "cursor", "consistency"]), () => Page<EventDetails>, events::list;
+    GET    "/v1/events",                    Reader,   Any,                  Only(&["since", "kind", "node", "shard", "after", "before", "order", "limit", "cursor", "consistency"]), () => Page<Event>, events::list;
     /// Downloads a backup of the replicated state
     GET    "/v1/snapshot",                  Admin,    Any,                  READ,    () => File, backup::snapshot;
     /// Lists control nodes
@@ -218,9 +215,9 @@ pub const ROUTES: &[Route] = routes! {
 
     // Security.
     /// Lists tokens
-    GET    "/v1/tokens",                    Admin,    Any,                  Only(&["limit", "cursor"]), () => Page<TokenDetails>, tokens::list;
+    GET    "/v1/tokens",                    Admin,    Any,                  Only(&["limit", "cursor"]), () => Page<TokenInfo>, tokens::list;
     /// Adds a token by its hash
-    POST   "/v1/tokens",                    Admin,    Leader(Write),        NOTHING, FullTokenRequest => With<201, TokenDetails>, tokens::create;
+    POST   "/v1/tokens",                    Admin,    Leader(Write),        NOTHING, CreateTokenRequest => With<201, TokenInfo>, tokens::create;
     /// Revokes a token; returns `{revision}`
     DELETE "/v1/tokens/{id}",               Admin,    Leader(Write),        NOTHING, () => Value, tokens::revoke;
     /// Returns each node's certificates and recently denied requests

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_protocol::wire::FullHeartbeat;
+use ruvector_cluster_protocol::wire::HeartbeatRequest;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::{info, warn};
 
@@ -50,9 +50,15 @@ impl Lateness {
     }
 
     /// Notes a heartbeat, unless the leader will refuse it.
-    pub(super) fn note_arrival(&self, state: &Metadata, node: &NodeId, request: &FullHeartbeat, at_ms: u64) {
+    pub(super) fn note_arrival(
+        &self,
+        state: &Metadata,
+        node: &NodeId,
+        request: &HeartbeatRequest,
+        at_ms: u64,
+    ) {
         if admit(state, node, request).is_ok() {
-            let FullHeartbeat { incarnation, installed_revision, .. } = *request;
+            let HeartbeatRequest { incarnation, installed_revision, .. } = *request;
             self.arrivals().insert(node.clone(), Arrival { incarnation, installed_revision, at_ms });
         }
     }

@@ -131,8 +131,8 @@ impl Host for Alone {
     }
 }
 
-fn request() -> FullHeartbeat {
-    FullHeartbeat::new(Incarnation(1), Revision(1_000_000), Vec::new())
+fn request() -> HeartbeatRequest {
+    HeartbeatRequest::new(Incarnation(1), Revision(1_000_000), Vec::new())
 }
 
 async fn until_leading(coordinator: &Coordinator) {
@@ -185,9 +185,9 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
     alone.until("a leads all", |state| state.primaries_of(&a) == 8).await;
     assert!(alone.published.borrow().is_alive(&a));
     let returning = coordinator.respond_to_heartbeat(&b, request()).await.unwrap();
-    assert_eq!(returning.lease.lease_ms, 0, "a node that is down is granted nothing");
+    assert_eq!(returning.lease_ms, 0, "a node that is down is granted nothing");
     alone.until("b is back", |state| state.is_alive(&b)).await;
-    assert_eq!(coordinator.respond_to_heartbeat(&b, request()).await.unwrap().lease.lease_ms, 1_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&b, request()).await.unwrap().lease_ms, 1_000);
     beating_a.abort();
     shutdown.cancel();
 }
@@ -200,7 +200,7 @@ async fn unconfirmed_or_deposed_leader_grants_no_lease() {
     assert!(matches!(not_leading, Err(HeartbeatError::NotLeader { .. })));
     alone.lead(Some(1));
     until_leading(&coordinator).await;
-    assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease.lease_ms, 60_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease_ms, 60_000);
     alone.confirms.send_replace(false);
     let beat = {
         let (coordinator, node) = (coordinator.clone(), node.clone());
@@ -233,8 +233,8 @@ async fn grant_is_no_longer_than_the_timeout_allowed_before_its_confirmation() {
     let raise = serde_json::json!({"set": {"failure_timeout_ms": 500_000}});
     alone.apply(Op::Settings(serde_json::from_value(raise).unwrap())).unwrap();
     alone.confirms.send_replace(true);
-    assert_eq!(beat.await.unwrap().lease.lease_ms, 60_000);
-    assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease.lease_ms, 400_000);
+    assert_eq!(beat.await.unwrap().lease_ms, 60_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease_ms, 400_000);
     shutdown.cancel();
 }
 
@@ -264,7 +264,7 @@ async fn regaining_quorum_restarts_the_lease_timers() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     alone.confirms.send_replace(true);
-    assert_eq!(coordinator.respond_to_heartbeat(&live, request()).await.unwrap().lease.lease_ms, 1_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&live, request()).await.unwrap().lease_ms, 1_000);
     alone.until("the silent one is down after all", |state| !state.is_alive(&dead)).await;
     shutdown.cancel();
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Report, SET_BACK};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard, Report, SET_BACK};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::liveness::{ListedCopies, Liveness};
@@ -200,7 +200,7 @@ impl LeaderView {
 
     /// Returns whether this heartbeat could complete a migration: the node has installed newer assignments, or begun to serve as
     /// primary.
-    pub fn may_complete_migration(&self, node: &NodeId, beat: &FullHeartbeat) -> bool {
+    pub fn may_complete_migration(&self, node: &NodeId, beat: &HeartbeatRequest) -> bool {
         let Some(reported) = self.nodes.get(node) else { return true };
         let began =
             |held: &HeldShard| !held.begins && reported.held.get(&held.id).is_some_and(|was| was.begins);
@@ -217,7 +217,7 @@ impl LeaderView {
     pub fn record_heartbeat(
         &mut self,
         node: &NodeId,
-        beat: &FullHeartbeat,
+        beat: &HeartbeatRequest,
         num_shards: u32,
         log_ms: u64,
     ) -> bool {
@@ -319,10 +319,10 @@ impl LeaderView {
 mod tests {
     use super::*;
 
-    fn beat(incarnation: u64, partial: bool, shards: &[u32]) -> FullHeartbeat {
+    fn beat(incarnation: u64, partial: bool, shards: &[u32]) -> HeartbeatRequest {
         let shards =
             shards.iter().map(|id| HeldShard { id: ShardId(*id), size_bytes: 10, ..HeldShard::default() });
-        let mut beat = FullHeartbeat::new(Incarnation(incarnation), Default::default(), shards.collect());
+        let mut beat = HeartbeatRequest::new(Incarnation(incarnation), Default::default(), shards.collect());
         beat.partial = partial;
         beat
     }

@@ -24,7 +24,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{CollectionDisk, DiskReport, FullHeartbeat, MemoryReport, SlowPeer};
+use ruvector_cluster_protocol::wire::{CollectionDisk, DiskReport, HeartbeatRequest, MemoryReport, SlowPeer};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::engine::metadata::Metadata;
@@ -123,7 +123,7 @@ fn bounded_version(text: &str) -> Arc<str> {
 impl NodeReport {
     /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `disk`, `integrity`, `index_sizes`,
     /// `serving` and the contents of `splits` out of the heartbeat, instead of copying them.
-    pub(crate) fn take_from(beat: &mut FullHeartbeat, state: &Metadata, received_ms: u64) -> Self {
+    pub(crate) fn take_from(beat: &mut HeartbeatRequest, state: &Metadata, received_ms: u64) -> Self {
         let storage = StorageReport {
             integrity: beat.integrity.take(),
             blocked_compaction: beat.trouble.blocked_compaction,
@@ -180,7 +180,7 @@ impl NodeReport {
     }
 
     /// Carries over what outlasts a single heartbeat. `beat` is the heartbeat of this report.
-    pub(crate) fn inherit(&mut self, previous: &Self, beat: &FullHeartbeat) {
+    pub(crate) fn inherit(&mut self, previous: &Self, beat: &HeartbeatRequest) {
         // The pattern is exhaustive, so that each new field needs a choice. `_` means that every heartbeat replaces it.
         let Self {
             disk_total_bytes,

@@ -14,7 +14,7 @@ const LENIENT: [&str; 7] = [
     "CertificateRequest",
     "SecurityReport",
     "FullRegistration",
-    "Heartbeat",
+    "HeartbeatRequest",
     "ReportsRequest",
     "NodeHistory",
     "StartReport",

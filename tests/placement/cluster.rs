@@ -13,7 +13,7 @@ use ruvector_cluster::placement::Planned;
 use ruvector_cluster::unstable::{LogEntry, Op, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
+    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
 };
 use serde_json::{Value, json};
 
@@ -298,7 +298,7 @@ impl Cluster {
         }
         let mut soft = LeaderView::default();
         for (place, shards) in held.into_iter().enumerate() {
-            let beat = FullHeartbeat::new(Incarnation(1), Revision(0), shards);
+            let beat = HeartbeatRequest::new(Incarnation(1), Revision(0), shards);
             soft.record_heartbeat(&self.id(place), &beat, self.shard_id_bound(), NOW_MS);
         }
         let heard = self.nodes.iter().enumerate().filter(|(_, node)| node.heard);

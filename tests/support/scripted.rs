@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    Assignment, AssignmentsResponse, CollectionsReport, FullHeartbeat, HeartbeatResponse, HeldShard,
+    Assignment, AssignmentsResponse, CollectionsReport, HeartbeatRequest, HeartbeatResponse, HeldShard,
     InSyncMember, InSyncProposal, NodeAddr, Phase, RegisterResponse, Report, ReportsRequest, ReportsResponse,
     Role, Trouble,
 };
@@ -161,7 +161,7 @@ impl Client {
                     let (reads_per_s, writes_per_s) = (Thousandths(reads), Thousandths(writes));
                     HeldShard { id: *id, reads_per_s, writes_per_s, ..HeldShard::default() }
                 };
-                let mut request = FullHeartbeat::new(
+                let mut request = HeartbeatRequest::new(
                     state.incarnation,
                     state.installed,
                     state.held.iter().map(held).collect(),

@@ -5,23 +5,15 @@
 //! The server rejects an operator's request that has an unknown field, and names the field. The server ignores unknown fields in
 //! requests from data nodes, since a data node of a newer version may send additional fields.
 //!
-//! The project handles each subject through one `#[non_exhaustive]` type, which is where new fields go. Most of these types
-//! flatten a released struct that can't grow. That struct stands alone only where a released signature or type names it.
+//! Three subjects have a second type:
 //!
-//! | subject | type | its frozen part |
+//! | type | part | why the part stands alone |
 //! |---|---|---|
-//! | map | [`FullShardMap`] | [`ShardMap`] |
-//! | shard | [`ShardDetails`] | [`Shard`] |
-//! | route | [`RouteDetails`] | [`Route`] |
-//! | routes of several keys | [`RouteBatch`] | [`RouteResponse`] |
-//! | heartbeat | [`FullHeartbeat`] | |
-//! | response to a heartbeat | [`FullHeartbeatResponse`] | [`HeartbeatResponse`] |
-//! | assignments | [`FullAssignments`] | [`AssignmentsResponse`] |
-//! | registration | [`FullRegistration`] | [`RegisterRequest`] |
-//! | data node | [`operator::NodeDetails`] | [`Node`] |
-//! | migration | [`MigrationDetails`] | [`Migration`] |
-//! | hotspots | [`HotspotDetails`] | [`HotShard`], [`HotNode`] |
-//! | event | [`operator::EventDetails`] | [`Event`] |
+//! | [`FullShardMap`] | [`ShardMap`] | It is enough for a program without splits or named collections. |
+//! | [`operator::NodeDetails`] | [`Node`] | Watch events and registrations lack the other fields, which `GET /v1/nodes` sends even if null. |
+//! | [`FullRegistration`] | [`RegisterRequest`] | A program states these properties, and the library adds the others. |
+//!
+//! A type whose name in `/openapi.json` differs keeps that name, since generated clients use it.
 //!
 //! Some response fields (*soft fields*) come from the leader's memory, and are not replicated. Their type is an `Option`, and
 //! they are `null` while the responding control node has no value for them.
@@ -43,6 +35,7 @@ mod node;
 pub mod operator;
 mod partition;
 mod problem;
+mod registration;
 mod resources;
 mod route;
 pub mod security;
@@ -66,13 +59,14 @@ pub use collection::*;
 pub use disk::*;
 pub use displaced::*;
 pub use explain::*;
-pub use hotspots::{HotNodeDetails, HotShardDetails, HotspotDetails};
+pub use hotspots::*;
 pub use integrity::*;
 pub use map_changes::*;
 pub use min_in_sync::*;
 pub use node::*;
 pub use partition::*;
 pub use problem::*;
+pub use registration::*;
 pub use resources::{NodeResources, ResourceUse, Resources};
 pub use route::*;
 pub use serving::*;

@@ -1,7 +1,7 @@
 //! Lets the commands about shards and nodes cover all collections.
 
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::wire::{Collection, CollectionRecord, DEFAULT_COLLECTION, ShardDetails};
+use ruvector_cluster_protocol::wire::{Collection, CollectionRecord, DEFAULT_COLLECTION, Shard};
 use serde_json::Value;
 
 use crate::admin::connected::Connected;
@@ -36,12 +36,12 @@ impl Catalog {
     }
 
     /// Returns the record of a shard's collection, unless that is `default`, or was purged meanwhile.
-    fn of_shard(&self, shard: &ShardDetails) -> Option<&CollectionRecord> {
+    fn of_shard(&self, shard: &Shard) -> Option<&CollectionRecord> {
         self.0.iter().map(|one| &one.record).find(|record| Some(record.id) == shard.collection)
     }
 
     /// Returns the name of a shard's collection, or the `@ID` of a dropped one.
-    pub(in crate::admin) fn name_of(&self, shard: &ShardDetails) -> String {
+    pub(in crate::admin) fn name_of(&self, shard: &Shard) -> String {
         let unnamed = || shard.collection.map_or(DEFAULT_COLLECTION.to_owned(), |id| format!("@{id}"));
         self.of_shard(shard).map_or_else(unnamed, super::handle)
     }
@@ -51,6 +51,6 @@ impl Catalog {
 pub(in crate::admin) async fn all_shards(
     cluster: &Connected,
     call: &Call,
-) -> Result<(Value, Vec<ShardDetails>), Failure> {
+) -> Result<(Value, Vec<Shard>), Failure> {
     cluster.list("shards", &call.clone().query("collection", "*")).await
 }

@@ -19,7 +19,7 @@ pub(super) async fn note_all(target: &Target, cluster: &Connected, details: &Nod
     let (_, shards) = all_shards(cluster, &call).await.unwrap_or_default();
     let mut fewest_copies = BTreeMap::new();
     for details in &shards {
-        let copies = 1 + details.shard.replicas.len() + details.shard.learners.len();
+        let copies = 1 + details.replicas.len() + details.learners.len();
         let fewest =
             fewest_copies.entry(details.collection.unwrap_or(CollectionId::DEFAULT)).or_insert(copies);
         *fewest = copies.min(*fewest);

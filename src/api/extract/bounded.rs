@@ -216,7 +216,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Bounded<'_, A> {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_protocol::wire::{FullHeartbeat, FullRegistration};
+    use ruvector_cluster_protocol::wire::{FullRegistration, HeartbeatRequest};
     use serde::de::DeserializeOwned;
     use serde_json::{Value, json};
 
@@ -254,7 +254,7 @@ mod tests {
     fn densest_valid_heartbeats_are_within_their_budget() {
         let copies = vec![json!({"id": 0, "epoch": 1, "position": 2}); 1_000];
         let beat = json!({"incarnation": 1, "installed_revision": 1, "shards": copies}).to_string();
-        let bytes = cost::<FullHeartbeat>(&beat).unwrap();
+        let bytes = cost::<HeartbeatRequest>(&beat).unwrap();
         assert!(bytes * LARGE_BODY_LIMIT_BYTES / beat.len() < LARGE_PARSED_LIMIT_BYTES);
         let config = format!("{}0{}", r#"{"":"#.repeat(100), "}".repeat(100));
         assert!(cost::<Value>(&config).unwrap() < config.len() * PARSED_PER_CONFIG_BYTE);

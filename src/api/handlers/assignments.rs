@@ -9,7 +9,7 @@ use axum::response::sse::Event;
 use futures::Stream;
 use http::{HeaderMap, header};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::FullAssignments;
+use ruvector_cluster_protocol::wire::AssignmentsResponse;
 use tokio::sync::watch;
 
 use crate::api::app::App;
@@ -92,14 +92,14 @@ impl Subscription {
     async fn respond_in_turn(&self, app: &App, since: Revision) -> Result<Response, HttpError> {
         let _turn = app.coordinator.turn_for_large_work().await;
         let body = self.build(&app.published(), since)?;
-        let response = response::ok(body.assigned.revision, &body);
-        if body.assigned.assignments.len() > QUICK_ASSIGNMENTS {
+        let response = response::ok(body.revision, &body);
+        if body.assignments.len() > QUICK_ASSIGNMENTS {
             tokio::task::yield_now().await;
         }
         response
     }
 
-    fn build(&self, state: &Metadata, since: Revision) -> Result<FullAssignments, HttpError> {
+    fn build(&self, state: &Metadata, since: Revision) -> Result<AssignmentsResponse, HttpError> {
         let unknown = || {
             HttpError::new(ErrorCode::NotFound, format!("there is no data node {}: register it", self.node))
         };
@@ -135,7 +135,7 @@ fn stream(app: Arc<App>, subscription: Subscription, since: Revision, permit: Pe
 fn events(updates: Updates) -> impl Stream<Item = Result<Event, Infallible>> {
     futures::stream::unfold(updates, |mut updates| async move {
         let body = updates.next().await?;
-        let event = Event::default().event("assignments").id(body.assigned.revision.to_string());
+        let event = Event::default().event("assignments").id(body.revision.to_string());
         let event = event.json_data(&body).ok()?;
         Some((Ok(event), updates))
     })
@@ -143,7 +143,7 @@ fn events(updates: Updates) -> impl Stream<Item = Result<Event, Infallible>> {
 
 impl Updates {
     /// Waits for the next update. Returns `None` if the data node was deleted, its changes were compacted, or this node stops.
-    async fn next(&mut self) -> Option<FullAssignments> {
+    async fn next(&mut self) -> Option<AssignmentsResponse> {
         loop {
             self.wakeups.mark_unchanged();
             let state = self.app.published();
@@ -152,7 +152,7 @@ impl Updates {
                 // A stream takes no turn, since a stalled reader would keep it.
                 let body = self.subscription.build(&state, self.sent).ok()?;
                 self.first = false;
-                self.sent = body.assigned.revision;
+                self.sent = body.revision;
                 return Some(body);
             }
             tokio::select! {

@@ -45,8 +45,8 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let events = events.into_iter().filter(|event| filter.matches(&state, event));
     let events = events.map(|event| view::event_details(&state, event));
     page.list(state.revision(), "events", events, |last| {
-        let mark = if last.event.revision <= state.events_compacted_below() { AMONG_OLDER } else { "" };
-        format!("{}.{}{mark}", last.event.revision, last.event.seq)
+        let mark = if last.revision <= state.events_compacted_below() { AMONG_OLDER } else { "" };
+        format!("{}.{}{mark}", last.revision, last.seq)
     })
 }
 

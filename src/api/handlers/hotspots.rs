@@ -18,6 +18,6 @@ pub(crate) async fn hotspots(State(app): State<Arc<App>>) -> HandlerResult {
     let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
     let now = app.now();
     let from = state.clone();
-    let hotspots = app.plan(move || placement::hotspot_details(&from, &leader_view, now)).await?;
+    let hotspots = app.plan(move || placement::hotspots(&from, &leader_view, now)).await?;
     response::ok(state.revision(), &hotspots)
 }

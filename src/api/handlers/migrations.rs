@@ -58,7 +58,8 @@ pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<MigrateReque
     let id = started.ok_or_else(|| HttpError::unexpected("a migration"))??;
     let state = app.published();
     let row = state.migration(id).ok_or_else(|| compacted(id))?;
-    let mut migration = rows::migration(&state, row, None).migration;
+    let mut migration = rows::migration(&state, row, None);
+    migration.waiting_for.clear();
     migration.phase = Phase::Queued;
     migration.error = None;
     migration.updated_at = migration.created_at;
@@ -82,7 +83,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let rows = state.migrations_from(from).filter(|row| !active || !row.phase.is_ended());
     let rows = rows.filter(|row| shard.is_none_or(|shard| row.shard == shard));
     let migrations = rows.map(|row| rows::migration(&state, row, leader_view.as_deref()));
-    page.list(state.revision(), "migrations", migrations, |last| last.migration.id.to_string())
+    page.list(state.revision(), "migrations", migrations, |last| last.id.to_string())
 }
 
 /// `GET /v1/migrations/{id}`. With `wait_ms`, waits locally for the migration to end, and then fetches the soft fields from the

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::security::TokenDetails;
+use ruvector_cluster_protocol::wire::security::TokenInfo;
 use ruvector_cluster_protocol::wire::{CollectionRecord, ResumeResponse};
 use ruvector_cluster_raft::Leadership;
 
@@ -34,7 +34,7 @@ pub(crate) struct Resumed {
     body: ResumeResponse,
     /// The valid tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    tokens: Vec<TokenDetails>,
+    tokens: Vec<TokenInfo>,
     /// The resume needs `keep_tokens`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     tokens_unconfirmed: bool,

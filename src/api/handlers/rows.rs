@@ -3,7 +3,7 @@
 
 use ruvector_cluster_protocol::wire::Split;
 use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
-use ruvector_cluster_protocol::wire::{AwaitedReport, HeldShard, MigrationDetails, ShardDetails};
+use ruvector_cluster_protocol::wire::{AwaitedReport, HeldShard, Migration, Shard};
 
 use crate::api::app::App;
 use crate::api::local::read_queue::NodeView;
@@ -26,13 +26,13 @@ pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetail
 }
 
 /// Returns a shard with its current soft fields, which are null on a follower.
-pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDetails {
+pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> Shard {
     app.with_leader_view(|leader_view| shard_on_leader(state, row, leader_view))
         .unwrap_or_else(|| shard(state, row, ShardSoft::default()))
 }
 
 /// Returns a shard with all soft fields.
-pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> ShardDetails {
+pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> Shard {
     let mut shard = shard(state, row, of_shard(row, leader_view));
     if let Some(awaited) =
         row.migration.and_then(|id| awaited_index(state, state.migration(id)?, leader_view))
@@ -54,7 +54,7 @@ pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &Le
 }
 
 /// Returns a migration with its current soft fields, which are null on a follower.
-pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
+pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> Migration {
     let state = app.published();
     app.with_leader_view(|leader_view| migration(&state, row, Some(leader_view)))
         .unwrap_or_else(|| migration(&state, row, None))
@@ -107,13 +107,14 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
 }
 
 /// Returns a shard with the given soft fields.
-pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft) -> ShardDetails {
+pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft) -> Shard {
     // An attached server counts no vectors, and needn't report sizes.
     if state.attached_storage().is_some() {
         soft_fields =
             ShardSoft { vectors: None, size_bytes: soft_fields.size_bytes.filter(|bytes| *bytes > 0) };
     }
-    let mut shard = ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row));
+    let mut shard = view::shard(state, row, soft_fields);
+    shard.waiting_for = awaited::by_shard(state, row);
     shard.must_stop = must_stop::for_shard(state, row);
     shard.min_in_sync = Some(state.min_in_sync_of(row.id));
     shard.complete.clone_from(&row.complete);
@@ -126,7 +127,7 @@ pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft
         let since = view::time(state.day_ms(split.since_ms));
         let mut shown = Split::new(split.phase, split.into, split.reason.clone(), since);
         shown.spread = split.spread;
-        shown
+        Box::new(shown)
     });
     shard
 }
@@ -138,23 +139,18 @@ pub(crate) fn of_shard(row: &ShardRow, leader_view: &LeaderView) -> ShardSoft {
 }
 
 /// Returns a migration. Its soft fields are null without `leader_view`.
-pub(crate) fn migration(
-    state: &Metadata,
-    row: &MigrationRow,
-    leader_view: Option<&LeaderView>,
-) -> MigrationDetails {
+pub(crate) fn migration(state: &Metadata, row: &MigrationRow, leader_view: Option<&LeaderView>) -> Migration {
     let progress = leader_view.and_then(|leader_view| leader_view.progress.get(&row.id));
     let soft_fields = progress.map(|progress| MigrationSoft {
         bytes_done: progress.bytes_done,
         bytes_total: progress.bytes_total,
         eta_ms: progress.eta_ms(),
     });
-    MigrationDetails::new(
-        view::migration_in(state, row, soft_fields.unwrap_or_default()),
-        leader_view
-            .and_then(|view| awaited_index(state, row, view))
-            .unwrap_or_else(|| awaited::by_migration(state, row)),
-    )
+    let mut migration = view::migration_in(state, row, soft_fields.unwrap_or_default());
+    migration.waiting_for = leader_view
+        .and_then(|view| awaited_index(state, row, view))
+        .unwrap_or_else(|| awaited::by_migration(state, row));
+    migration
 }
 
 /// Returns the heartbeat that a migration waits for, while its target's index is not ready.

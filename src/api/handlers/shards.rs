@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteBatch, RouteDetails, RouteRequest, ShardStatus,
+    DEFAULT_COLLECTION, ForcePrimaryRequest, Route, RouteRequest, RouteResponse, ShardStatus,
 };
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -66,7 +66,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
         Some(leader_view) => rows::shard_on_leader(&state, row, leader_view),
         None => rows::shard(&state, row, view::ShardSoft::default()),
     });
-    page.list(state.revision(), "shards", shards, |last| last.shard.id.to_string())
+    page.list(state.revision(), "shards", shards, |last| last.id.to_string())
 }
 
 /// Resolves the query parameter `collection`, which defaults to `default`.
@@ -176,21 +176,21 @@ pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> Handle
 }
 
 /// Lowers the status of the routes whose attached servers don't serve.
-fn show_service(app: &App, state: &Metadata, routes: &mut [RouteDetails]) {
+fn show_service(app: &App, state: &Metadata, routes: &mut [Route]) {
     if state.attached_storage().is_none() {
         return;
     }
     // Heartbeats wait meanwhile, so each shard is judged once.
     let mut statuses: BTreeMap<ShardId, ShardStatus> =
-        routes.iter().filter_map(|one| Some((one.route.shard, one.health.status?))).collect();
+        routes.iter().filter_map(|one| Some((one.shard, one.health.status?))).collect();
     app.with_leader_view(|view| {
         let service = Service::new(state, view);
         for (shard, status) in &mut statuses {
             *status = service.status(*shard, *status);
         }
     });
-    for RouteDetails { route, health, .. } in routes {
-        health.status = statuses.get(&route.shard).copied();
+    for route in routes {
+        route.health.status = statuses.get(&route.shard).copied();
     }
 }
 
@@ -224,5 +224,5 @@ pub(crate) async fn route_many(
     });
     let mut routes = routes.collect::<Result<Vec<_>, _>>()?;
     show_service(&app, &state, &mut routes);
-    response::ok(state.revision(), &RouteBatch::new(state.revision(), routes))
+    response::ok(state.revision(), &RouteResponse { revision: state.revision(), routes })
 }

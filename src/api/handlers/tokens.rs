@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Time;
-use ruvector_cluster_protocol::wire::security::{FullTokenRequest, TokenDetails, TokenInfo};
+use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, TokenInfo};
 use serde_json::json;
 
 use crate::api::app::App;
@@ -27,13 +27,13 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let (state, _) = app.read_secure().await?;
     let tokens = state.security().tokens().filter(|token| Some(&token.name) > page.after.as_ref());
     page.list(state.revision(), "tokens", tokens.map(|token| details(&state, token)), |last| {
-        last.token.name.clone()
+        last.name.clone()
     })
 }
 
 /// `POST /v1/tokens`.
-pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<FullTokenRequest>) -> HandlerResult {
-    let FullTokenRequest { name, role, sha256, expires_in_ms, collections, .. } = write.body;
+pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateTokenRequest>) -> HandlerResult {
+    let CreateTokenRequest { name, role, sha256, expires_in_ms, collections } = write.body;
     check_name(&name)?;
     if expires_in_ms.is_some_and(|life_ms| !(1..=MAX_LIFE_MS).contains(&life_ms)) {
         return Err(HttpError::invalid(
@@ -83,10 +83,8 @@ fn check_name(name: &str) -> Result<(), HttpError> {
     Ok(())
 }
 
-pub(crate) fn details(state: &Metadata, token: &TokenRow) -> TokenDetails {
+pub(crate) fn details(state: &Metadata, token: &TokenRow) -> TokenInfo {
     let expires_at = token.expires_ms.and_then(|ms| Time::from_timestamp_millis(ms.try_into().ok()?));
-    let mut details =
-        TokenDetails::from(TokenInfo { name: token.name.clone(), role: token.role, expires_at });
-    details.collections = state.scope_of(token).map(<[String]>::to_vec);
-    details
+    let collections = state.scope_of(token).map(<[String]>::to_vec);
+    TokenInfo { name: token.name.clone(), role: token.role, expires_at, collections }
 }

@@ -57,7 +57,7 @@ pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -
     if request.partitions && !request.collections {
         return Err(Refusal::invalid("field `partitions` requires `collections`"));
     }
-    check_host_port(&request.node.addr).map_err(|why| Refusal::invalid(format!("field `addr`: {why}")))
+    check_host_port(&request.addr).map_err(|why| Refusal::invalid(format!("field `addr`: {why}")))
 }
 
 /// Checks `If-Match: *` and `If-None-Match: *`. Two concurrent first registrations may both pass. That is safe, because apply
@@ -81,7 +81,7 @@ pub(crate) fn admit_store(
 ) -> Result<Option<ReplacedStore>, Refusal> {
     let row = state.node(id);
     check_node_limit(row.is_some(), state.num_nodes())?;
-    let replaced = row.filter(|row| row.store_id != request.node.store_id);
+    let replaced = row.filter(|row| row.store_id != request.store_id);
     Ok(replaced.map(|row| ReplacedStore { must_stop_addr: must_stop::for_new_store(state, row) }))
 }
 
@@ -105,17 +105,16 @@ pub(crate) fn plan_registration(
 ) -> Op {
     // The kind says what a node stores in named collections, so it has always been ignored without those.
     let has_kind = request.collections || is_attached(&request);
-    let body = request.node;
     let register = Register {
         node,
-        addr: body.addr,
-        store_id: body.store_id,
-        zone: body.zone,
-        rack: body.rack,
-        labels: body.labels,
-        capacity: body.capacity,
-        capacity_bytes: body.capacity_bytes,
-        accept_data_loss: body.accept_data_loss,
+        addr: request.addr,
+        store_id: request.store_id,
+        zone: request.zone,
+        rack: request.rack,
+        labels: request.labels,
+        capacity: request.capacity,
+        capacity_bytes: request.capacity_bytes,
+        accept_data_loss: request.accept_data_loss,
         lease_over_of,
         if_match,
     };

@@ -123,7 +123,7 @@ impl Survey {
     pub(crate) fn collection_changes(&self, revision: Revision) -> Vec<String> {
         let events =
             self.prepared.stored_events(revision).filter(|event| event.row.kind == "collection_restored");
-        let changes = events.map(|event| view::event_details(&self.prepared, event).event.detail);
+        let changes = events.map(|event| view::event_details(&self.prepared, event).detail);
         let leftovers = self.leftovers.iter().map(|CollectionRow { name, id, .. }| {
             format!(
                 "{name} (@{id}) has files on a data node that missed its purge; after the resume, `collections drop @{id} \

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, SeenState};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, SeenState};
 
 use super::Refusal;
 use crate::engine::metadata::{Metadata, ShardRow};
@@ -51,7 +51,7 @@ pub(crate) fn refusal(ahead: &NodeId) -> Refusal {
 pub(crate) fn installed_revision(
     state: &Metadata,
     node: &NodeId,
-    heartbeat: &FullHeartbeat,
+    heartbeat: &HeartbeatRequest,
 ) -> Result<Revision, Refusal> {
     let (installed, current) = (heartbeat.installed_revision, state.revision());
     let is_registered = state.node(node).is_some_and(|row| row.incarnation == heartbeat.incarnation);

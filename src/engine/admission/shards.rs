@@ -1,7 +1,7 @@
 //! Admits an operator's requests about one shard: a split, and a forced primary.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::ShardDetails;
+use ruvector_cluster_protocol::wire::Shard;
 
 use super::Refusal;
 use crate::engine::coordinator::splits::{needs_all_nodes, node_without_space, unable_nodes};
@@ -78,7 +78,7 @@ pub(crate) fn has_all_writes(state: &Metadata, shard: ShardId, node: &NodeId) ->
 }
 
 /// Returns the refusal of a forced primary without `accept_data_loss`. It says what would be lost, if the shard exists.
-pub(crate) fn unconfirmed_force(shard: Option<&ShardDetails>, node: &NodeId) -> Refusal {
+pub(crate) fn unconfirmed_force(shard: Option<&Shard>, node: &NodeId) -> Refusal {
     let mut detail = "forcing a primary loses every write that only other copies have: confirm with \
                       \"accept_data_loss\": true"
         .to_owned();

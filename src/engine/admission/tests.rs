@@ -1,5 +1,5 @@
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_protocol::wire::{AddMemberRequest, FullHeartbeat, Member, MemberRole, Report};
+use ruvector_cluster_protocol::wire::{AddMemberRequest, HeartbeatRequest, Member, MemberRole, Report};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -77,7 +77,7 @@ fn maintenance_does_not_overwrite_a_drain() {
 fn future_revision_is_refused_only_from_the_registered_incarnation() {
     let state = cluster();
     let installed = |incarnation, revision| {
-        let heartbeat = FullHeartbeat::new(Incarnation(incarnation), Revision(revision), Vec::new());
+        let heartbeat = HeartbeatRequest::new(Incarnation(incarnation), Revision(revision), Vec::new());
         rollback::installed_revision(&state, &id("d1"), &heartbeat)
     };
     assert_eq!(installed(1, 2), Ok(Revision(2)));

@@ -19,8 +19,7 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::{
-    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, NodeAddr, Phase, RepairSource,
-    SlowPeer, Trouble,
+    EditedLabels, HeartbeatRequest, HeartbeatResponse, NodeAddr, Phase, RepairSource, SlowPeer, Trouble,
 };
 
 use super::routine::Observed;
@@ -40,7 +39,7 @@ pub struct Heartbeat<'a> {
     /// When it arrived, before the quorum's confirmation. The lease counts from then.
     received: Now,
     /// The request, without what has moved to `report` and `trouble`.
-    request: FullHeartbeat,
+    request: HeartbeatRequest,
     pub(crate) report: NodeReport,
     /// `None` leaves the recorded faults as they are.
     pub(crate) trouble: Option<Trouble>,
@@ -55,7 +54,7 @@ pub struct Heartbeat<'a> {
 #[non_exhaustive]
 pub struct HeartbeatOutcome {
     /// The complete response. Its `lease_ms` is 0 if nothing is granted.
-    pub response: FullHeartbeatResponse,
+    pub response: HeartbeatResponse,
     #[cfg(test)]
     pub(crate) grant: Grant,
     /// Whether the node's faults have changed, or it has stopped.
@@ -81,7 +80,7 @@ pub enum HeartbeatRefusal {
 impl<'a> Heartbeat<'a> {
     /// Bounds what the leader retains of a request. A quorum must have confirmed `state` since `received`, because
     /// reports about shards and nodes that it lacks are dropped.
-    pub fn new(state: &Metadata, node: &'a NodeId, mut request: FullHeartbeat, received: Now) -> Self {
+    pub fn new(state: &Metadata, node: &'a NodeId, mut request: HeartbeatRequest, received: Now) -> Self {
         let stored = request.collections.iter().flat_map(|report| &report.stored);
         let purged = stored.filter(|stored| state.has_purged(**stored)).map(|stored| stored.id).collect();
         let mut report = NodeReport::take_from(&mut request, state, received.boot_ms);
@@ -171,10 +170,9 @@ impl<'a> Heartbeat<'a> {
         state: &Metadata,
         view: &LeaderView,
         row: &NodeRow,
-        lease: HeartbeatResponse,
-    ) -> FullHeartbeatResponse {
+        mut response: HeartbeatResponse,
+    ) -> HeartbeatResponse {
         let Self { node, request, purged, edited_labels, .. } = self;
-        let mut response = FullHeartbeatResponse::from(lease);
         response.without_quorum = state.without_quorum();
         if request.fenced_by_copies {
             // A node that is only cut off may still be reachable.
@@ -247,6 +245,7 @@ pub fn handle_heartbeat(
         generation: founded.generation,
         revision: state.revision(),
         want_all,
+        ..HeartbeatResponse::default()
     };
     // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
     let may_suspect = view.liveness.suspicions().has_open_reports();
@@ -291,7 +290,7 @@ fn repair_sources(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<Rep
 pub(crate) fn admit<'a>(
     state: &'a Metadata,
     node: &NodeId,
-    request: &FullHeartbeat,
+    request: &HeartbeatRequest,
 ) -> Result<&'a NodeRow, HeartbeatRefusal> {
     let row = state.node(node).ok_or(HeartbeatRefusal::NotFound)?;
     if row.incarnation != request.incarnation {

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use ruvector_cluster_protocol::ids::{NodeId, Position};
-use ruvector_cluster_protocol::wire::{Candidate, PartialCopy, ShardDetails, ShardStatus};
+use ruvector_cluster_protocol::wire::{Candidate, PartialCopy, Shard, ShardStatus};
 
 use super::must_stop;
 use crate::engine::leader_view::LeaderView;
@@ -96,14 +96,14 @@ pub(crate) fn summary<'a>(
 }
 
 /// Returns a complete copy that the primary was filling. It has no position, but is newer than any outdated copy that has one.
-fn filling_complete_copy(shard: &ShardDetails) -> Option<&NodeId> {
+fn filling_complete_copy(shard: &Shard) -> Option<&NodeId> {
     let complete = shard.complete.as_ref()?;
     let filling = shard.partial_copies.iter().filter(|copy| !copy.damaged);
     filling.map(|copy| &copy.node).find(|node| complete.nodes.contains(node))
 }
 
 /// Returns sentences that compare the shard's copies. There are none unless the shard is unavailable.
-pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
+pub(crate) fn comparison(shard: &Shard) -> Vec<String> {
     // An attached server reports no writes, and a copy that it has brought along no epoch.
     let describe = |copy: &Candidate| match (copy.epoch.0, copy.position) {
         (0, 0) => format!("{} (no reported epoch or write)", copy.node),
@@ -135,16 +135,15 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
 }
 
 /// Says what the copy on `chosen` has, and what is lost if it is forced to become the primary.
-pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
+pub(crate) fn content_of(shard: &Shard, chosen: &NodeId) -> String {
     const LOSS: &str = "It overwrites all other copies: the writes that it lacks will be lost permanently";
-    let shard = &details.shard;
-    if let Some(complete) = details.complete.as_ref().filter(|complete| complete.nodes.contains(chosen)) {
+    if let Some(complete) = shard.complete.as_ref().filter(|complete| complete.nodes.contains(chosen)) {
         let later = if complete.read_upto.is_some() { ", even if clients have read them" } else { "" };
         return format!(
             "Its copy has every acknowledged write. Unacknowledged writes that it lacks may be lost{later}"
         );
     }
-    if let Some(copy) = details.candidates.iter().find(|copy| copy.node == *chosen) {
+    if let Some(copy) = shard.candidates.iter().find(|copy| copy.node == *chosen) {
         // A node that counts no rows reports 0 too.
         match copy.vectors {
             0 => format!(
@@ -154,9 +153,9 @@ pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
                 format!("Its copy is full, with {}, but may be outdated. {LOSS}", counted(rows, "row"))
             }
         }
-    } else if let Some(copy) = details.partial_copies.iter().find(|copy| copy.node == *chosen) {
+    } else if let Some(copy) = shard.partial_copies.iter().find(|copy| copy.node == *chosen) {
         format!("Its copy {}, which it keeps. {LOSS}, and {OLD_ROWS_RETURN}", describe_partial(copy))
-    } else if details.unreported.contains(chosen) {
+    } else if shard.unreported.contains(chosen) {
         format!(
             "It has not reported a full copy, and keeps the intact rows that it has. {LOSS}, and {OLD_ROWS_RETURN}"
         )
@@ -171,7 +170,7 @@ pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
 }
 
 /// Returns the node of the newest copy, if forcing `chosen` would overwrite writes that this copy has.
-pub(crate) fn newer_than<'a>(shard: &'a ShardDetails, chosen: &NodeId) -> Option<&'a NodeId> {
+pub(crate) fn newer_than<'a>(shard: &'a Shard, chosen: &NodeId) -> Option<&'a NodeId> {
     if shard.unreported.contains(chosen) {
         return None;
     }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{
-    CopyFault, FailingCopy, FullHeartbeat, HealthStatus, HeldShard, Member, MemberRole,
+    CopyFault, FailingCopy, HealthStatus, HeartbeatRequest, HeldShard, Member, MemberRole,
     Trouble as ReportedTrouble, UnreachableNode,
 };
 
@@ -87,7 +87,7 @@ fn beat(
 ) {
     for now_ms in [1_000, 2_000, 3_000, 4_000] {
         for row in state.nodes() {
-            let mut request = FullHeartbeat::new(
+            let mut request = HeartbeatRequest::new(
                 Incarnation(1),
                 state.revision(),
                 vec![HeldShard { size_bytes, ..HeldShard::default() }],

@@ -7,7 +7,7 @@
 //! writes. So such a migration goes ahead if the primary is about as cold, or after half of that timeout without progress.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, MigrationKind, Phase};
 
 use super::{Cause, LeaderView, Need};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
@@ -66,7 +66,7 @@ impl LeaderView {
 
     /// Returns the shards in a heartbeat's index backlogs whose move must not wait. The target can't tell: its assignment doesn't
     /// say which copy a move replaces.
-    pub(crate) fn urgent_moves(&self, metadata: &Metadata, beat: &FullHeartbeat) -> Vec<ShardId> {
+    pub(crate) fn urgent_moves(&self, metadata: &Metadata, beat: &HeartbeatRequest) -> Vec<ShardId> {
         let shards = beat.index_backlogs.iter().flatten().filter_map(|backlog| metadata.shard(backlog.shard));
         let migrations = shards.filter_map(|shard| metadata.migration(shard.migration?));
         migrations

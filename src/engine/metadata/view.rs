@@ -12,8 +12,7 @@ mod map_changes;
 mod noted;
 mod routes;
 
-use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
-use ruvector_cluster_protocol::wire::{Event, Migration, Node, NodeStatus, Shard, ShardStatus};
+use ruvector_cluster_protocol::wire::{Event, FieldChange, Migration, Node, NodeStatus, Shard, ShardStatus};
 use serde::{Deserialize, Serialize};
 
 pub use assignments::{Compacted, assignment};
@@ -116,6 +115,7 @@ fn shard_in(row: &ShardRow, status: ShardStatus, leader_view: ShardSoft) -> Shar
         size_bytes: leader_view.size_bytes,
         vectors: leader_view.vectors,
         revision: row.revision,
+        ..Shard::default()
     }
 }
 
@@ -137,6 +137,7 @@ pub fn migration(row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
         created_at: time(row.created_ms),
         updated_at: time(row.updated_ms),
         revision: row.revision,
+        waiting_for: Vec::new(),
     }
 }
 
@@ -152,9 +153,9 @@ pub fn event_in(state: &Metadata, row: &EventRow) -> Event {
 }
 
 /// Like `event_in`, with the actor's address and the field changes. Appends the changes to `detail` unless it already has them.
-pub(crate) fn event_details(state: &Metadata, stored: &StoredEvent) -> EventDetails {
+pub(crate) fn event_details(state: &Metadata, stored: &StoredEvent) -> Event {
     let StoredEvent { row, changes, .. } = stored;
-    let mut details = EventDetails::from(event_in(state, row));
+    let mut details = event_in(state, row);
     details.removed = stored.removed();
     details.address = row.actor.split_once(ACTOR_FROM).map(|(_, address)| address.to_owned());
     details.changes =
@@ -163,7 +164,7 @@ pub(crate) fn event_details(state: &Metadata, stored: &StoredEvent) -> EventDeta
         let shown = |value: &String| if value.is_empty() { "none".to_owned() } else { value.clone() };
         let words =
             changes.iter().map(|Edit(field, old, new)| format!("{field} {} -> {}", shown(old), shown(new)));
-        details.event.detail = format!("{}: {}", details.event.detail, words.collect::<Vec<_>>().join(", "));
+        details.detail = format!("{}: {}", details.detail, words.collect::<Vec<_>>().join(", "));
     }
     details
 }
@@ -180,6 +181,9 @@ pub fn event(row: &EventRow) -> Event {
         migration: row.migration,
         detail: reword_stored(&row.detail).into_owned(),
         actor: row.actor.split(ACTOR_FROM).next().unwrap_or_default().to_owned(),
+        address: None,
+        changes: Vec::new(),
+        removed: Vec::new(),
     }
 }
 

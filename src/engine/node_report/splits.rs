@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::{DominantPartition, FullHeartbeat, HalvesReport, SplitReport};
+use ruvector_cluster_protocol::wire::{DominantPartition, HalvesReport, HeartbeatRequest, SplitReport};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::metadata::Metadata;
@@ -43,7 +43,7 @@ impl ReportedSplits {
         self.dominant.binary_search_by_key(&shard, |entry| entry.shard).ok().map(|index| self.dominant[index])
     }
 
-    pub(super) fn inherit(&mut self, previous: Option<&Self>, beat: &FullHeartbeat) {
+    pub(super) fn inherit(&mut self, previous: Option<&Self>, beat: &HeartbeatRequest) {
         if beat.partial {
             self.cuts = previous.map(|known| known.cuts.clone()).unwrap_or_default();
         }

@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    HotNode, HotNodeDetails, HotShard, HotShardDetails, HotspotDetails, Hotspots, MigrationKind,
-    RebalancePolicy, Strategy,
+    HotNode, HotShard, Hotspots, MigrationKind, RebalancePolicy, Strategy,
 };
 
 use super::build::{Built, Source, place_of};
@@ -29,15 +28,6 @@ const MAX_REPORTED: usize = 1_000;
 
 /// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
-    let HotspotDetails { shards, nodes, .. } = hotspot_details(metadata, leader_view, now);
-    Hotspots {
-        shards: shards.into_iter().map(|details| details.shard).collect(),
-        nodes: nodes.into_iter().map(|details| details.node).collect(),
-    }
-}
-
-/// Like [`hotspots`], with the times.
-pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> HotspotDetails {
     let policy = &RebalancePolicy { enabled: true, ..metadata.policy().clone() };
     let options = PlanOptions {
         purpose: Purpose::Automatic {
@@ -50,7 +40,7 @@ pub(crate) fn hotspot_details(metadata: &Metadata, leader_view: &LeaderView, now
     };
     let Solved { built, solution, loads, recent: Recent { resting, .. }, before, .. } =
         Solved::of(metadata, leader_view, policy, &options, None).measured(policy);
-    let mut details = HotspotDetails::default();
+    let mut details = Hotspots::default();
     let Some((loads, nodes)) = loads.zip(before.filter(Objective::has_load)) else { return details };
     let no_move = match solution.pending {
         Some(pending) if !pending.load => NO_MOVE,
@@ -132,7 +122,7 @@ impl View<'_> {
         load < self.loads.light
     }
 
-    fn shards(&self, requests: &Loads) -> Vec<HotShardDetails> {
+    fn shards(&self, requests: &Loads) -> Vec<HotShard> {
         let (hot_factor, is_time) = (self.metadata.policy().hot_factor.0, self.is_time());
         let specs = &self.built.problem.shards;
         let load = |place: usize| self.loads.of_copy(place, true);
@@ -151,13 +141,12 @@ impl View<'_> {
             load: Thousandths(requests.of_copy(place, true)),
             factor: Thousandths(factor(place)),
             advice: self.of_shard(place),
+            time_us_per_s: is_time.then(|| load(place)),
         };
-        hot.into_iter()
-            .map(|place| HotShardDetails::new(to_wire(place), is_time.then(|| load(place))))
-            .collect()
+        hot.into_iter().map(to_wire).collect()
     }
 
-    fn nodes(&self, requests: &Loads) -> Vec<HotNodeDetails> {
+    fn nodes(&self, requests: &Loads) -> Vec<HotNode> {
         let (start, is_time) = (self.metadata.policy().start_imbalance.0.max(1_001), self.is_time());
         let mut hot: Vec<NodeIndex> =
             self.nodes.nodes().filter(|node| self.factor(*node).0 >= start).collect();
@@ -172,10 +161,7 @@ impl View<'_> {
         let to_wire = |node: NodeIndex| {
             let (id, load) = (self.name(node).clone(), Thousandths(served[node]));
             let time = self.nodes.use_of(node, Resource::Load).filter(|_| is_time).map(|(used, _)| used);
-            HotNodeDetails::new(
-                HotNode { id, load, factor: self.factor(node), advice: self.of_node(node) },
-                time,
-            )
+            HotNode { id, load, factor: self.factor(node), advice: self.of_node(node), time_us_per_s: time }
         };
         hot.into_iter().map(to_wire).collect()
     }

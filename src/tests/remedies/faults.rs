@@ -2,8 +2,8 @@
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    CopyFault, FailingCopy, FullHeartbeat, MemoryReport, NodeAddr, Report, SET_BACK, SlowPeer, SuspectedNode,
-    Symptom, Trouble, UnreachableNode,
+    CopyFault, FailingCopy, HeartbeatRequest, MemoryReport, NodeAddr, Report, SET_BACK, SlowPeer,
+    SuspectedNode, Symptom, Trouble, UnreachableNode,
 };
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn suspected(node: &NodeId) -> SuspectedNode {
     SuspectedNode::new(NodeAddr { node: node.clone(), addr: format!("{node}:1") }, Symptom::Silent)
 }
 
-fn with_full_disk(beat: &mut FullHeartbeat) {
+fn with_full_disk(beat: &mut HeartbeatRequest) {
     beat.disk_total_bytes = Some(100 * GIB);
     beat.disk_free_bytes = Some(5 * GIB);
 }

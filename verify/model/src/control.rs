@@ -16,7 +16,7 @@ use ruvector_cluster::unstable::{
 };
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, FullHeartbeatResponse, MinInSync, PEER_AHEAD, RebalancePolicy,
+    HeartbeatRequest, HeartbeatResponse, MinInSync, PEER_AHEAD, RebalancePolicy,
 };
 
 use crate::ghost::{Ghost, Rule};
@@ -192,8 +192,8 @@ impl Control {
         &mut self,
         now_ms: u64,
         node: &NodeId,
-        request: FullHeartbeat,
-    ) -> Option<FullHeartbeatResponse> {
+        request: HeartbeatRequest,
+    ) -> Option<HeartbeatResponse> {
         let now = leader_now(now_ms);
         let heartbeat = Heartbeat::new(&self.metadata, node, request, now);
         // The model commits checkpoints and fenced nodes itself, so the pending ones are no part of its state.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeartbeatResponse, HeldShard};
 use tokio::time::Instant;
 
 /// How often a heartbeat lists all copies, in milliseconds.
@@ -44,7 +44,7 @@ pub(super) struct Listed {
 
 impl Acknowledged {
     /// Removes from the heartbeat what the leader knows already, unless it must list everything.
-    pub(super) fn reduce_to_changes(&mut self, request: &mut FullHeartbeat) -> Listed {
+    pub(super) fn reduce_to_changes(&mut self, request: &mut HeartbeatRequest) -> Listed {
         request.index_sizes.sort_unstable();
         let listed = Listed { copies: request.copies().to_vec(), index_sizes: request.index_sizes.clone() };
         let cuts = request.splits.as_ref().map(|splits| splits.cuts.clone()).unwrap_or_default();
@@ -87,14 +87,14 @@ impl Acknowledged {
     }
 
     /// Records that `request`, which was made from `listed`, got this response.
-    pub(super) fn set(&mut self, listed: Listed, request: &FullHeartbeat, response: &FullHeartbeatResponse) {
+    pub(super) fn set(&mut self, listed: Listed, request: &HeartbeatRequest, response: &HeartbeatResponse) {
         if !request.partial {
             self.full_at = Some(Instant::now());
         }
         self.copies = listed.copies;
         self.unknown.clear();
         self.index_sizes = response.takes_partial_index_sizes.then_some(listed.index_sizes);
-        self.want_all = response.lease.want_all;
+        self.want_all = response.want_all;
     }
 }
 
@@ -120,7 +120,6 @@ fn differing<'a, T: PartialEq>(
 #[cfg(test)]
 mod tests {
     use ruvector_cluster_protocol::ids::Incarnation;
-    use ruvector_cluster_protocol::wire::HeartbeatResponse;
 
     use super::*;
 
@@ -130,14 +129,13 @@ mod tests {
         sizes: &[(u32, u64)],
         takes_partial: Option<bool>,
     ) -> (Vec<(u32, u64)>, bool) {
-        let mut request = FullHeartbeat::new(Incarnation(1), Revision(1), Vec::new());
+        let mut request = HeartbeatRequest::new(Incarnation(1), Revision(1), Vec::new());
         request.index_sizes = sizes.iter().map(|(shard, bytes)| (ShardId(*shard), *bytes)).collect();
         let listed = known.reduce_to_changes(&mut request);
         if let Some(takes_partial) = takes_partial {
             let lease =
                 r#"{"lease_ms":1,"generation":1,"revision":1,"assigned_revision":1,"want_all":false}"#;
-            let mut response =
-                FullHeartbeatResponse::from(serde_json::from_str::<HeartbeatResponse>(lease).unwrap());
+            let mut response = serde_json::from_str::<HeartbeatResponse>(lease).unwrap();
             response.takes_partial_index_sizes = takes_partial;
             known.set(listed, &request, &response);
         }

@@ -6,9 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::Revision;
-use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, WithoutQuorum,
-};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeartbeatResponse, WithoutQuorum};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -181,7 +179,7 @@ impl Session<'_> {
         acknowledged.took_ms = self.agent.clock.boot_ms().saturating_sub(sent_ms);
         let is_poll_lost = answered.body.pending_revision.is_some() && acknowledged.note_outdated(installed);
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
-        let HeartbeatResponse { generation, assigned_revision, .. } = answered.body.lease;
+        let HeartbeatResponse { generation, assigned_revision, .. } = answered.body;
         if !self.agent.generation_is_current(generation).await {
             return Ok(None);
         }
@@ -191,12 +189,12 @@ impl Session<'_> {
     }
 
     /// Puts the response to a heartbeat into effect.
-    fn follow(&self, request: &FullHeartbeat, response: FullHeartbeatResponse, sent_ms: u64) {
+    fn follow(&self, request: &HeartbeatRequest, response: HeartbeatResponse, sent_ms: u64) {
         if request.fenced_by_copies {
             self.agent.lease.set_without_quorum(response.without_quorum);
             self.agent.host.on_suspected(&response.suspected);
         }
-        self.agent.lease.granted(sent_ms, response.lease.lease_ms, response.lease.assigned_revision);
+        self.agent.lease.granted(sent_ms, response.lease_ms, response.assigned_revision);
         self.agent.host.on_verify(&response.verify);
         self.agent.lease.set_urgent_moves(response.urgent_moves);
         self.agent.lease.set_suspended(response.suspended);
@@ -209,17 +207,17 @@ impl Session<'_> {
             self.purged.send_replace(response.purged);
         }
         // A suspended cluster grants no lease, and its labels may still be the backup's.
-        if response.lease.lease_ms > 0 {
+        if response.lease_ms > 0 {
             self.agent.memory.set_labels(response.edited_labels);
         }
     }
 
     /// Builds a heartbeat that lists all copies. Every heartbeat starts from this one, including the last:
     /// the leader takes a missing field as a sign of an older build.
-    pub(super) fn describe_node(&self) -> FullHeartbeat {
+    pub(super) fn describe_node(&self) -> HeartbeatRequest {
         // Read the revision first, so that the state of the copies reflects at least these assignments.
         let installed = self.installer.revision();
-        let mut request = FullHeartbeat::new(self.incarnation, installed, self.agent.host.held());
+        let mut request = HeartbeatRequest::new(self.incarnation, installed, self.agent.host.held());
         request.trouble = self.agent.host.trouble();
         // Read after the copies, so that it covers each epoch that they show.
         request.serving = self.agent.host.serving();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Answered, Backoff, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{Assignment, FullAssignments, Role};
+use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use super::SplitsByShard;
@@ -163,22 +163,21 @@ impl Session<'_> {
         since: Revision,
         wait_ms: u64,
         at: Option<usize>,
-    ) -> Result<Answered<FullAssignments>, ControlError> {
+    ) -> Result<Answered<AssignmentsResponse>, ControlError> {
         let (node, state_id) = (&self.agent.config.node, self.installer.state_id.borrow().clone());
         self.agent.control.assignments_after(node, since, state_id.as_deref(), wait_ms, at).await
     }
 
-    async fn install(&self, mut response: FullAssignments) -> Result<Installed, AgentError> {
-        let made = response.assigned.full.then(|| self.agent.host.split_report()).flatten();
+    async fn install(&self, mut response: AssignmentsResponse) -> Result<Installed, AgentError> {
+        let made = response.full.then(|| self.agent.host.split_report()).flatten();
         let forgotten = made.and_then(|made| forgotten_cut(&response, &made));
-        let answer = &response.assigned;
         let mut applied = self.installer.applied.lock().await;
-        if answer.incarnation > self.installer.incarnation {
+        if response.incarnation > self.installer.incarnation {
             return Ok(Installed::Unknown);
         }
-        let current = answer.incarnation == self.installer.incarnation
-            && self.agent.generation_is_current(answer.generation).await;
-        if !current || answer.revision < applied.revision {
+        let current = response.incarnation == self.installer.incarnation
+            && self.agent.generation_is_current(response.generation).await;
+        if !current || response.revision < applied.revision {
             return Ok(Installed::Older);
         }
         self.agent.lease.set_min_in_sync(response.min_in_sync.unwrap_or(1));
@@ -194,7 +193,7 @@ impl Session<'_> {
         let state_id = response.state_id.clone();
         let entries = std::mem::take(&mut response.collections);
         let lists_collections = !entries.is_empty();
-        let collections = applied.collections.merge(&response.assigned, entries);
+        let collections = applied.collections.merge(&response, entries);
         let (update, splits) = applied.merge(response);
         let is_news = !update.changed.is_empty()
             || !update.removed.is_empty()
@@ -288,18 +287,17 @@ impl Applied {
 
     /// Merges a response into the installed assignments and their splits. A delta from an older revision works too, since it has
     /// the latest state of each shard that it lists.
-    fn merge(&mut self, response: FullAssignments) -> (AssignmentUpdate, SplitsByShard) {
-        let answer = response.assigned;
-        let (mut all, mut splits) = match answer.full {
+    fn merge(&mut self, response: AssignmentsResponse) -> (AssignmentUpdate, SplitsByShard) {
+        let (mut all, mut splits) = match response.full {
             true => (BTreeMap::new(), BTreeMap::new()),
             false => (self.copy_assignments(), self.splits.as_ref().clone()),
         };
-        for shard in &answer.removed {
+        for shard in &response.removed {
             all.remove(shard);
             splits.remove(shard);
         }
         let mut changed = BTreeSet::new();
-        for assignment in answer.assignments {
+        for assignment in response.assignments {
             if self.assignments.get(&assignment.shard) != Some(&assignment) {
                 changed.insert(assignment.shard);
             }
@@ -311,7 +309,7 @@ impl Applied {
         let changed = changed.into_iter().collect();
         let removed = self.assignments.keys().filter(|shard| !all.contains_key(shard)).copied().collect();
         (
-            AssignmentUpdate { revision: answer.revision, all: Arc::new(all), changed, removed },
+            AssignmentUpdate { revision: response.revision, all: Arc::new(all), changed, removed },
             Arc::new(splits),
         )
     }

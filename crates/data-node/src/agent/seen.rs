@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::{FullAssignments, FullRegistration, SeenState, SplitReport};
+use ruvector_cluster_protocol::wire::{AssignmentsResponse, FullRegistration, SeenState, SplitReport};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -98,11 +98,11 @@ impl Seen {
 
 /// Returns a shard whose copy has made a cut of the current generation that complete assignments lack. Those
 /// would void the copy. They come from rolled-back control nodes whose build doesn't check registrations.
-pub(super) fn forgotten_cut(response: &FullAssignments, made: &SplitReport) -> Option<ShardId> {
-    let assigned: BTreeSet<_> = response.assigned.assignments.iter().map(|one| one.shard).collect();
+pub(super) fn forgotten_cut(response: &AssignmentsResponse, made: &SplitReport) -> Option<ShardId> {
+    let assigned: BTreeSet<_> = response.assignments.iter().map(|one| one.shard).collect();
     let cuts = response.splits.iter().flat_map(|splits| splits.cuts.iter());
     let known: BTreeSet<_> = cuts.map(|cut| cut.into).collect();
-    let is_current = |id: ShardId| u64::from(id.0) / IDS_PER_GENERATION + 1 >= response.assigned.generation;
+    let is_current = |id: ShardId| u64::from(id.0) / IDS_PER_GENERATION + 1 >= response.generation;
     made.cuts.iter().find_map(|(shard, cuts)| {
         let into = cuts.last()?.into;
         (assigned.contains(shard) && is_current(into) && !known.contains(&into)).then_some(*shard)

@@ -79,7 +79,7 @@ impl Session<'_> {
             Ok(answered) => {
                 // Switch the long poll for assignments to the control node that responded.
                 self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
-                answered.body.lease.lease_ms == 0
+                answered.body.lease_ms == 0
             }
             Err(error) => {
                 tracing::warn!(%node, %error, "cannot notify the control nodes of the shutdown; failover waits until the lease expires");

@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::control::ControlOptions;
 use ruvector_cluster_protocol::control::scripted::{Request, Response, Scripted, problem};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    AssignmentsResponse, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, ReportsRequest, Role,
+    AssignmentsResponse, HeartbeatRequest, HeartbeatResponse, ReportsRequest, Role,
 };
 
 use super::*;
@@ -156,6 +156,11 @@ impl Control {
                 full: true,
                 assignments: vec![assignment(published)],
                 removed: vec![],
+                splits: Vec::new(),
+                state_id: None,
+                min_in_sync: None,
+                min_in_sync_mode: None,
+                collections: Vec::new(),
             };
             return Response::Json(200, serde_json::to_string(&answer).unwrap());
         }
@@ -165,7 +170,7 @@ impl Control {
         if request.target.ends_with("/reports") {
             return results_of(&serde_json::from_str(&request.body).unwrap());
         }
-        let beat: FullHeartbeat = serde_json::from_str(&request.body).unwrap();
+        let beat: HeartbeatRequest = serde_json::from_str(&request.body).unwrap();
         if beat.incarnation != Incarnation(incarnation) {
             return problem(409, "stale_incarnation");
         }
@@ -176,14 +181,13 @@ impl Control {
         if let Some(lease) = self.lease.lock().unwrap().as_ref().filter(|_| stops) {
             self.ran_as_it_stopped.lock().unwrap().push(lease.runs());
         }
-        let answer = HeartbeatResponse {
+        let mut answer = HeartbeatResponse {
             lease_ms: if stops { 0 } else { 1_000 },
             assigned_revision: Revision(self.assigned.load(Ordering::SeqCst)),
             generation,
             revision: Revision(published),
-            want_all: false,
+            ..HeartbeatResponse::default()
         };
-        let mut answer = FullHeartbeatResponse::from(answer);
         answer.pending_revision = Some(Revision(self.pending.load(Ordering::SeqCst)))
             .filter(|pending| *pending > beat.installed_revision);
         Response::Json(200, serde_json::to_string(&answer).unwrap())
@@ -287,7 +291,7 @@ async fn lease_starts_with_first_grant_and_expires() {
 #[tokio::test]
 async fn later_heartbeats_list_only_changes() {
     let rig = rig().await;
-    let beats = || -> Vec<FullHeartbeat> {
+    let beats = || -> Vec<HeartbeatRequest> {
         let requests = rig.node.requests();
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
         beats.map(|request| serde_json::from_str(&request.body).unwrap()).collect()
@@ -309,7 +313,7 @@ async fn unanswered_listing_is_corrected() {
     let rates = || -> Vec<u64> {
         let requests = rig.node.requests();
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
-        let beats = beats.map(|request| serde_json::from_str::<FullHeartbeat>(&request.body).unwrap());
+        let beats = beats.map(|request| serde_json::from_str::<HeartbeatRequest>(&request.body).unwrap());
         beats.flat_map(|beat| beat.copies().to_vec()).map(|held| held.reads_per_s.0).collect()
     };
     until("the first list", || rates().last() == Some(&0)).await;
@@ -331,7 +335,7 @@ async fn copy_from_unanswered_heartbeat_is_withdrawn() {
     let last = || {
         let requests = rig.node.requests();
         let last = requests.iter().rfind(|request| request.target.ends_with("/heartbeat")).unwrap();
-        let beat: FullHeartbeat = serde_json::from_str(&last.body).unwrap();
+        let beat: HeartbeatRequest = serde_json::from_str(&last.body).unwrap();
         (beat.partial, beat.copies().iter().map(|held| held.id.0).collect::<Vec<_>>())
     };
     until("a lease", || rig.lease.runs()).await;
@@ -350,7 +354,7 @@ async fn deletion_report_triggers_full_listing() {
     let full = || {
         let requests = rig.node.requests();
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
-        let beats = beats.map(|request| serde_json::from_str::<FullHeartbeat>(&request.body).unwrap());
+        let beats = beats.map(|request| serde_json::from_str::<HeartbeatRequest>(&request.body).unwrap());
         beats.filter(|beat| !beat.partial && beat.copies().len() == 1).count()
     };
     let is_partial = |request: &Request| request.body.contains(r#""partial":true"#);

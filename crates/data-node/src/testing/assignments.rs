@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, FullAssignments, NodeAddr, Phase, Role,
+    AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, NodeAddr, Phase, Role,
 };
 
 use super::refusal::Refusal;
@@ -105,7 +105,7 @@ impl Rows {
         &self,
         node: &NodeId,
         since: Option<Revision>,
-    ) -> Result<FullAssignments, Refusal> {
+    ) -> Result<AssignmentsResponse, Refusal> {
         let missing = || Refusal::new(404, "not_found", format!("there is no node {node}"));
         let incarnation = self.nodes.get(node).ok_or_else(missing)?.incarnation;
         if since.is_some_and(|since| since < self.compacted) {
@@ -122,7 +122,7 @@ impl Rows {
                 None => {}
             }
         }
-        Ok(FullAssignments::from(AssignmentsResponse {
+        Ok(AssignmentsResponse {
             generation: GENERATION,
             revision: self.revision,
             node: node.clone(),
@@ -130,6 +130,11 @@ impl Rows {
             full: since.is_none(),
             assignments,
             removed,
-        }))
+            splits: Vec::new(),
+            state_id: None,
+            min_in_sync: None,
+            min_in_sync_mode: None,
+            collections: Vec::new(),
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, FullHeartbeatResponse, FullRegistration, HeartbeatResponse, Phase, RegisterResponse,
+    FullRegistration, HeartbeatRequest, HeartbeatResponse, Phase, RegisterResponse,
 };
 use tokio::time::Instant;
 
@@ -18,8 +18,7 @@ impl Rows {
         Instant::now() + Duration::from_millis(self.options.lease_ms.saturating_mul(105).div_ceil(100))
     }
 
-    pub(super) fn register(&mut self, node: &NodeId, request: &FullRegistration) -> Result<(), Refusal> {
-        let registration = &request.node;
+    pub(super) fn register(&mut self, node: &NodeId, registration: &FullRegistration) -> Result<(), Refusal> {
         let before = self.nodes.get(node).cloned();
         let replaced = before.as_ref().is_some_and(|row| row.registration.store_id != registration.store_id);
         if replaced && before.as_ref().is_some_and(|row| !row.down && Instant::now() < row.lease_until) {
@@ -103,8 +102,8 @@ impl Rows {
     pub(super) fn heartbeat(
         &mut self,
         node: &NodeId,
-        request: &FullHeartbeat,
-    ) -> Result<FullHeartbeatResponse, Refusal> {
+        request: &HeartbeatRequest,
+    ) -> Result<HeartbeatResponse, Refusal> {
         let (revision, lease_end) = (self.revision, self.lease_end());
         let missing = || Refusal::new(404, "not_found", format!("there is no node {node}"));
         let row = self.nodes.get_mut(node).ok_or_else(missing)?;
@@ -136,16 +135,16 @@ impl Rows {
             row.lease_until = lease_end;
         }
         let want_all = std::mem::take(&mut row.wants_all);
-        let mut response = FullHeartbeatResponse::from(HeartbeatResponse {
+        Ok(HeartbeatResponse {
             // 0 ms means no lease. The rest of the response is still useful.
             lease_ms: if grants { self.options.lease_ms } else { 0 },
             assigned_revision: row.assigned,
             generation: GENERATION,
             revision,
             want_all,
-        });
-        response.without_quorum = self.without_quorum;
-        Ok(response)
+            without_quorum: self.without_quorum,
+            ..HeartbeatResponse::default()
+        })
     }
 
     /// Stops granting leases to the node, and returns when its current lease expires.

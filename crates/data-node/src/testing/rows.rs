@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    Assignment, HeldShard, Migration, MigrationKind, Node, Phase, RegisterRequest, Shard, Time, WithoutQuorum,
+    Assignment, FullRegistration, HeldShard, Migration, MigrationKind, Node, Phase, Shard, Time,
+    WithoutQuorum,
 };
 use tokio::time::Instant;
 
@@ -35,7 +36,7 @@ pub(super) struct NodeHistory(pub(super) BTreeMap<ShardId, (Option<Assignment>, 
 
 #[derive(Clone, Debug)]
 pub(super) struct NodeRow {
-    pub(super) registration: RegisterRequest,
+    pub(super) registration: FullRegistration,
     pub(super) incarnation: Incarnation,
     pub(super) down: bool,
     /// The `assigned_revision` of lease grants: the last revision that revoked a primary role of the node, or began to.

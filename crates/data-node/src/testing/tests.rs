@@ -8,7 +8,8 @@ use nodes::{Cluster, name};
 use ruvector_cluster_protocol::control::{Call, ControlError, StaleReads};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{
-    AssignmentsResponse, ClusterView, FullHeartbeat, MigrateRequest, NodeStatus, Phase, RegisterRequest, Role,
+    AssignmentsResponse, ClusterView, HeartbeatRequest, MigrateRequest, NodeStatus, Phase, RegisterRequest,
+    Role,
 };
 
 use super::*;
@@ -141,10 +142,7 @@ async fn assignments_are_deltas_until_compacted() {
     let coordinator = by_hand().await;
     let client = coordinator.client().unwrap();
     let ask = async |since| -> Result<AssignmentsResponse, ControlError> {
-        client
-            .full_assignments(&name(1), Revision(since), 1_000, None)
-            .await
-            .map(|answered| answered.body.assigned)
+        client.full_assignments(&name(1), Revision(since), 1_000, None).await.map(|answered| answered.body)
     };
     let whole = ask(0).await.unwrap();
     assert_eq!((whole.full, whole.assignments.len()), (true, 4));
@@ -238,7 +236,7 @@ async fn heartbeat_response_has_the_setting_without_quorum() {
         .send::<serde_json::Value>(&ControlClient::full_registration(&node, &request).unwrap())
         .await
         .unwrap();
-    let heartbeat = FullHeartbeat::new(Incarnation(1), Revision(0), Vec::new());
+    let heartbeat = HeartbeatRequest::new(Incarnation(1), Revision(0), Vec::new());
     let setting =
         async || client.send_heartbeat(&node, &heartbeat, 100, 100).await.unwrap().body.without_quorum;
     assert_eq!(setting().await, WithoutQuorum::Stop);

@@ -58,9 +58,8 @@ impl Rows {
             in_sync: row.in_sync.clone(),
             in_sync_version: row.version,
             status: self.status_of(row),
-            size_bytes: None,
-            vectors: None,
             revision,
+            ..Shard::default()
         }
     }
 
@@ -233,5 +232,6 @@ fn view_of_migration(row: &MigrationRow, revision: Revision) -> Migration {
         created_at: row.created_at,
         updated_at: row.updated_at,
         revision,
+        waiting_for: Vec::new(),
     }
 }

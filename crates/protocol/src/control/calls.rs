@@ -13,9 +13,9 @@ use super::{Answered, Call, ControlClient, ControlError};
 use crate::ids::{Epoch, ShardId};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
-    ClusterView, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration, FullShardMap,
-    MapChanges, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails,
-    ShardMap, SplitRequest, StartReport, StartResponse, WatchResponse,
+    AssignmentsResponse, ClusterView, FullRegistration, FullShardMap, HeartbeatRequest, HeartbeatResponse,
+    MapChanges, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, Shard, ShardMap,
+    SplitRequest, StartReport, StartResponse, WatchResponse,
 };
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
@@ -55,10 +55,10 @@ impl ControlClient {
     pub async fn send_heartbeat(
         &self,
         node: &NodeId,
-        heartbeat: &FullHeartbeat,
+        heartbeat: &HeartbeatRequest,
         attempt_timeout_ms: u64,
         deadline_ms: u64,
-    ) -> Result<Answered<FullHeartbeatResponse>, ControlError> {
+    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
         let call = Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?;
         self.send(&call.unkeyed().urgent().hedged().within(attempt_timeout_ms, deadline_ms)).await
     }
@@ -73,7 +73,7 @@ impl ControlClient {
         since: Revision,
         wait_ms: u64,
         at: Option<usize>,
-    ) -> Result<Answered<FullAssignments>, ControlError> {
+    ) -> Result<Answered<AssignmentsResponse>, ControlError> {
         self.assignments_after(node, since, None, wait_ms, at).await
     }
 
@@ -88,7 +88,7 @@ impl ControlClient {
         state_id: Option<&str>,
         wait_ms: u64,
         at: Option<usize>,
-    ) -> Result<Answered<FullAssignments>, ControlError> {
+    ) -> Result<Answered<AssignmentsResponse>, ControlError> {
         if wait_ms > 0 {
             // Only long polls refresh the members. A lease waits for the other calls, so they must not be delayed.
             self.keep_members().await;
@@ -169,11 +169,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// [`ControlError`].
-    pub async fn split_shard(
-        &self,
-        shard: ShardId,
-        if_epoch: Option<Epoch>,
-    ) -> Result<ShardDetails, ControlError> {
+    pub async fn split_shard(&self, shard: ShardId, if_epoch: Option<Epoch>) -> Result<Shard, ControlError> {
         let call =
             Call::write(Method::POST, format!("/v1/shards/{shard}/split"), &SplitRequest { if_epoch })?;
         Ok(self.send(&call).await?.body)
@@ -183,7 +179,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// [`ControlError`]. The code is `too_late` if no split is in progress.
-    pub async fn cancel_split(&self, shard: ShardId) -> Result<ShardDetails, ControlError> {
+    pub async fn cancel_split(&self, shard: ShardId) -> Result<Shard, ControlError> {
         let call = Call::write(Method::DELETE, format!("/v1/shards/{shard}/split"), &serde_json::json!({}))?;
         Ok(self.send(&call).await?.body)
     }

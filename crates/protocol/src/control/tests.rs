@@ -4,7 +4,7 @@ use super::scripted::{Response, Scripted, problem};
 use super::*;
 use crate::ids::{NodeId, Revision};
 use crate::watch::tests::map_at;
-use crate::wire::{ClusterView, FullHeartbeat, FullRegistration, LeaderInfo, Member, MemberRole};
+use crate::wire::{ClusterView, FullRegistration, HeartbeatRequest, LeaderInfo, Member, MemberRole};
 use http::Method;
 use tokio::sync::watch;
 
@@ -268,7 +268,7 @@ async fn exhausted_budget_does_not_block_lease_calls() {
 
     let id = NodeId::new("d1").unwrap();
     let beat = r#"{"incarnation":1,"installed_revision":0,"partial":true,"shards":[]}"#;
-    let beat: FullHeartbeat = serde_json::from_str(beat).unwrap();
+    let beat: HeartbeatRequest = serde_json::from_str(beat).unwrap();
     let error = client.send_heartbeat(&id, &beat, 2_000, 2_000).await.unwrap_err();
     assert!(matches!(error, ControlError::Unavailable { .. }), "{error}");
     assert!(node.requests_for("/v1/nodes/d1/heartbeat").len() >= 2);
@@ -369,7 +369,7 @@ async fn heartbeat_skips_hung_nodes_and_accepts_late_responses() {
         let client =
             ControlClient::over(options, Arc::new(Slow { nodes, in_flight: Arc::default() })).unwrap();
         client.prefer(0);
-        let heartbeat = FullHeartbeat::new(crate::ids::Incarnation(1), Revision(1), Vec::new());
+        let heartbeat = HeartbeatRequest::new(crate::ids::Incarnation(1), Revision(1), Vec::new());
         let started = tokio::time::Instant::now();
         let result = client.send_heartbeat(&NodeId::new("d1").unwrap(), &heartbeat, 500, 3_000).await;
         let result = result.map(|answered| answered.by).map_err(|error| error.status());

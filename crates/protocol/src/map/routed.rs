@@ -122,6 +122,7 @@ impl Routed {
             replicas: self.replicas().filter_map(|node| node.to_wire()).collect(),
             generation: self.generation(),
             revision: self.revision(),
+            health: RouteHealth::default(),
         }
     }
 }

@@ -159,47 +159,6 @@ pub struct Plan {
     pub infeasible: Vec<Infeasible>,
 }
 
-/// The response of `GET /v1/hotspots`: shards and nodes with more than their share of the load, hottest first. Load data is not
-/// replicated.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Hotspots {
-    /// Shards whose factor is at least the policy's `hot_factor`.
-    pub shards: Vec<HotShard>,
-    /// Nodes whose factor is at least the policy's `start_imbalance`.
-    pub nodes: Vec<HotNode>,
-}
-
-/// A hot shard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HotShard {
-    /// The shard's id.
-    pub id: ShardId,
-    /// The shard's primary.
-    pub primary: Option<NodeId>,
-    /// Reads plus writes per second at the primary. Each rate is the lower of two averages.
-    pub load: Thousandths,
-    /// Ratio of the load to the mean of all shards.
-    pub factor: Thousandths,
-    /// What the cluster is doing about the load, or what an operator can do.
-    pub advice: String,
-}
-
-/// A hot node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HotNode {
-    /// The node's id.
-    pub id: NodeId,
-    /// Reads per second of the node's primaries, plus writes per second of all its copies.
-    pub load: Thousandths,
-    /// Ratio of the load to the mean of all nodes, weighted by capacity.
-    pub factor: Thousandths,
-    /// What the cluster is doing about the load, or what an operator can do.
-    pub advice: String,
-}
-
 /// The request body of `POST /v1/nodes/{id}/drain`. An impossible drain gets 422 with the reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

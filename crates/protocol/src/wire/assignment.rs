@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CompleteCopies, MigrationKind, Phase, Seal, lenient};
+use super::{AssignedCollection, AssignedSplits, CompleteCopies, MigrationKind, Phase, Seal, lenient};
 use crate::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 
 /// The role of a node's copy of a shard.
@@ -93,8 +93,11 @@ pub struct Assignment {
 }
 
 /// The response of `GET /v1/nodes/{id}/assignments`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+///
+/// The request is a long poll for changes after the revision `since`, or a stream with `Accept: text/event-stream`. Without
+/// `since`, it returns at once. With `delta=true`, it gets 410 if the changes were compacted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "FullAssignments"))]
 pub struct AssignmentsResponse {
     /// The cluster's generation. A node must ignore the response if it has seen a higher one.
     pub generation: u64,
@@ -110,6 +113,23 @@ pub struct AssignmentsResponse {
     pub assignments: Vec<Assignment>,
     /// If `full` is false: the shards that are no longer assigned to the node.
     pub removed: Vec<ShardId>,
+    /// An entry for each shard in `assignments` that has cuts or is being divided.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub splits: Vec<AssignedSplits>,
+    /// An opaque id of the state that these assignments come from. A node returns it when it polls or
+    /// registers, so that the control nodes can detect that they were rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_id: Option<String>,
+    /// A primary acknowledges writes only while its in-sync set has this many members. Absent if it is 1.
+    /// It applies to all of the node's shards of `default`, also in a delta.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// The mode of `default`. Absent before command version 13, when no shard has a minimum of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync_mode: Option<super::MinInSyncMode>,
+    /// The collection of each shard in `assignments`. A shard that is not listed belongs to `default`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub collections: Vec<AssignedCollection>,
 }
 
 /// Member of a proposed in-sync set.

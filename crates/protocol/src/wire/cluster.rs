@@ -215,7 +215,7 @@ pub struct ResumeResponse {
 
 /// An entry in the cluster's event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "EventDetails"))]
 pub struct Event {
     /// The revision of the command that caused the event.
     pub revision: Revision,
@@ -246,4 +246,25 @@ pub struct Event {
     /// - `member_moved`: the node, which has a new address.
     /// - `member_promoted`, `member_demoted`, `member_removed`: the caller of `members add` or `members remove`.
     pub actor: String,
+    /// The IP address that the actor's request came from. Behind a proxy, it is the proxy's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// The fields that the event changed. It includes up to 8 of a node's labels, with values cut to 64 bytes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<FieldChange>,
+    /// The name of the token, alias or collection that the event removed. A collection is also named by its `@id`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<String>,
+}
+
+/// A field's value before and after an event. An empty string means no value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct FieldChange {
+    /// The field's name, such as `rack` or `labels.tier`.
+    pub field: String,
+    /// The value before the event.
+    pub old: String,
+    /// The value after the event.
+    pub new: String,
 }

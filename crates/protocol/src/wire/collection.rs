@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::operator::Finding;
 use super::{HealthStatus, MapShard, Shard, ShardCounts, SplitOffShard, Time};
-use crate::hashing::{PartitionHash, Separator};
-use crate::ids::{CollectionId, NodeId, Revision, ShardId};
+use crate::hashing::Separator;
+use crate::ids::{CollectionId, NodeId, Revision};
 
 pub use backups::*;
 pub use nodes::*;
@@ -213,9 +213,6 @@ pub enum CollectionChange {
         /// The shard's new state.
         #[serde(flatten)]
         shard: Shard,
-        /// The shard that it was split off from.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        from: Option<ShardId>,
     },
     /// A collection was purged, with all its shards.
     CollectionRemoved {
@@ -231,12 +228,6 @@ pub enum CollectionChange {
         /// The shard's new state.
         #[serde(flatten)]
         shard: Shard,
-        /// The shard that it was split off from.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        from: Option<ShardId>,
-        /// The hash of the partition that was spread when it was split off.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        spread: Option<PartitionHash>,
     },
     /// Any other type of change.
     #[serde(other)]

@@ -1,80 +1,69 @@
-//! Defines the response of `GET /v1/hotspots`, which adds times to the frozen [`Hotspots`](super::Hotspots).
+//! Wire types for the response of `GET /v1/hotspots`.
 
 use serde::{Deserialize, Serialize};
 
-use super::{HotNode, HotShard};
+use crate::ids::{NodeId, ShardId, Thousandths};
 
 /// The shards and nodes with more than their share of the load, hottest first. Not replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct HotspotDetails {
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HotspotDetails"))]
+pub struct Hotspots {
     /// Shards whose factor is at least the policy's `hot_factor`.
-    pub shards: Vec<HotShardDetails>,
+    pub shards: Vec<HotShard>,
     /// Nodes whose factor is at least the policy's `start_imbalance`.
-    pub nodes: Vec<HotNodeDetails>,
+    pub nodes: Vec<HotNode>,
 }
 
-/// A hot shard with all fields of `GET /v1/hotspots`.
+/// A hot shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct HotShardDetails {
-    /// The shard, its request rate and the advice.
-    #[serde(flatten)]
-    pub shard: HotShard,
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HotShardDetails"))]
+pub struct HotShard {
+    /// The shard's id.
+    pub id: ShardId,
+    /// The shard's primary.
+    pub primary: Option<NodeId>,
+    /// Reads plus writes per second at the primary. Each rate is the lower of two averages.
+    pub load: Thousandths,
+    /// Ratio of the load to the mean of all shards.
+    pub factor: Thousandths,
+    /// What the cluster is doing about the load, or what an operator can do.
+    pub advice: String,
     /// Microseconds of work per second. Null while load is counted in requests.
     #[serde(default)]
     pub time_us_per_s: Option<u64>,
 }
 
-impl HotShardDetails {
-    /// Adds the time to a hot shard.
-    #[must_use]
-    pub fn new(shard: HotShard, time_us_per_s: Option<u64>) -> Self {
-        Self { shard, time_us_per_s }
-    }
-}
-
-/// A hot node with all fields of `GET /v1/hotspots`.
+/// A hot node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct HotNodeDetails {
-    /// The node, its request rate and the advice.
-    #[serde(flatten)]
-    pub node: HotNode,
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HotNodeDetails"))]
+pub struct HotNode {
+    /// The node's id.
+    pub id: NodeId,
+    /// Reads per second of the node's primaries, plus writes per second of all its copies.
+    pub load: Thousandths,
+    /// Ratio of the load to the mean of all nodes, weighted by capacity.
+    pub factor: Thousandths,
+    /// What the cluster is doing about the load, or what an operator can do.
+    pub advice: String,
     /// Microseconds of work per second. Null while load is counted in requests.
     #[serde(default)]
     pub time_us_per_s: Option<u64>,
-}
-
-impl HotNodeDetails {
-    /// Adds the time to a hot node.
-    #[must_use]
-    pub fn new(node: HotNode, time_us_per_s: Option<u64>) -> Self {
-        Self { node, time_us_per_s }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Thousandths;
-    use crate::wire::Hotspots;
 
     #[test]
-    fn old_and_new_releases_read_each_other() {
+    fn times_are_optional() {
         let text = r#"{"shards": [{"id": 3, "primary": "d1", "load": 150.25, "factor": 2.222, "advice": "split"}],
             "nodes": [{"id": "d1", "load": 300, "factor": 1.5, "advice": "wait"}]}"#;
-        let mut details: HotspotDetails = serde_json::from_str(text).unwrap();
-        assert_eq!(details.shards[0].shard.load, Thousandths(150_250));
+        let mut details: Hotspots = serde_json::from_str(text).unwrap();
+        assert_eq!(details.shards[0].load, Thousandths(150_250));
         assert_eq!((details.shards[0].time_us_per_s, details.nodes[0].time_us_per_s), (None, None));
 
         details.nodes[0].time_us_per_s = Some(7);
         let written = serde_json::to_string(&details).unwrap();
-        assert_eq!(serde_json::from_str::<HotspotDetails>(&written).unwrap(), details);
-        let frozen = |text: &str| serde_json::from_str::<Hotspots>(text).unwrap();
-        assert_eq!(frozen(&written), frozen(text));
+        assert_eq!(serde_json::from_str::<Hotspots>(&written).unwrap(), details);
     }
 }

@@ -44,7 +44,7 @@ fn scaled(number: &Number, factor: f64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{FullHeartbeat, HeldShard, Report};
+    use crate::wire::{HeartbeatRequest, HeldShard, Report};
 
     fn held(fields: &str) -> serde_json::Result<HeldShard> {
         serde_json::from_str(&format!(r#"{{"id": 0, "epoch": 1, "position": 2, {fields}}}"#))
@@ -89,7 +89,7 @@ mod tests {
     fn a_negative_free_space_is_unknown_and_null_is_absent() {
         let text = r#"{"incarnation": 1, "installed_revision": 2, "partial": null, "shards": null,
             "disk_free_bytes": -1, "disk_total_bytes": 10.4, "trouble": {"failing": null, "unreachable": null}}"#;
-        let full: FullHeartbeat = serde_json::from_str(text).unwrap();
+        let full: HeartbeatRequest = serde_json::from_str(text).unwrap();
         assert_eq!((full.disk_total_bytes, full.lists_copies()), (Some(10), false));
         assert!(full.disk_free_bytes.is_none() && full.trouble.is_none() && !full.partial);
     }

@@ -1,5 +1,4 @@
-//! API types about data nodes. They describe a node as clients see it, and the node's registration. Some of the types are parts
-//! of a heartbeat request or response.
+//! API types about data nodes. They describe a node as clients see it. Some of the types are parts of a heartbeat.
 
 use std::collections::BTreeMap;
 
@@ -79,55 +78,6 @@ pub struct Node {
     pub heard_by_gossip: Option<bool>,
     /// The revision of the last change to this record.
     pub revision: Revision,
-}
-
-/// The request body of `PUT /v1/nodes/{id}`, which registers a data node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RegisterRequest {
-    /// The `host:port` at which the node serves requests.
-    pub addr: String,
-    /// A random id, created with the data directory. 1 to 64 of the characters that node ids allow.
-    pub store_id: String,
-    /// The node's zone: a failure domain that contains racks.
-    #[serde(default)]
-    pub zone: Option<String>,
-    /// The node's rack: a failure domain that contains nodes.
-    #[serde(default)]
-    pub rack: Option<String>,
-    /// Up to 64 arbitrary labels, with keys of up to 64 bytes and values of up to 256 bytes.
-    #[serde(default)]
-    pub labels: BTreeMap<String, String>,
-    /// The node's weight: its share of copies relative to other nodes. Defaults to the node's current value, or 1 for a new node.
-    #[serde(default)]
-    pub capacity: Option<Thousandths>,
-    /// Maximum number of bytes that the node may store.
-    #[serde(default)]
-    pub capacity_bytes: Option<u64>,
-    /// Allows a new store to register under this node id even if the old store has the last in-sync copy of a shard. That data is
-    /// lost. The node's previous process may still run, and writes to it are lost too.
-    #[serde(default)]
-    pub accept_data_loss: bool,
-}
-
-/// The response to a registration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RegisterResponse {
-    /// The node's record.
-    pub node: Node,
-    /// The node's new incarnation. The node must send it with its heartbeats and reports.
-    pub incarnation: Incarnation,
-    /// How long a granted lease lasts.
-    pub lease_ms: u64,
-    /// How often to send heartbeats.
-    pub heartbeat_interval_ms: u64,
-    /// The cluster's generation, which increases with each restore. A data node must reject a lower one than it has seen.
-    pub generation: u64,
-    /// The revision of the shard map.
-    pub revision: Revision,
-    /// A lease grant is valid only once the node has installed the assignments of this revision.
-    pub assigned_revision: Revision,
 }
 
 /// A shard copy that a node lists in its heartbeat.
@@ -255,22 +205,6 @@ impl SearchTime {
     pub fn new(shard: ShardId, searches_per_s: Thousandths, us_per_s: u64) -> Self {
         Self { shard, searches_per_s, us_per_s }
     }
-}
-
-/// The response to a heartbeat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HeartbeatResponse {
-    /// Duration of the lease. The node counts it from when it sent the heartbeat.
-    pub lease_ms: u64,
-    /// The lease grant is valid only once the node has installed the assignments of this revision.
-    pub assigned_revision: Revision,
-    /// The cluster's generation. A data node must reject a lower one than it has seen.
-    pub generation: u64,
-    /// The revision of the shard map.
-    pub revision: Revision,
-    /// If true, the next heartbeat must list all copies.
-    pub want_all: bool,
 }
 
 /// The request body of `PATCH /v1/nodes/{id}`. Absent and null fields are left unchanged.

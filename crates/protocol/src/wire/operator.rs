@@ -1,13 +1,12 @@
 //! API responses for operators. They give the cluster's health (with a remedy for each problem), the cluster's status, and
-//! details of data nodes and events.
+//! details of data nodes.
 //!
-//! Later versions may add fields to these types. Some of them extend a type of the parent module ([`super`]), such as `Node`,
-//! with more fields. A client that doesn't need the extra fields can deserialize the same response into the parent module's type.
+//! Later versions may add fields to these types.
 
 use serde::{Deserialize, Serialize};
 
 use super::security::CertificateEnd;
-use super::{Event, HealthStatus, Member, Node, ShardCounts, StartProgress, Time, WithoutQuorum};
+use super::{HealthStatus, Member, Node, ShardCounts, StartProgress, Time, WithoutQuorum};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
 
 /// A health problem and its remedy.
@@ -28,7 +27,7 @@ pub struct Finding {
     /// When to run the remedy, and what it does.
     #[serde(default)]
     pub advice: String,
-    /// A shell command that addresses the problem. Empty if the leader runs an older version.
+    /// A shell command that addresses the problem.
     #[serde(default)]
     pub remedy: String,
 }
@@ -136,8 +135,7 @@ pub struct ClusterStatus {
     pub control_nodes: Vec<ControlNode>,
     /// A summary of the running and queued migrations.
     pub moving: Moving,
-    /// The number of vectors in the cluster. Null for attached servers, without a leader, or if the leader runs an older
-    /// version. Not replicated.
+    /// The number of vectors in the cluster. Null for attached servers, or without a leader. Not replicated.
     pub vectors: Option<VectorCount>,
 }
 
@@ -161,7 +159,7 @@ pub struct ControlNode {
     /// The fields of `GET /v1/members`.
     #[serde(flatten)]
     pub member: Member,
-    /// Whether the node never votes. Any other learner is a spare. Absent before 0.1.17.
+    /// Whether the node never votes. Any other learner is a spare.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub learner_only: Option<bool>,
     /// Whether the node is the leader.
@@ -344,43 +342,6 @@ pub struct BlockedShard {
     pub shard: ShardId,
     /// Why the shard can't be moved.
     pub detail: String,
-}
-
-/// An event with all fields of `GET /v1/events`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct EventDetails {
-    /// The basic fields of the event.
-    #[serde(flatten)]
-    pub event: Event,
-    /// The IP address that the actor's request came from. Behind a proxy, it is the proxy's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
-    /// The fields that the event changed. It includes up to 8 of a node's labels, with values cut to 64 bytes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub changes: Vec<FieldChange>,
-    /// The name of the token, alias or collection that the event removed. A collection is also named by its `@id`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub removed: Vec<String>,
-}
-
-impl From<Event> for EventDetails {
-    fn from(event: Event) -> Self {
-        Self { event, address: None, changes: Vec::new(), removed: Vec::new() }
-    }
-}
-
-/// A field's value before and after an event. An empty string means no value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct FieldChange {
-    /// The field's name, such as `rack` or `labels.tier`.
-    pub field: String,
-    /// The value before the event.
-    pub old: String,
-    /// The value after the event.
-    pub new: String,
 }
 
 /// The response of `GET /v1/debug`: diagnostics of one process.

@@ -84,6 +84,7 @@ impl ShardRoute {
 
 impl From<Route> for ShardRoute {
     fn from(route: Route) -> Self {
-        Self::new(route.shard, route.epoch, route.primary, route.replicas)
+        let Route { shard, epoch, primary, replicas, health, .. } = route;
+        Self { shard, epoch, primary, replicas, health }
     }
 }

@@ -19,28 +19,11 @@ pub const MAX_SKEW_MS: u64 = 12 * 3_600_000;
 /// Maximum number of denied callers in a node's report.
 const MAX_REFUSED: usize = 32;
 
-/// The request body of `POST /v1/tokens` for a token that applies to all collections. [`FullTokenRequest`] has all fields.
+/// The request body of `POST /v1/tokens`. The client generates the token and sends only its hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTokenRequest {
-    /// The token's name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
-    pub name: String,
-    /// The role that the token grants.
-    pub role: Role,
-    /// The SHA-256 of the token's text.
-    pub sha256: Digest,
-    /// The token's lifetime, measured by the leader's wall clock. If absent, the token is valid until it is revoked.
-    #[serde(default)]
-    pub expires_in_ms: Option<u64>,
-}
-
-/// The request body of `POST /v1/tokens`. The client generates the token and sends only its hash.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "CreateTokenRequest"))]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct FullTokenRequest {
     /// The token's name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
     #[cfg_attr(
         feature = "schema",
@@ -59,32 +42,7 @@ pub struct FullTokenRequest {
     pub collections: Option<Vec<String>>,
 }
 
-impl From<CreateTokenRequest> for FullTokenRequest {
-    fn from(CreateTokenRequest { name, role, sha256, expires_in_ms }: CreateTokenRequest) -> Self {
-        Self { name, role, sha256, expires_in_ms, collections: None }
-    }
-}
-
-/// A token with all fields of `GET /v1/tokens`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "TokenInfo"))]
-#[non_exhaustive]
-pub struct TokenDetails {
-    /// Its name, role and expiry.
-    #[serde(flatten)]
-    pub token: TokenInfo,
-    /// The names whose data it may use. Absent if it applies to all collections.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub collections: Option<Vec<String>>,
-}
-
-impl From<TokenInfo> for TokenDetails {
-    fn from(token: TokenInfo) -> Self {
-        Self { token, collections: None }
-    }
-}
-
-/// A token in `GET /v1/tokens`, without its scope.
+/// A token in `GET /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenInfo {
@@ -94,6 +52,9 @@ pub struct TokenInfo {
     pub role: Role,
     /// When the token expires.
     pub expires_at: Option<Time>,
+    /// The names whose data it may use. Absent if it applies to all collections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collections: Option<Vec<String>>,
 }
 
 /// The request body of `POST /v1/security/enforce`. Turning enforcement on gets 409 while `GET /v1/security` has `findings`,

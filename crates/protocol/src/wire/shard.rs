@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{NodeStatus, Time};
-use crate::hashing::{KEY_HASH, SHARD_HASH};
-use crate::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use super::{AwaitedReport, Candidate, CompleteCopies, NodeStatus, PartialCopy, Split, Time};
+use crate::hashing::{KEY_HASH, PartitionHash, SHARD_HASH};
+use crate::ids::{CollectionId, Epoch, MigrationId, NodeId, Revision, ShardId};
 
 pub use checkpoint::*;
 
@@ -19,11 +19,12 @@ pub use checkpoint::*;
 /// - `degraded`: the shard serves, with fewer than `replication_factor` live in-sync copies.
 /// - `migrating`: all copies are present, and a migration is running.
 /// - `active`: all copies are in sync on live nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ShardStatus {
     /// No primary has initialized the shard yet.
+    #[default]
     Unassigned,
     /// All copies are in sync and on live nodes.
     Active,
@@ -35,9 +36,9 @@ pub enum ShardStatus {
     Unavailable,
 }
 
-/// A shard as clients see it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+/// A shard as clients see it. Of the fields after `revision`, watch events have only `from` and `spread`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ShardDetails"))]
 pub struct Shard {
     /// The shard's id.
     pub id: ShardId,
@@ -61,55 +62,47 @@ pub struct Shard {
     pub vectors: Option<u64>,
     /// The revision of the last change to this record.
     pub revision: Revision,
-}
-
-/// A node in a route.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RouteNode {
-    /// The node's id.
-    pub id: NodeId,
-    /// The node's address.
-    pub addr: String,
-}
-
-/// The response of `GET /v1/route`: the shard and the nodes for a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Route {
-    /// The requested key.
-    pub key: String,
-    /// The key's shard.
-    pub shard: ShardId,
-    /// The shard's epoch.
-    pub epoch: Epoch,
-    /// The node that accepts the shard's writes.
-    pub primary: Option<RouteNode>,
-    /// The other nodes with a full copy.
-    pub replicas: Vec<RouteNode>,
-    /// The generation of the shard map.
-    pub generation: u64,
-    /// The revision of the shard map.
-    pub revision: Revision,
-}
-
-/// The request body of `POST /v1/route`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct RouteRequest {
-    /// The keys, in any order.
-    pub keys: Vec<String>,
-}
-
-/// The response of `POST /v1/route`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RouteResponse {
-    /// The revision of the shard map.
-    pub revision: Revision,
-    /// One route per key, in request order.
-    pub routes: Vec<Route>,
+    /// The shard's collection. Absent for `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<CollectionId>,
+    /// The shard refuses writes while it has fewer in-sync copies. Control nodes before 0.1.18 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// Present while the shard is below `min_in_sync`, and copies outside `in_sync` have every acknowledged write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Box<CompleteCopies>>,
+    /// The reports that the shard is waiting for, including those of its migration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<AwaitedReport>,
+    /// Down data nodes that may still serve the shard, cut off from the control cluster. Stop them before you force a primary:
+    /// the writes that they acknowledge are lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub must_stop: Vec<NodeId>,
+    /// Only for an unavailable shard: the full copies on live nodes, newest first. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<Candidate>,
+    /// Only for an unavailable shard: the damaged and the half-filled copies on live nodes. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partial_copies: Vec<PartialCopy>,
+    /// Only for an unavailable shard: the nodes whose out-of-sync or damaged copies can't be compared with `candidates`, and may
+    /// be newer. Those nodes are down or have not reported yet. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreported: Vec<NodeId>,
+    /// The shard that this one was split off from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<ShardId>,
+    /// The hash of the partition that was spread when this shard was split off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<PartitionHash>,
+    /// The shards that were split off from this one, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub into: Vec<ShardId>,
+    /// The split in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<Box<Split>>,
+    /// Only in the response to a request for a split: the id of its new shard. After a retry, that split may have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<ShardId>,
 }
 
 /// A node in the map.
@@ -245,9 +238,9 @@ impl Phase {
     }
 }
 
-/// A migration as clients see it.
+/// A migration as clients see it. Watch events lack `waiting_for`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "MigrationDetails"))]
 pub struct Migration {
     /// The migration's id, counted from 1.
     pub id: MigrationId,
@@ -279,6 +272,9 @@ pub struct Migration {
     pub updated_at: Time,
     /// The revision of the last change to this record.
     pub revision: Revision,
+    /// The reports that will complete the current phase.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<AwaitedReport>,
 }
 
 /// The request body of `POST /v1/migrations`. An impossible migration gets 409 or 422 with the reason.

@@ -1,11 +1,8 @@
-//! Wire types for splitting shards. The types named `Full...` extend a released type, and have the same JSON until a shard splits.
+//! Wire types for splitting shards.
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    AssignedCollection, AssignmentsResponse, DominantPartition, MapCollection, MapShard, RegisterRequest,
-    ShardMap, Time,
-};
+use super::{DominantPartition, MapCollection, MapShard, ShardMap, Time};
 use crate::hashing::{Cuts, PartitionHash};
 use crate::ids::{Epoch, NodeId, ShardId};
 
@@ -133,114 +130,6 @@ pub struct SplitOffShard {
     /// Its epoch and copies.
     #[serde(flatten)]
     pub shard: MapShard,
-}
-
-/// The request body of `PUT /v1/nodes/{id}`, with all fields.
-///
-/// With the same `store_id`, a node may register again at once. With a new one, it leaves every in-sync set, or gets 409
-/// `node_alive` or `last_copy`. A store that was removed within the last day registers as drained. A node gets 422 if it could no
-/// longer serve a copy that it has, or if its `kind` is refused.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct FullRegistration {
-    /// The node's properties.
-    #[serde(flatten)]
-    pub node: RegisterRequest,
-    /// Whether the node can split its copies. From its first split on, a cluster rejects nodes that can't.
-    #[serde(default)]
-    pub splits: bool,
-    /// Whether the node can hold the copies of named collections, and fences their names. It requires `splits`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub collections: bool,
-    /// Whether the node can hold the copies of partitioned collections. It requires `collections`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub partitions: bool,
-    /// Whether the node's primaries obey `min_in_sync` and `complete` in each shard's assignment.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub shard_minimums: bool,
-    /// Whether the node holds no copies of `default`. It requires `collections`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub named_only: bool,
-    /// What the node stores in named collections, in up to 256 bytes. A cluster refuses a new node whose kind differs from its
-    /// other nodes'. It is ignored without `collections`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kind: Option<String>,
-    /// What the node has received from the control nodes. If they lack any of it, they were rolled back.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seen: Option<SeenState>,
-}
-
-impl From<RegisterRequest> for FullRegistration {
-    fn from(node: RegisterRequest) -> Self {
-        Self {
-            node,
-            splits: false,
-            collections: false,
-            partitions: false,
-            shard_minimums: false,
-            named_only: false,
-            kind: None,
-            seen: None,
-        }
-    }
-}
-
-/// The latest state of the control nodes that a data node has acted on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-#[serde(default)]
-pub struct SeenState {
-    /// The `state_id` of the last assignments that changed anything.
-    pub state_id: Option<String>,
-    /// The cluster that the node's copies belong to.
-    pub cluster_id: Option<String>,
-    /// The highest id of a shard that was split off by a cut of these copies.
-    pub last_split_off: Option<ShardId>,
-}
-
-/// The response of `GET /v1/nodes/{id}/assignments`, with all fields.
-///
-/// The request is a long poll for changes after the revision `since`, or a stream with `Accept: text/event-stream`. Without
-/// `since`, it returns at once. With `delta=true`, it gets 410 if the changes were compacted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct FullAssignments {
-    /// The assignments.
-    #[serde(flatten)]
-    pub assigned: AssignmentsResponse,
-    /// An entry for each shard in `assignments` that has cuts or is being divided.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub splits: Vec<AssignedSplits>,
-    /// An opaque id of the state that these assignments come from. A node returns it when it polls or
-    /// registers, so that the control nodes can detect that they were rolled back.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub state_id: Option<String>,
-    /// A primary acknowledges writes only while its in-sync set has this many members. Absent if it is 1.
-    /// It applies to all of the node's shards of `default`, also in a delta.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_in_sync: Option<u32>,
-    /// The mode of `default`. Absent before command version 13, when no shard has a minimum of its own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_in_sync_mode: Option<super::MinInSyncMode>,
-    /// The collection of each shard in `assignments`. A shard that is not listed belongs to `default`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub collections: Vec<AssignedCollection>,
-}
-
-impl From<AssignmentsResponse> for FullAssignments {
-    fn from(assigned: AssignmentsResponse) -> Self {
-        Self {
-            assigned,
-            splits: Vec::new(),
-            state_id: None,
-            min_in_sync: None,
-            min_in_sync_mode: None,
-            collections: Vec::new(),
-        }
-    }
 }
 
 /// The part of an assignment that concerns splits.

@@ -1,19 +1,18 @@
 //! API types for a data node's heartbeat and its response. In the heartbeat's field `trouble`, the node reports its problems:
 //! copies with storage errors, unreachable peers, and the node's own shutdown.
 //!
-//! The field `trouble` is absent if there is no problem. A data node whose build predates the field never sends it, and a control
-//! node of such a build ignores it.
+//! The field `trouble` is absent if there is no problem.
 
 use serde::{Deserialize, Serialize};
 
-use super::{HeartbeatResponse, HeldShard, NodeAddr, WithoutQuorum, lenient};
+use super::{HeldShard, NodeAddr, WithoutQuorum, lenient};
 use crate::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId};
 
-/// The request body of `POST /v1/nodes/{id}/heartbeat`, with all fields. Later versions may add more.
+/// The request body of `POST /v1/nodes/{id}/heartbeat`. Later versions may add fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "FullHeartbeat"))]
 #[non_exhaustive]
-pub struct FullHeartbeat {
+pub struct HeartbeatRequest {
     /// The incarnation that the node received at registration.
     pub incarnation: Incarnation,
     /// The revision of the assignments that the node has installed. If it exceeds the cluster's revision, the heartbeat gets 422
@@ -97,7 +96,7 @@ pub struct FullHeartbeat {
     pub trouble: Trouble,
 }
 
-impl FullHeartbeat {
+impl HeartbeatRequest {
     /// Creates a heartbeat that lists all of the node's copies, and reports no problems and no disk space.
     #[must_use]
     pub fn new(incarnation: Incarnation, installed_revision: Revision, shards: Vec<HeldShard>) -> Self {
@@ -144,14 +143,20 @@ impl FullHeartbeat {
     }
 }
 
-/// The response to a heartbeat, with all fields. Later versions may add more.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The response to a heartbeat. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct FullHeartbeatResponse {
-    /// The lease.
-    #[serde(flatten)]
-    pub lease: HeartbeatResponse,
+pub struct HeartbeatResponse {
+    /// Duration of the lease. The node counts it from when it sent the heartbeat.
+    pub lease_ms: u64,
+    /// The lease grant is valid only once the node has installed the assignments of this revision.
+    pub assigned_revision: Revision,
+    /// The cluster's generation. A data node must reject a lower one than it has seen.
+    pub generation: u64,
+    /// The revision of the shard map.
+    pub revision: Revision,
+    /// If true, the next heartbeat must list all copies.
+    pub want_all: bool,
     /// The cluster's setting. It applies only to a node that is fenced by copies.
     #[serde(default)]
     pub without_quorum: WithoutQuorum,
@@ -204,29 +209,6 @@ pub struct FullHeartbeatResponse {
     pub repair_sources: Vec<super::RepairSource>,
 }
 
-impl From<HeartbeatResponse> for FullHeartbeatResponse {
-    fn from(lease: HeartbeatResponse) -> Self {
-        Self {
-            lease,
-            without_quorum: WithoutQuorum::default(),
-            suspected: Vec::new(),
-            pending_revision: None,
-            verify: Vec::new(),
-            purged: Vec::new(),
-            urgent_moves: Vec::new(),
-            peer_disk_ms: None,
-            stalled_disks: Vec::new(),
-            edited_labels: None,
-            shared_faults: Vec::new(),
-            slow_nodes: Vec::new(),
-            set_aside: None,
-            takes_partial_index_sizes: false,
-            suspended: false,
-            repair_sources: Vec::new(),
-        }
-    }
-}
-
 /// A data node's current problems. Each heartbeat lists all of them, so a problem that is no longer listed is resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -249,7 +231,7 @@ pub struct Trouble {
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub suspected: Vec<SuspectedNode>,
     /// Set in the node's last heartbeat: this incarnation has released its lease and stopped serving, so other nodes may take
-    /// over immediately. The response grants no lease. An older control node still grants one, and waits for it to expire.
+    /// over immediately. The response grants no lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub stopped: bool,
 }

@@ -10,7 +10,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::testing::{self, CoordinatorOptions};
 use ruvector_cluster_protocol::control::Exchange;
-use ruvector_cluster_protocol::wire::{AssignmentsResponse, FullHeartbeat};
+use ruvector_cluster_protocol::wire::{AssignmentsResponse, HeartbeatRequest};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -20,7 +20,7 @@ const MAX_BODY_BYTES: usize = 16 << 20;
 pub(crate) struct Coordinator {
     inner: testing::Coordinator,
     sources_at: Arc<Mutex<Option<String>>>,
-    heartbeats: Arc<Mutex<Vec<FullHeartbeat>>>,
+    heartbeats: Arc<Mutex<Vec<HeartbeatRequest>>>,
     pub(crate) addr: String,
     _server: AbortOnDropHandle<()>,
 }
@@ -49,7 +49,7 @@ impl Coordinator {
     }
 
     /// Returns the heartbeats that have arrived since the previous call.
-    pub(crate) fn take_heartbeats(&self) -> Vec<FullHeartbeat> {
+    pub(crate) fn take_heartbeats(&self) -> Vec<HeartbeatRequest> {
         std::mem::take(&mut *self.heartbeats.lock().unwrap())
     }
 
@@ -63,7 +63,7 @@ impl Coordinator {
 struct Front {
     inner: testing::Coordinator,
     sources_at: Arc<Mutex<Option<String>>>,
-    heartbeats: Arc<Mutex<Vec<FullHeartbeat>>>,
+    heartbeats: Arc<Mutex<Vec<HeartbeatRequest>>>,
 }
 
 async fn pass_on(State(front): State<Front>, request: Request) -> Response {

@@ -11,7 +11,7 @@ use ruvector_cluster_data_node::testing::CoordinatorOptions;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_local::process::Process;
-use ruvector_cluster_protocol::wire::{FullHeartbeat, SearchTime};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, SearchTime};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -100,7 +100,7 @@ impl Alone {
     }
 
     /// Returns the heartbeats since the previous call. The last one was built after this call began.
-    async fn heartbeats(&self) -> Vec<FullHeartbeat> {
+    async fn heartbeats(&self) -> Vec<HeartbeatRequest> {
         let mut all = self.coordinator.take_heartbeats();
         // The next one may be in flight already.
         let wanted = all.len() + 2;
@@ -192,7 +192,7 @@ async fn estimates_match_memory_and_files_of_a_quantized_copy() {
     check_estimates(4_096, 2_000, "--quantization i8").await;
 }
 
-fn search_times(heartbeats: Vec<FullHeartbeat>) -> Vec<SearchTime> {
+fn search_times(heartbeats: Vec<HeartbeatRequest>) -> Vec<SearchTime> {
     heartbeats.into_iter().flat_map(|heartbeat| heartbeat.search_times.unwrap()).collect()
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use http::request::Parts;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeartbeatResponse};
 use serde::Serialize;
 
 use crate::api::app::App;
@@ -27,7 +27,7 @@ use crate::engine::metadata::collections::{MAX_COLLECTIONS, MAX_JSON_BYTES};
 #[schemars(rename = "HeartbeatResponse")]
 pub(crate) struct LeaseRenewal {
     #[serde(flatten)]
-    response: FullHeartbeatResponse,
+    response: HeartbeatResponse,
     /// Unknown fields of the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ignored: Vec<String>,
@@ -35,7 +35,7 @@ pub(crate) struct LeaseRenewal {
 
 /// A heartbeat body in which `NaN` and `Infinity` are read as `null`. They are not valid JSON, but Python emits them for a rate
 /// over a zero interval.
-pub(crate) struct HeartbeatWrite(Write<FullHeartbeat>);
+pub(crate) struct HeartbeatWrite(Write<HeartbeatRequest>);
 
 impl HeartbeatWrite {
     fn parse(parts: &Parts, caller: &Caller, body: &[u8], limit_bytes: usize) -> Result<Self, HttpError> {
@@ -92,7 +92,7 @@ pub(crate) async fn heartbeat(
     let split_off = request.splits.as_ref().and_then(|splits| splits.last_split_off());
     let response = app.coordinator.respond_to_heartbeat(&node, request).await?;
     observe_split_off(&app, &node, split_off);
-    let revision = response.lease.revision;
+    let revision = response.revision;
     // serde_ignored writes `?` for the inside of an `Option`.
     let renewal =
         LeaseRenewal { response, ignored: write.ignored.iter().map(|path| path.replace(".?", "")).collect() };
@@ -100,7 +100,11 @@ pub(crate) async fn heartbeat(
 }
 
 /// Applies the rules of `admission/rollback.rs`. The coordinator must not see a heartbeat that they refuse.
-async fn admit(app: &App, node: &NodeId, mut request: FullHeartbeat) -> Result<FullHeartbeat, HttpError> {
+async fn admit(
+    app: &App,
+    node: &NodeId,
+    mut request: HeartbeatRequest,
+) -> Result<HeartbeatRequest, HttpError> {
     if request.installed_revision > app.published().revision() {
         Box::pin(check_revision(app, node, &mut request)).await?;
     }
@@ -117,7 +121,7 @@ fn observe_split_off(app: &App, node: &NodeId, split_off: Option<ShardId>) {
 
 /// Checks an `installed_revision` above the published one. The read is linearizable, because the node may have its assignments
 /// from a control node that is ahead of this one.
-async fn check_revision(app: &App, node: &NodeId, request: &mut FullHeartbeat) -> Result<(), HttpError> {
+async fn check_revision(app: &App, node: &NodeId, request: &mut HeartbeatRequest) -> Result<(), HttpError> {
     let state = app.linearizable_state().await?;
     let claimed = request.installed_revision;
     request.installed_revision = rollback::installed_revision(&state, node, request)

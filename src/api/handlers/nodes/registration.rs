@@ -5,14 +5,14 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{
-    AssignedCollection, Checkpoints, FullRegistration, RegisterRequest, RegisterResponse, SeenState,
+    AssignedCollection, Checkpoints, FullRegistration, RegisterResponse, SeenState,
 };
 use serde::Serialize;
 
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
-use crate::api::extract::{Extract, Incoming, Write};
+use crate::api::extract::Write;
 use crate::api::handlers::resume::recovery;
 use crate::api::handlers::rows;
 use crate::api::parameters::node_id;
@@ -21,46 +21,6 @@ use crate::engine::admission::nodes::{self, Existence};
 use crate::engine::admission::rollback;
 use crate::engine::health::newest_copy;
 use crate::engine::metadata::{Answer, RejectionCode, RequestKey, view};
-
-/// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
-pub(crate) struct Registration(Write<FullRegistration>);
-
-/// The fields that `RegisterRequest` lacks.
-#[derive(serde::Deserialize)]
-struct LaterFields {
-    seen: Option<SeenState>,
-    splits: Option<bool>,
-    collections: Option<bool>,
-    named_only: Option<bool>,
-    partitions: Option<bool>,
-    shard_minimums: Option<bool>,
-    kind: Option<String>,
-}
-
-impl Extract for Registration {
-    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
-        let Write { caller, key, if_match, existence, body, mut ignored } =
-            Write::<RegisterRequest>::extract(request)?;
-        let mut body = FullRegistration::from(body);
-        let is_later = |field: &String| {
-            matches!(
-                field.as_str(),
-                "splits" | "seen" | "collections" | "named_only" | "partitions" | "shard_minimums" | "kind"
-            )
-        };
-        if ignored.iter().any(is_later) {
-            ignored.retain(|field| !is_later(field));
-            let later = Write::<LaterFields>::extract(request)?.body;
-            (body.seen, body.splits) = (later.seen, later.splits.unwrap_or_default());
-            body.collections = later.collections.unwrap_or_default();
-            body.named_only = later.named_only.unwrap_or_default();
-            body.partitions = later.partitions.unwrap_or_default();
-            body.shard_minimums = later.shard_minimums.unwrap_or_default();
-            body.kind = later.kind;
-        }
-        Ok(Self(Write { caller, key, if_match, existence, body, ignored }))
-    }
-}
 
 /// The response to a registration. It lists the ignored fields, so that a misspelled field is noticed.
 #[derive(Serialize, schemars::JsonSchema)]
@@ -84,7 +44,7 @@ pub(crate) struct Registered {
 pub(crate) async fn register(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
-    Registration(write): Registration,
+    write: Write<FullRegistration>,
 ) -> HandlerResult {
     let id = node_id(&id)?;
     check_not_ahead(&app, &id, write.body.seen.as_ref()).await?;

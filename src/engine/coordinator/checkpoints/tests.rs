@@ -1,5 +1,5 @@
 use ruvector_cluster_protocol::ids::Epoch;
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard};
 use serde_json::{Value, json};
 
 use super::*;
@@ -85,7 +85,7 @@ impl Leader {
     fn heartbeat(&mut self, name: &str, position: Position) {
         let held =
             HeldShard { id: SHARD, epoch: position.epoch, position: position.n, ..HeldShard::default() };
-        let request = FullHeartbeat::new(
+        let request = HeartbeatRequest::new(
             self.state.node(&id(name)).unwrap().incarnation,
             self.state.revision(),
             vec![held],

@@ -1,7 +1,7 @@
 //! The leader's decisions about reported damage and verifications.
 
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
-use ruvector_cluster_protocol::wire::FullHeartbeat;
+use ruvector_cluster_protocol::wire::HeartbeatRequest;
 use serde_json::{Value, json};
 
 use super::{World, id};
@@ -21,7 +21,7 @@ fn world() -> World {
 }
 
 fn report(world: &mut World, observed: &mut Observed, integrity: Value) {
-    let (node, mut request) = (id("d1"), FullHeartbeat::new(Incarnation(1), world.revision(), Vec::new()));
+    let (node, mut request) = (id("d1"), HeartbeatRequest::new(Incarnation(1), world.revision(), Vec::new()));
     request.integrity = Some(serde_json::from_value(integrity).unwrap());
     let heartbeat = Heartbeat::new(&world.metadata, &node, request, world.now());
     handle_heartbeat(&world.metadata, &mut world.leader_view, observed, heartbeat, world.now_ms).unwrap();

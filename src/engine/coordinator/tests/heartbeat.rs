@@ -1,7 +1,7 @@
 //! Tables for `handle_heartbeat`: the response to each kind of heartbeat, and what the leader retains of it.
 
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, Phase, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, Phase, WithoutQuorum};
 use serde_json::{Value, json};
 
 use super::{World, id};
@@ -39,7 +39,7 @@ impl Leader {
     }
 
     /// Returns the heartbeat of a healthy node that is up to date, with `fields` replaced.
-    fn request(&self, name: &str, fields: &Value) -> FullHeartbeat {
+    fn request(&self, name: &str, fields: &Value) -> HeartbeatRequest {
         let (state, node) = (&self.world.metadata, id(name));
         let shards: Vec<_> =
             state.shards_of(&node).map(|id| json!({"id": id, "epoch": 1, "position": 0})).collect();
@@ -156,7 +156,7 @@ fn lease_depends_on_the_status_of_the_node() {
         let (liveness, now_ms) = (&leader.world.leader_view.liveness, leader.world.now_ms);
         let is_expired = liveness.expired(now_ms).any(|(node, _)| *node == id("d1"));
         let has_returned = liveness.returned(now_ms).any(|(node, _)| *node == id("d1"));
-        let lease_ms = outcome.response.lease.lease_ms;
+        let lease_ms = outcome.response.lease_ms;
         assert_eq!((lease_ms, is_expired, has_returned, outcome.wakes_driver), expected, "{name}");
     }
 }

@@ -2,7 +2,7 @@
 //! survives.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard, MigrationKind, Phase};
 
 use super::super::decide::{Lane, decide};
 use super::world::World;
@@ -102,7 +102,7 @@ fn primary_must_report_its_copy() {
         let mut leader_view = LeaderView::default();
         for (installed_revision, partial, shards) in reported {
             let mut request =
-                FullHeartbeat::new(world.nodes[&from].incarnation, *installed_revision, shards.to_vec());
+                HeartbeatRequest::new(world.nodes[&from].incarnation, *installed_revision, shards.to_vec());
             request.partial = *partial;
             leader_view.record_heartbeat(&from, &request, 1, 0);
         }
@@ -123,7 +123,7 @@ fn only_a_filled_target_is_trusted_without_listing_copies() {
         let (mut leader_view, incarnation) =
             (LeaderView::default(), world.metadata.node(node).unwrap().incarnation);
         let installed_revision = world.metadata.revision();
-        let request = FullHeartbeat::new(incarnation, installed_revision, Vec::new());
+        let request = HeartbeatRequest::new(incarnation, installed_revision, Vec::new());
         leader_view.observe_registration(node, incarnation, 0);
         for lists_copies in listings {
             let mut request = request.clone();
@@ -148,7 +148,7 @@ fn only_a_filled_target_is_trusted_without_listing_copies() {
 fn goes(world: &World, node: &NodeId, installed_revision: Revision, epoch: Epoch) -> bool {
     let mut leader_view = world.leader_view.clone();
     leader_view.nodes.remove(node);
-    let request = FullHeartbeat::new(
+    let request = HeartbeatRequest::new(
         world.nodes[node].incarnation,
         installed_revision,
         vec![HeldShard { id: SHARD, epoch, ..HeldShard::default() }],
@@ -189,9 +189,9 @@ fn mismatch_with_assignments_requests_a_full_list() {
     let (metadata, now) = (world.metadata.clone(), world.now());
     let mut wants_all = |node: &NodeId, partial: bool, shards: &[HeldShard]| {
         let mut request =
-            FullHeartbeat::new(world.nodes[node].incarnation, metadata.revision(), shards.to_vec());
+            HeartbeatRequest::new(world.nodes[node].incarnation, metadata.revision(), shards.to_vec());
         request.partial = partial;
-        deliver(&metadata, &mut world.leader_view, node, request, now).response.lease.want_all
+        deliver(&metadata, &mut world.leader_view, node, request, now).response.want_all
     };
     assert!(!wants_all(&to, false, &[held]) && !wants_all(&to, true, &[]));
     assert!(wants_all(&to, false, &[]), "without its copy");

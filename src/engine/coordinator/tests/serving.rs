@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::unstable::AttachedStorage::{self, ReadOnly, Shared};
 use ruvector_cluster_protocol::wire::{
-    CopyFault, FailingCopy, FullHeartbeat, MigrationKind, Phase, Report, ServingReport,
+    CopyFault, FailingCopy, HeartbeatRequest, MigrationKind, Phase, Report, ServingReport,
 };
 
 use super::super::maintenance::stop_safety;
@@ -352,7 +352,7 @@ fn failing_read_only_copy_is_offered_only_a_source_that_serves() {
     for (opening, sources) in [(vec![SHARD], Vec::new()), (Vec::new(), vec![format!("{other}:1")])] {
         world.serving(&other).opening = opening;
         world.tick();
-        let mut request = FullHeartbeat::new(world.nodes[&node].incarnation, world.revision(), Vec::new());
+        let mut request = HeartbeatRequest::new(world.nodes[&node].incarnation, world.revision(), Vec::new());
         request.trouble.failing =
             vec![FailingCopy { shard: SHARD, cause: CopyFault::Store, detail: String::new() }];
         let now = world.now();

@@ -1,6 +1,6 @@
 //! How long the leader waits for a silent node while the failure timeout changes.
 
-use ruvector_cluster_protocol::wire::FullHeartbeat;
+use ruvector_cluster_protocol::wire::HeartbeatRequest;
 use serde_json::json;
 
 use super::world::{TICK_MS, World, deliver, id};
@@ -96,10 +96,10 @@ fn lowered_timeout_applies_to_a_node_that_follows_its_heartbeats() {
     lower_and_settle(&mut world);
     let (node, now) = (id("plain"), world.now());
     let mut request =
-        FullHeartbeat::new(world.nodes[&node].incarnation, world.metadata.revision(), Vec::new());
+        HeartbeatRequest::new(world.nodes[&node].incarnation, world.metadata.revision(), Vec::new());
     request.follows_lease = true;
     let outcome = deliver(&world.metadata, &mut world.leader_view, &node, request, now);
-    assert_eq!(outcome.response.lease.lease_ms, 4_000);
+    assert_eq!(outcome.response.lease_ms, 4_000);
     assert_eq!(seconds_to_verdict(&mut world, "plain"), 4);
 }
 

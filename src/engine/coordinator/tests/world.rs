@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{CollectionsReport, IntegrityReport, ServingReport, SplitReport};
 use ruvector_cluster_protocol::wire::{
-    DiskReport, FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport,
+    DiskReport, HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport,
     MigrationKind, PatchNodeRequest, Phase, RebalancePolicy, Report, Role, SlowPeer, Trouble,
 };
 
@@ -45,7 +45,7 @@ pub(crate) struct DataNode {
     /// If set, its heartbeats also list the shards' epochs, and an opening primary has not begun.
     pub(crate) serving: Option<ServingReport>,
     /// Changes each of its heartbeats last.
-    pub(crate) edit: fn(&mut FullHeartbeat),
+    pub(crate) edit: fn(&mut HeartbeatRequest),
 }
 
 pub(crate) struct World {
@@ -92,7 +92,7 @@ pub(crate) fn deliver(
     state: &Metadata,
     view: &mut LeaderView,
     node: &NodeId,
-    request: FullHeartbeat,
+    request: HeartbeatRequest,
     now: Now,
 ) -> HeartbeatOutcome {
     let heartbeat = Heartbeat::new(state, node, request, now);
@@ -374,7 +374,7 @@ impl World {
             ..HeldShard::default()
         });
         let installed = data.installed.unwrap_or(self.metadata.revision());
-        let mut request = FullHeartbeat::new(data.incarnation, installed, held.collect());
+        let mut request = HeartbeatRequest::new(data.incarnation, installed, held.collect());
         request.memory = self.memory.get(node).cloned();
         request.index_backlogs = self.indexes.get(node).cloned();
         request.index_sizes.clone_from(&self.index_sizes);
@@ -390,7 +390,7 @@ impl World {
         let HeartbeatOutcome { response, grant, .. } =
             deliver(&self.metadata, &mut self.leader_view, node, request, now);
         let granted = matches!(grant, Grant::Granted(_)) && !self.metadata.is_suspended();
-        assert_eq!(response.lease.lease_ms > 0, granted);
+        assert_eq!(response.lease_ms > 0, granted);
     }
 
     fn is_opening(&self, node: &NodeId, shard: ShardId) -> bool {
@@ -403,7 +403,7 @@ impl World {
 
     /// Carries out the node's assignments and reports them.
     fn work(&mut self, node: &NodeId) {
-        let assigned = view::full_assignments(&self.metadata, node).unwrap().assigned.assignments;
+        let assigned = view::full_assignments(&self.metadata, node).unwrap().assignments;
         let roles: Vec<(ShardId, Role)> = assigned.iter().map(|one| (one.shard, one.role)).collect();
         let mut reports = Vec::new();
         for (id, role) in roles {
@@ -464,7 +464,7 @@ impl World {
 
     /// Whether the target withholds its report, as the data node library does.
     fn awaits_index(&self, node: &NodeId, row: &MigrationRow) -> bool {
-        let mut beat = FullHeartbeat::new(Incarnation(0), Revision(0), Vec::new());
+        let mut beat = HeartbeatRequest::new(Incarnation(0), Revision(0), Vec::new());
         beat.index_backlogs = self.indexes.get(node).cloned();
         row.kind == MigrationKind::Move
             && beat.index_backlogs.iter().flatten().any(|backlog| backlog.shard == row.shard)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{Incarnation, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, RebalancePolicy, Report,
+    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, RebalancePolicy, Report,
 };
 
 use super::*;
@@ -73,7 +73,7 @@ impl Cluster {
         for node in names {
             let held = cluster.state.shards_of(&node);
             let held = held.map(|id| HeldShard { id, size_bytes: 100, ..HeldShard::default() });
-            let beat = FullHeartbeat::new(Incarnation(1), cluster.state.revision(), held.collect());
+            let beat = HeartbeatRequest::new(Incarnation(1), cluster.state.revision(), held.collect());
             cluster.leader_view.record_heartbeat(&node, &beat, cluster.state.num_shards(), NOW_MS);
         }
         cluster

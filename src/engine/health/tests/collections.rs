@@ -128,7 +128,7 @@ impl Cluster {
     fn beat(&mut self, node: &str, collections: Value) {
         let held = |id| HeldShard { id, vectors: 10, size_bytes: 10 << 30, ..HeldShard::default() };
         let held = self.state.shards_of(&id(node)).map(held).collect();
-        let mut heartbeat = FullHeartbeat::new(Incarnation(1), self.state.revision(), held);
+        let mut heartbeat = HeartbeatRequest::new(Incarnation(1), self.state.revision(), held);
         heartbeat.splits = Some(Default::default());
         heartbeat.collections = Some(serde_json::from_value(collections).unwrap());
         deliver(&self.state, &mut self.view, &id(node), heartbeat, NOW);

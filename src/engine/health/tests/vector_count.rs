@@ -43,7 +43,7 @@ fn copy(shard: u32, vectors: u64) -> HeldShard {
 }
 
 fn list(leader_view: &mut LeaderView, name: &str, installed: Revision, copies: &[HeldShard]) {
-    let heartbeat = FullHeartbeat::new(Incarnation(1), installed, copies.to_vec());
+    let heartbeat = HeartbeatRequest::new(Incarnation(1), installed, copies.to_vec());
     leader_view.record_heartbeat(&id(name), &heartbeat, 12, 0);
 }
 

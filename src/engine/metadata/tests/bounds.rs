@@ -163,14 +163,14 @@ fn delta_from_before_restart_requires_full_assignments() {
         &entry_of(Command::Coordinate { changes: vec![assign(2, 0, "a")] }, None),
     );
     let a = NodeId::new("a").unwrap();
-    let delta = view::changed_assignments(&state, &a, Revision(3)).unwrap().unwrap().assigned;
+    let delta = view::changed_assignments(&state, &a, Revision(3)).unwrap().unwrap();
     assert_eq!(delta.assignments.iter().map(|a| a.shard).collect::<Vec<_>>(), [ShardId(2)]);
     let restarted = Metadata::from_rows(state.to_rows()).unwrap();
     let refused = view::changed_assignments(&restarted, &a, Revision(3)).unwrap_err();
     assert_eq!(refused.known_since, Revision(4));
-    let known = view::changed_assignments(&restarted, &a, Revision(4)).unwrap().unwrap().assigned;
+    let known = view::changed_assignments(&restarted, &a, Revision(4)).unwrap().unwrap();
     assert_eq!(known.assignments, []);
-    assert_eq!(view::full_assignments(&restarted, &a).unwrap().assigned.assignments.len(), 3);
+    assert_eq!(view::full_assignments(&restarted, &a).unwrap().assignments.len(), 3);
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn restore_keeps_invariants_and_raises_counters() {
         for (was, now) in state.nodes().zip(restored.nodes()) {
             assert_eq!((&now.id, &now.store_id), (&was.id, &was.store_id));
             assert!(now.incarnation.0 >= was.incarnation.0 + RESTORE_STEP);
-            assert_eq!(view::full_assignments(&restored, &now.id).unwrap().assigned.assignments, []);
+            assert_eq!(view::full_assignments(&restored, &now.id).unwrap().assignments, []);
         }
         for (was, now) in state.shards().zip(restored.shards()) {
             assert!(was.primary.is_none() || now.epoch.0 >= was.epoch.0 + RESTORE_STEP);
@@ -134,7 +134,7 @@ fn a_restored_cluster_serves_once_it_is_resumed_and_can_be_restored_again() {
             // A node that received empty assignments must fetch them in full, not as a delta.
             assert!(restored.assignments_changed(&node.id, before.revision()));
             view::changed_assignments(&restored, &node.id, before.revision()).unwrap_err();
-            let assigned = view::full_assignments(&restored, &node.id).unwrap().assigned.assignments.len();
+            let assigned = view::full_assignments(&restored, &node.id).unwrap().assignments.len();
             assert_eq!(assigned, restored.shards_of(&node.id).count());
         }
         resumed += led;

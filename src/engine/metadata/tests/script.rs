@@ -161,7 +161,7 @@ impl Runner {
     }
 
     fn assigned(&self, id: &NodeId) -> String {
-        let Some(all) = view::full_assignments(&self.state, id).map(|all| all.assigned) else {
+        let Some(all) = view::full_assignments(&self.state, id) else {
             return "not registered\n".to_owned();
         };
         let mut text = format!("{id} in run {}\n", all.incarnation);

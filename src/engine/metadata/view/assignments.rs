@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, MigrationKind, NodeAddr, Role,
 };
-use ruvector_cluster_protocol::wire::{AssignedSplits, FullAssignments, SplitPhase};
+use ruvector_cluster_protocol::wire::{AssignedSplits, SplitPhase};
 
 use super::super::{Metadata, MigrationRow, ShardRow};
 use super::collections;
@@ -18,7 +18,7 @@ pub struct Compacted {
 }
 
 /// Returns all of the node's assignments, which are empty while the cluster is suspended. Returns `None` for an unknown node.
-pub fn full_assignments(state: &Metadata, node: &NodeId) -> Option<FullAssignments> {
+pub fn full_assignments(state: &Metadata, node: &NodeId) -> Option<AssignmentsResponse> {
     // A node would act on an assignment, and could overwrite other copies with an older one.
     let all = state.roles_of(node).filter(|_| !state.is_suspended()).map(|(shard, _)| shard);
     let assignments = all.filter_map(|shard| assignment(state, shard, node)).collect();
@@ -33,7 +33,7 @@ pub(crate) fn changed_assignments(
     state: &Metadata,
     node: &NodeId,
     since: Revision,
-) -> Result<Option<FullAssignments>, Compacted> {
+) -> Result<Option<AssignmentsResponse>, Compacted> {
     if state.is_suspended() {
         return Ok(full_assignments(state, node));
     }
@@ -54,8 +54,8 @@ pub(crate) fn changed_assignments(
     Ok(Some(complete(state, answer)))
 }
 
-/// Adds the fields that the frozen part lacks.
-pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
+/// Adds the splits and the collections of the assigned shards.
+pub(super) fn complete(state: &Metadata, mut response: AssignmentsResponse) -> AssignmentsResponse {
     let splits = |&Assignment { shard, role, .. }: &Assignment| {
         let row = state.tables.splits.get(&shard)?;
         let dividing = row.active.as_ref().filter(|split| {
@@ -65,13 +65,9 @@ pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullA
         splits.spread = dividing.and_then(|split| split.spread);
         Some(splits)
     };
-    let mut full = FullAssignments::from(assigned);
-    full.splits = full.assigned.assignments.iter().filter_map(splits).collect();
-    full.collections = collections::assigned(state, full.assigned.assignments.iter().map(|one| one.shard));
-    full.state_id = state.state_id();
-    full.min_in_sync = Some(state.min_in_sync()).filter(|copies| *copies > 1);
-    full.min_in_sync_mode = state.min_in_sync_mode();
-    full
+    response.splits = response.assignments.iter().filter_map(splits).collect();
+    response.collections = collections::assigned(state, response.assignments.iter().map(|one| one.shard));
+    response
 }
 
 /// Returns an empty delta.
@@ -84,6 +80,11 @@ fn nothing(state: &Metadata, node: &NodeId) -> Option<AssignmentsResponse> {
         full: false,
         assignments: Vec::new(),
         removed: Vec::new(),
+        splits: Vec::new(),
+        state_id: state.state_id(),
+        min_in_sync: Some(state.min_in_sync()).filter(|copies| *copies > 1),
+        min_in_sync_mode: state.min_in_sync_mode(),
+        collections: Vec::new(),
     })
 }
 

@@ -5,9 +5,10 @@
 use serde::{Serialize, Serializer};
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::hashing::PartitionHash;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
-use ruvector_cluster_protocol::wire::{CollectionChange, ShardStatus, WatchChange};
+use ruvector_cluster_protocol::wire::{CollectionChange, Shard, ShardStatus, WatchChange};
 
 use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
@@ -29,8 +30,36 @@ enum Kind {
     NodeRemoved(NodeId),
     Migration(Arc<MigrationRow>),
     Policy(Revision),
-    /// Released clients ignore these, while a `Shard` that their map lacks would make them load it again.
+    /// Its type of change differs from that of `default`'s shards, so a client that knows only `default` ignores it.
+    NamedShard(Box<NamedShard>),
     Collection(Box<CollectionChange>),
+}
+
+/// A shard of a named collection.
+#[derive(Debug)]
+struct NamedShard {
+    row: Arc<ShardRow>,
+    status: ShardStatus,
+    collection: CollectionId,
+    is_partitioned: bool,
+    from: Option<ShardId>,
+    spread: Option<PartitionHash>,
+}
+
+impl NamedShard {
+    fn to_change(&self) -> CollectionChange {
+        let collection = self.collection;
+        let shard = Shard {
+            from: self.from,
+            spread: self.spread,
+            ..shard_in(&self.row, self.status, ShardSoft::default())
+        };
+        if self.is_partitioned {
+            CollectionChange::PartitionedShard { collection, shard }
+        } else {
+            CollectionChange::CollectionShard { collection, shard }
+        }
+    }
 }
 
 impl Noted {
@@ -44,16 +73,21 @@ impl Noted {
                 if collection == CollectionId::DEFAULT {
                     Kind::Shard(Arc::clone(&entry.row), status, from)
                 } else {
-                    let shard = shard_in(&entry.row, status, ShardSoft::default());
-                    Kind::Collection(Box::new(match state.separator_of(*id) {
-                        Some(_) => CollectionChange::PartitionedShard { collection, shard, from, spread },
-                        None => CollectionChange::CollectionShard { collection, shard, from },
+                    let row = Arc::clone(&entry.row);
+                    let is_partitioned = state.separator_of(*id).is_some();
+                    Kind::NamedShard(Box::new(NamedShard {
+                        row,
+                        status,
+                        collection,
+                        is_partitioned,
+                        from,
+                        spread,
                     }))
                 }
             }
             Modified::Collection(id) => {
                 let record = collections::record(state, state.tables.collections.get(id)?);
-                // As in the map, released clients must not learn of a partitioned collection.
+                // As in the map, a client that can't route partitions must not learn of such a collection.
                 Kind::Collection(Box::new(match record.partition_separator {
                     Some(_) => CollectionChange::PartitionedCollection(record),
                     None => CollectionChange::Collection(record),
@@ -81,11 +115,10 @@ impl Noted {
     pub(crate) fn add_to(&self, rows: &mut ChangedRows) {
         match &self.0 {
             Kind::Shard(row, ..) => rows.shards.push(row.id),
+            Kind::NamedShard(shard) => rows.shards.push(shard.row.id),
             Kind::Node(record, _) => _ = rows.nodes.insert(record.row.id.clone()),
             Kind::NodeRemoved(id) => _ = rows.nodes.insert(id.clone()),
             Kind::Collection(change) => match &**change {
-                CollectionChange::CollectionShard { shard, .. }
-                | CollectionChange::PartitionedShard { shard, .. } => rows.shards.push(shard.id),
                 CollectionChange::Collection(record) | CollectionChange::PartitionedCollection(record) => {
                     rows.collections.insert(record.id);
                 }
@@ -99,31 +132,25 @@ impl Noted {
     /// Converts the change to the wire type that watchers receive.
     pub fn told(&self) -> WatchChange {
         match &self.0 {
-            Kind::Shard(row, status, _) => WatchChange::Shard(shard_in(row, *status, ShardSoft::default())),
+            Kind::Shard(row, status, from) => {
+                WatchChange::Shard(Shard { from: *from, ..shard_in(row, *status, ShardSoft::default()) })
+            }
             Kind::Node(record, holdings) => {
                 WatchChange::Node(node_holding(&record.row, holdings.as_deref(), NodeSoft::default()))
             }
             Kind::NodeRemoved(id) => WatchChange::NodeRemoved { id: id.clone() },
             Kind::Migration(row) => WatchChange::Migration(migration(row, MigrationSoft::default())),
             Kind::Policy(revision) => WatchChange::Policy { revision: *revision },
-            Kind::Collection(_) => WatchChange::Other,
+            Kind::NamedShard(_) | Kind::Collection(_) => WatchChange::Other,
         }
     }
 }
 
-/// Serializes [`Noted::told`], with the field `from` for a split-off shard, and with the changes of collections.
+/// Serializes [`Noted::told`], and the changes of collections.
 impl Serialize for Noted {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct SplitOff {
-            #[serde(flatten)]
-            change: WatchChange,
-            from: ShardId,
-        }
         match &self.0 {
-            Kind::Shard(_, _, Some(from)) => {
-                SplitOff { change: self.told(), from: *from }.serialize(serializer)
-            }
+            Kind::NamedShard(shard) => shard.to_change().serialize(serializer),
             Kind::Collection(change) => change.serialize(serializer),
             _ => self.told().serialize(serializer),
         }

@@ -2,25 +2,22 @@
 
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{
-    PartitionRoute, Route, RouteDetails, RouteHealth, RouteNode, ShardRoute,
-};
+use ruvector_cluster_protocol::wire::{PartitionRoute, Route, RouteHealth, RouteNode, ShardRoute};
 
 use crate::engine::metadata::Metadata;
 use crate::engine::metadata::collections::CollectionRow;
 
 /// Returns the shard and nodes for a key of `default`, or `None` before bootstrap.
 pub fn route(state: &Metadata, key: &str) -> Option<Route> {
-    route_in(state, CollectionId::DEFAULT, key).map(|details| details.route)
+    route_in(state, CollectionId::DEFAULT, key)
 }
 
 /// Returns the shard and nodes for a key, or `None` if there is no such collection.
-pub(crate) fn route_in(state: &Metadata, collection: CollectionId, key: &str) -> Option<RouteDetails> {
+pub(crate) fn route_in(state: &Metadata, collection: CollectionId, key: &str) -> Option<Route> {
     let (generation, revision) = (state.founded()?.generation, state.revision());
     let ShardRoute { shard, epoch, primary, replicas, health, .. } =
         shard_route(state, state.shard_of_key_in(collection, key)?)?;
-    let route = Route { key: key.to_owned(), shard, epoch, primary, replicas, generation, revision };
-    Some(RouteDetails::new(route, health))
+    Some(Route { key: key.to_owned(), shard, epoch, primary, replicas, generation, revision, health })
 }
 
 /// Returns the shards and nodes for a partition of `collection`.

@@ -8,7 +8,7 @@ use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::unstable::Input;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, PEER_AHEAD, Report};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, PEER_AHEAD, Report};
 
 use super::{Message, World};
 use crate::control::leader_now;
@@ -174,14 +174,14 @@ impl World {
         let node = self.node(at);
         node.beat = (sent_ms, node.installed);
         let (name, run) = (node.name.clone(), node.run);
-        let mut request = FullHeartbeat::new(run, node.installed, node.held());
+        let mut request = HeartbeatRequest::new(run, node.installed, node.held());
         request.disk_free_bytes = Some(1 << 40);
         request.splits = self.has_splits().then(|| self.nodes[at].split_report());
         request.fenced_by_copies = self.nodes[at].is_fenced;
         if let Some(response) = self.control().heartbeat(now_ms, &name, request)
-            && response.lease.lease_ms > 0
+            && response.lease_ms > 0
         {
-            let (lease_ms, assigned) = (response.lease.lease_ms, response.lease.assigned_revision);
+            let (lease_ms, assigned) = (response.lease_ms, response.assigned_revision);
             self.send(Message::Granted { to: at, run, sent_ms, lease_ms, assigned });
         }
         true

@@ -10,7 +10,7 @@ use ruvector_cluster_data_node::replica::{OpId, Replica, ReportId, Ticket, Value
 use ruvector_cluster_data_node::unstable::{self, ClientWrite, Input, Operation, Output, Reply};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position, Revision};
-use ruvector_cluster_protocol::wire::{FullAssignments, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{AssignmentsResponse, WithoutQuorum};
 
 use super::{Message, World};
 use crate::copy::{Assigned, Caller, CopyId, PeerRequest, Reading, StampRead, Waiter};
@@ -361,12 +361,12 @@ impl World {
     }
 
     /// Passes the node its assignments, which are newer than the installed ones.
-    pub(crate) fn take_assignments(&mut self, at: usize, all: &FullAssignments) {
-        self.node(at).installing = Some(all.assigned.revision);
+    pub(crate) fn take_assignments(&mut self, at: usize, all: &AssignmentsResponse) {
+        self.node(at).installing = Some(all.revision);
         for id in self.copies_on(at) {
             let splits = all.splits.iter().find(|splits| splits.shard == id.shard);
             let cuts = splits.map(|splits| splits.cuts.clone()).unwrap_or_default();
-            let assignment = all.assigned.assignments.iter().find(|assignment| assignment.shard == id.shard);
+            let assignment = all.assignments.iter().find(|assignment| assignment.shard == id.shard);
             let new = assignment.cloned().map(|assignment| Assigned { assignment, cuts });
             if new.as_ref() == self[id].fetched() {
                 continue;

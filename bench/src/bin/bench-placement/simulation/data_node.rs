@@ -7,7 +7,7 @@ use ruvector_cluster::metadata::{Answer, Command, Metadata, ShardRow};
 use ruvector_cluster::unstable::{Heartbeat, Observed, handle_heartbeat};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    CollectionDisk, CollectionMemory, CollectionsReport, FullHeartbeat, HalvesReport, HeldShard,
+    CollectionDisk, CollectionMemory, CollectionsReport, HalvesReport, HeartbeatRequest, HeldShard,
     InSyncMember, InSyncProposal, MemoryReport, Phase, Report, Role, SplitPhase, SplitReport,
 };
 
@@ -84,7 +84,7 @@ impl Simulation {
         node.held = held;
     }
 
-    fn heartbeat(&mut self, number: usize) -> FullHeartbeat {
+    fn heartbeat(&mut self, number: usize) -> HeartbeatRequest {
         let DataNode { id, held, .. } = &self.nodes[number];
         let sizes: Vec<f64> = held.iter().map(|shard| self.held_bytes(id, *shard)).collect();
         let Self { metadata, nodes, collections, collection_ids, shards, noise, heartbeats, .. } = self;
@@ -126,7 +126,7 @@ impl Simulation {
         memory.holds_copies = true;
         let incarnation = metadata.node(&node.id).unwrap().incarnation;
         let listed = if is_partial { Vec::new() } else { copies };
-        let mut request = FullHeartbeat::new(incarnation, metadata.revision(), listed);
+        let mut request = HeartbeatRequest::new(incarnation, metadata.revision(), listed);
         for index in held_collections {
             let (id, collection) = (collection_ids[index], collections[index]);
             memory.collections.push(CollectionMemory::new(id, thousandths(collection.memory_ratio)));

@@ -8,8 +8,8 @@ use crate::hashing::PartitionHash;
 use crate::ids::{CollectionId, Revision};
 use crate::wire::{
     AliasChange, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
-    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, RestoreRequest, RouteBatch,
-    RouteRequest, Time, UndropRequest,
+    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, RestoreRequest, RouteRequest,
+    RouteResponse, Time, UndropRequest,
 };
 
 /// Each method that changes a collection returns once the change is committed. [`ControlClient::collection`] then waits until
@@ -152,7 +152,11 @@ impl ControlClient {
     ///
     /// # Errors
     /// [`ControlError`]: 404 if there is no such collection, and 422 for over 10,000 keys or a key that lacks its partition.
-    pub async fn route_keys(&self, collection: &str, keys: Vec<String>) -> Result<RouteBatch, ControlError> {
+    pub async fn route_keys(
+        &self,
+        collection: &str,
+        keys: Vec<String>,
+    ) -> Result<RouteResponse, ControlError> {
         let call = Call::write(Method::POST, "/v1/route", &RouteRequest { keys })?;
         Ok(self.send(&call.unkeyed().query("collection", collection)).await?.body)
     }

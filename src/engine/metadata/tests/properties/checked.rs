@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, FullAssignments, ShardStatus};
+use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, AssignmentsResponse, ShardStatus};
 
 use super::routers::Routers;
 use crate::engine::metadata::brought::BroughtCommand;
@@ -179,9 +179,9 @@ fn is_idempotent(op: &Op) -> bool {
     }
 }
 
-fn by_shard(all: &FullAssignments) -> BTreeMap<ShardId, (&Assignment, Option<&AssignedSplits>)> {
+fn by_shard(all: &AssignmentsResponse) -> BTreeMap<ShardId, (&Assignment, Option<&AssignedSplits>)> {
     let splits = |shard| all.splits.iter().find(|splits| splits.shard == shard);
-    all.assigned.assignments.iter().map(|one| (one.shard, (one, splits(one.shard)))).collect()
+    all.assignments.iter().map(|one| (one.shard, (one, splits(one.shard)))).collect()
 }
 
 /// Checks that each node's assignment revision and delta match the actual change.
@@ -200,7 +200,7 @@ fn check_assignments(before: &Metadata, after: &Metadata, op: &Op, at: &str) {
             all
         });
         let [old, new] = [&was, &now].map(|all| {
-            (all.assigned.incarnation, by_shard(all), all.min_in_sync, all.min_in_sync_mode, &all.collections)
+            (all.incarnation, by_shard(all), all.min_in_sync, all.min_in_sync_mode, &all.collections)
         });
         let (is_notified, differs) = (after.assignments_changed(id, before.revision()), old != new);
         assert!(is_notified == differs || (is_notified && !is_exact), "{id} {at}: {was:?} became {now:?}");
@@ -209,7 +209,7 @@ fn check_assignments(before: &Metadata, after: &Metadata, op: &Op, at: &str) {
         assert_eq!(delta.is_err(), is_resume, "only a resume requires the full assignments: {id} {at}");
         if let Ok(Some(delta)) = &delta {
             let mut patched = by_shard(&was);
-            patched.retain(|shard, _| !delta.assigned.removed.contains(shard));
+            patched.retain(|shard, _| !delta.removed.contains(shard));
             patched.extend(by_shard(delta));
             assert_eq!(patched, by_shard(&now), "the delta of {id} {at}");
         }
