@@ -6,9 +6,8 @@
 //! - [`security`]: tokens, TLS, and the files that give a client its credentials (access files).
 //! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
 //! - [`write_id`]: identifies the attempts of a write to a data node.
-//! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
-//! - [`origin`], [`resolve`]: a check against cross-origin browser requests, and name resolution that survives DNS outages.
-//! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
+//! - [`clock`]: the clock that leases are measured with.
+//! - [`origin`]: a check against cross-origin browser requests.
 //!
 //! For data nodes (feature `data-node`, on by default):
 //! - [`data_node`]: the modules for building a data node. Its submodule [`node`] is a complete data node except for the database
@@ -27,11 +26,8 @@ pub use ruvector_cluster_data_node::testing;
 #[cfg(feature = "data-node")]
 pub use ruvector_cluster_data_node::{agent, copies, handler, node, replica};
 pub use ruvector_cluster_protocol::{
-    BodyError, causes, chance, clock, control, decode_json_body, hashing, ids, map, origin, recurring,
-    resolve, router, watch, wire, write_id,
+    clock, control, hashing, ids, map, origin, router, watch, wire, write_id,
 };
-#[doc(hidden)]
-pub use ruvector_cluster_protocol::{debug_with_causes, fail_point};
 #[cfg(feature = "data-node")]
 pub use ruvector_cluster_protocol::{gossip, metrics};
 pub use ruvector_cluster_security as security;

@@ -18,7 +18,7 @@ use smol_str::SmolStr;
 pub use write_id::WriteId;
 
 /// Maximum length of a node id, in bytes (docs/reference/api.md, "Conventions").
-pub const MAX_NODE_ID_BYTES: usize = 64;
+const MAX_NODE_ID_BYTES: usize = 64;
 
 /// The name of a data node or control node: 1 to 64 characters of `A-Z a-z 0-9 . _ -`. Cloning is cheap.
 // Up to 23 bytes are stored inline, so that comparing and copying the keys of a map touches no other memory.
@@ -58,7 +58,7 @@ impl NodeId {
     /// Validates `id` and creates a node id from it.
     ///
     /// # Errors
-    /// [`InvalidNodeId`] when it is empty, longer than [`MAX_NODE_ID_BYTES`], or has another character.
+    /// [`InvalidNodeId`] when it is empty, longer than 64 bytes, or has another character.
     pub fn new(id: &str) -> Result<Self, InvalidNodeId> {
         let legal = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         if id.is_empty() || id.len() > MAX_NODE_ID_BYTES || !id.bytes().all(legal) {

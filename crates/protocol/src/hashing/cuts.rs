@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::spread::{HashedKey, all_take, first_shard};
+use super::spread::{HashedKey, first_shard};
 use super::{CutSide, PartitionHash, Separator, hash_of_key, jump_hash};
 use crate::ids::{CollectionId, Epoch, ShardId};
 
@@ -96,17 +96,6 @@ impl Cuts {
         separator.partition_of(key).is_ok()
             && first_shard(collection, hashed.partition, num_shards) == self.origin_of(shard)
             && self.lead_to(shard, hashed)
-    }
-
-    /// Like [`Cuts::routes_key_to`], for any key of `partition`.
-    pub fn routes_partition_to(
-        &self,
-        shard: ShardId,
-        (collection, num_shards): (CollectionId, u32),
-        partition: PartitionHash,
-    ) -> bool {
-        first_shard(collection, partition, num_shards) == self.origin_of(shard)
-            && all_take(self.sides(shard), partition)
     }
 
     /// Whether the cut after these gives `key` to the split-off shard, in a collection without partitions.

@@ -72,7 +72,7 @@ impl Lineage {
 }
 
 /// Whether keys of `partition` can take all of `sides`, which begin with a shard's first cut.
-pub(super) fn all_take(sides: impl Iterator<Item = CutSide>, partition: PartitionHash) -> bool {
+fn all_take(sides: impl Iterator<Item = CutSide>, partition: PartitionHash) -> bool {
     sides.enumerate().all(|(depth, side)| side.takes(partition, depth))
 }
 

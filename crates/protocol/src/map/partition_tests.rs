@@ -106,9 +106,8 @@ impl World {
         assert!(shards.is_sorted_by(|a, b| a < b), "{shards:?}");
         assert!(shards.len() <= 1 + self.cuts.iter().filter(|cut| cut.spread == Some(hash)).count());
         assert!(keys_of(tenant).all(|key| shards.contains(&self.specified_shard(&key))));
-        for (shard, (cuts, _)) in &self.copies {
-            let accepts = cuts.routes_partition_to(*shard, (DOCS, self.num_shards), hash);
-            assert_eq!([accepts, docs.lineage(*shard).unwrap().may_hold(hash)], [shards.contains(shard); 2]);
+        for shard in self.copies.keys() {
+            assert_eq!(docs.lineage(*shard).unwrap().may_hold(hash), shards.contains(shard));
         }
         for older in &self.maps {
             let (old_docs, mut reached) = (older.collection("docs").unwrap(), Vec::new());

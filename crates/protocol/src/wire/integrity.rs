@@ -110,7 +110,7 @@ pub struct VerifyRequest {
     /// The shard to verify. If absent, the node verifies all its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<ShardId>,
-    /// Also remove the deleted and overwritten rows from each copy's files. Nodes up to 0.1.15 ignore this.
+    /// Also remove the deleted and overwritten rows from each copy's files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
     /// Handle the files of displaced rows in this way, and verify no copy.

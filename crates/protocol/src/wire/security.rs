@@ -106,7 +106,7 @@ pub struct SecurityReport {
     pub fault: Option<String>,
     /// The callers that the node denied within the last minute.
     pub refused: Vec<Refused>,
-    /// The node's wall-clock time when it made this report, in milliseconds since the Unix epoch. Version 0.1.0 does not send it.
+    /// The node's wall-clock time when it made this report, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub clock_ms: Option<u64>,
     /// The number of scoped tokens in the node's roster. A roster that an older build has stored lacks them.

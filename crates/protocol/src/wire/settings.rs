@@ -38,14 +38,14 @@ impl fmt::Display for WithoutQuorum {
 pub struct RuntimeSettings {
     /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
     pub without_quorum: WithoutQuorum,
-    /// A data node is declared down after this long without a heartbeat. Control nodes before 0.1.16 omit it.
+    /// A data node is declared down after this long without a heartbeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_timeout_ms: Option<u64>,
     /// The longest failure timeout that still applies to a live data node. It is above `failure_timeout_ms` until a lowered
     /// timeout is in force for all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub longest_failure_timeout_ms: Option<u64>,
-    /// The wanted number of copies per shard. Control nodes before 0.1.7 omit it.
+    /// The wanted number of copies per shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
     /// A shard with fewer in-sync copies refuses writes. It is 1 in the mode `auto`, where a shard's own minimum may be higher.
@@ -54,19 +54,19 @@ pub struct RuntimeSettings {
     /// Whether each shard has its own minimum. Absent before command version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync_mode: Option<MinInSyncMode>,
-    /// How long the copies of a gracefully stopped data node are not rebuilt. Older control nodes omit it.
+    /// How long the copies of a gracefully stopped data node are not rebuilt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
-    /// How long a starting data node delays the rebuilding of its copies at most. Older control nodes omit it.
+    /// How long a starting data node delays the rebuilding of its copies at most.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_limit_ms: Option<u64>,
-    /// How long a start may make no progress before that delay ends. Older control nodes omit it.
+    /// How long a start may make no progress before that delay ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_stall_ms: Option<u64>,
-    /// The fraction of its memory at which a data node takes no new copies. Older control nodes omit it.
+    /// The fraction of its memory at which a data node takes no new copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_watermark: Option<Thousandths>,
-    /// Whether the leader takes a slow data node out of service. It reports one either way. Older control nodes omit it.
+    /// Whether the leader takes a slow data node out of service. It reports one either way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside_slow_nodes: Option<bool>,
     /// Shards with more bytes than this are split. If null, no shard is split for its size.
@@ -74,7 +74,7 @@ pub struct RuntimeSettings {
     /// Whether a shard is split if it has more load than any node's share.
     #[serde(default)]
     pub split_hot: bool,
-    /// How long after its last split a shard is not split automatically. Control nodes before 0.1.7 omit it.
+    /// How long after its last split a shard is not split automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_interval_ms: Option<u64>,
     /// The revision at which the settings last changed. It is also their ETag.
@@ -171,14 +171,6 @@ pub struct PatchSettingsRequest {
 /// Distinguishes null from an absent field.
 pub(super) fn present<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(value).map(Some)
-}
-
-impl PatchSettingsRequest {
-    /// Adds a new replication factor to the request.
-    #[must_use]
-    pub fn with_replication_factor(self, factor: u32) -> Self {
-        Self { replication_factor: Some(factor), ..self }
-    }
 }
 
 impl From<WithoutQuorum> for PatchSettingsRequest {

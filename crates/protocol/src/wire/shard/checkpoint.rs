@@ -13,7 +13,7 @@ pub const SET_BACK: &str = "set_back";
 /// The `error` of a report in which a primary yields its role to a copy with a longer log. `in_sync_set` names only that copy.
 pub const PEER_AHEAD: &str = "peer_ahead";
 
-/// The `checkpoints` field of a registration response. Older control nodes omit it.
+/// The `checkpoints` field of a registration response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
