@@ -16,12 +16,11 @@ from test_retry import Scripted
 
 AT_9 = {"X-Cluster-Revision": "9"}
 MOVED = change(8, *(shard(n, "d2", 8) for n in range(4)))
-POLL = Reply(200, {"revision": 9, "events": [MOVED[2]]}, AT_9)
 
 
 class CatchingUp(Scripted):
     def setUp(self) -> None:
-        self.replies: dict[str, Any] = {"map": Reply(200, map_at(7)), "pause": Reply(200, {"revision": 9}, AT_9), "watch": POLL}
+        self.replies: dict[str, Any] = {"map": Reply(200, map_at(7)), "pause": Reply(200, {"revision": 9}, AT_9)}
         self.replies["changes"] = difference(9, "d2")
         self.control = self.node(self.answer)
         VirtualClock(self)
@@ -45,11 +44,11 @@ class CatchingUp(Scripted):
         self.assertEqual(len(self.control.asked), 4)
         self.assertEqual(self.control.asked[2].target, changes_from(7, 0))
 
-    def test_older_control_node_is_asked_for_events(self) -> None:
+    def test_map_is_read_if_a_proxy_refuses_differences(self) -> None:
         self.replies["changes"] = problem(404, "not_found")
         self.user.pause()
         self.assertEqual(self.primary(), "d2")
-        self.assertEqual(targets(self.control)[2:], [changes_from(7, 0), "/v1/watch?from=7&wait_ms=100&consistency=stale"])
+        self.assertEqual(targets(self.control)[2:], [changes_from(7, 0), "/v1/map?consistency=linearizable"])
 
     def test_lagging_control_node_gets_a_short_wait(self) -> None:
         self.replies["changes"] = difference(8)
@@ -74,11 +73,9 @@ class CatchingUp(Scripted):
 
     def test_without_the_changes_the_map_is_read_linearizably(self) -> None:
         refusals = [problem(410, "compacted"), problem(429, "overloaded")]
-        cases = [{"changes": reply} for reply in (*refusals, difference(6), difference(9, generation=2))]
-        cases += [{"changes": problem(404, "not_found"), "watch": poll} for poll in (*refusals, Reply(200, {"revision": 6, "events": []}))]
-        for replies in cases:
+        for reply in (*refusals, difference(6), difference(9, generation=2)):
             self.setUp()
-            self.replies.update(replies)
+            self.replies["changes"] = reply
             self.user.pause()
             self.assertEqual(self.primary(), "d2")
             self.assertEqual(self.control.asked[-1].target, "/v1/map?consistency=linearizable")

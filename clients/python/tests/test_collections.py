@@ -12,15 +12,16 @@ import numpy as np
 
 from ruvector_cluster import (
     AliasChange, AsyncClient, BadAnswer, Client, CollectionChanged, CollectionFailed, CollectionRecordChanged, CollectionRemoved,
-    CollectionShardChanged, ConfigError, NoCollection, NotFound, Placement, Point, Search, ShardMap, Unsupported, WaitExpired, hashing,
+    CollectionShardChanged, ConfigError, NoCollection, NotFound, PartitionedRecordChanged, PartitionedShardChanged, Placement, Point,
+    Search, ShardMap, Unsupported, WaitExpired, hashing,
 )
-from ruvector_cluster.changes import read_poll
+from ruvector_cluster._map_changes import MapChanges
 from ruvector_cluster.decode import decode
 from ruvector_cluster.held import HeldMap
 from support.clock import VirtualClock
 from support.scripted import HANG_UP, Asked, Reply, problem
 from test_batches import points
-from test_map import map_at, shard
+from test_map import STREAM, change, events, map_at, shard
 from test_retry import Scripted
 
 KEYS = [f"key-{n}" for n in range(200)]
@@ -134,6 +135,21 @@ class Administration(Scripted):
         self.assertRaises(NotFound, list, self.client(control.addr).shards(collection="docs"))
 
 
+class Watching(Scripted):
+    def test_changes_of_collections_have_their_own_types(self) -> None:
+        docs, half = record(4, "docs"), {**shard(9, "d2", 2), "collection": 4, "from": 4}
+        expected = [
+            ({**docs, "type": "collection"}, CollectionRecordChanged),
+            ({**half, "type": "collection_shard"}, CollectionShardChanged),
+            ({**docs, "type": "partitioned_collection"}, PartitionedRecordChanged),
+            ({**half, "type": "partitioned_shard"}, PartitionedShardChanged),
+            ({"type": "collection_removed", "id": 4}, CollectionRemoved),
+        ]
+        stream = Reply(200, events(change(2, *(sent for sent, _ in expected))), STREAM)
+        with self.client(self.node(lambda _: stream).addr).watch(from_revision=1) as watch:
+            self.assertEqual([type(one) for one in next(watch).changes], [kind for _, kind in expected])
+
+
 class CachedMap(Scripted):
     def setUp(self) -> None:
         self.held, self.revision = HeldMap(), 1
@@ -142,11 +158,9 @@ class CachedMap(Scripted):
     def install(self, *collections: Any) -> None:
         self.held.install(decode(ShardMap, map_at(self.revision, collections=list(collections))), "n1")
 
-    def change(self, *changes: Any) -> Any:
+    def change(self, **changes: Any) -> None:
         self.revision += 1
-        event = read_poll({"revision": self.revision, "events": [{"revision": self.revision, "changes": list(changes)}]})[0]
-        self.held.take(event, "n1")
-        return [type(change) for change in event.changes]
+        self.held.take_difference(decode(MapChanges, {"generation": 1, "revision": self.revision, **changes}))
 
     def primaries(self, name: str) -> Optional[dict[int, Optional[str]]]:
         routes = self.held.routes(KEYS, name)
@@ -157,32 +171,29 @@ class CachedMap(Scripted):
             self.assertEqual([route.shard for route in self.held.routes(KEYS, name)], [4 + hashing.shard_of_key(key, 2) for key in KEYS])
         self.assertEqual((set(self.primaries("default")), self.primaries("4")), ({0, 1, 2, 3}, None))
 
-    def test_watch_and_map_agree_on_a_split(self) -> None:
-        half = {**shard(9, "d2", 2), "type": "collection_shard", "collection": 4, "from": 4}
-        self.assertEqual(self.change(half), [CollectionShardChanged])
+    def test_difference_and_map_agree_on_a_split(self) -> None:
+        half = {**shard(9, "d2", 2), "collection": 4, "from": 4}
+        self.change(shards=[half])
         self.assertEqual((self.primaries("live"), set(self.primaries("default"))), ({4: "d1", 5: "d2", 9: "d2"}, {0, 1, 2, 3}))
-        watched = self.held.routes(KEYS, "live")
+        updated = self.held.routes(KEYS, "live")
         self.install(in_map(record(4, "old", "live"), "d1", "d2", split_off=[half]))
-        self.assertEqual(self.held.routes(KEYS, "live"), watched)
+        self.assertEqual(self.held.routes(KEYS, "live"), updated)
 
     def test_names_follow_creation_switch_drop_and_purge(self) -> None:
-        def changed(of: dict[str, Any]) -> dict[str, Any]:
-            return {**of, "type": "collection"}
-
-        self.assertEqual(self.change(changed(record(6, "new", state="creating"))), [CollectionRecordChanged])
-        self.change({**shard(7, "d1", 1), "type": "collection_shard", "collection": 6})
-        self.change(changed(record(6, "new", "live")), changed(record(4, "old")))
+        self.change(collections=[record(6, "new", state="creating")])
+        self.change(shards=[{**shard(7, "d1", 1), "collection": 6}])
+        self.change(collections=[record(6, "new", "live"), record(4, "old")])
         self.assertEqual(self.primaries("live"), {6: None, 7: "d1"})
-        self.change(changed(record(4, "old", state="dropped")))
+        self.change(collections=[record(4, "old", state="dropped")])
         self.assertEqual((self.primaries("old"), self.primaries("@4")), (None, None))
-        self.change(changed(record(4, "back")))
+        self.change(collections=[record(4, "back")])
         self.assertEqual(self.primaries("back"), {4: "d1", 5: "d2"})
-        self.assertEqual(self.change({"type": "collection_removed", "id": 4}), [CollectionRemoved])
+        self.change(removed_collections=[4])
         self.assertEqual((self.primaries("back"), sorted(self.held._rows)), (None, [0, 1, 2, 3, 6, 7]))
 
     def test_alias_of_default_uses_the_shards_of_the_map(self) -> None:
         default = record(0, "default", "main", num_shards=4)
-        self.change({**default, "type": "collection"})
+        self.change(collections=[default])
         self.assertEqual(self.held.routes(KEYS, "main"), self.held.routes(KEYS))
         self.install(in_map(default))
         self.assertEqual(self.held.routes(KEYS, "main"), self.held.routes(KEYS))

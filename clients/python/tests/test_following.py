@@ -1,4 +1,4 @@
-"""The cached map follows `GET /v1/map/changes`, and the watch at an older control node."""
+"""The cached map follows `GET /v1/map/changes`, and polls the whole map if a proxy refuses that route."""
 
 from __future__ import annotations
 
@@ -16,11 +16,10 @@ from ruvector_cluster.model import ShardMap
 from support.cluster import VectorCluster
 from support.scripted import SILENCE, Asked, Reply, ScriptedNode, problem
 from support.waiting import DEADLINE_S, wait_for
-from test_map import STREAM, bookmark, change, events, map_at, shard, snapshot
+from test_map import map_at
 from test_retry import Scripted
 
 MAP = "/v1/map?consistency=stale"
-WATCH = "/v1/watch?consistency=stale"
 
 
 def changes_from(revision: int, wait_ms: int) -> str:
@@ -103,25 +102,22 @@ class Following(Scripted):
             self.follower(node, until=changes_from(5, 0))
             pause.assert_called_once()
 
-    def test_older_control_node_is_watched(self) -> None:
-        told = events(snapshot(5), change(6, *(shard(n, "d2", 6) for n in range(4))), bookmark(9))
-        stream = Reply(200, told, STREAM, length=1_000_000, stays_open=True)
-        for refusal in (problem(404, "not_found"), problem(403, "forbidden")):
-            node = self.serving({MAP: Reply(200, map_at(5)), changes_from(5, 5_000): refusal, WATCH: stream})
-            client = self.follower(node, until=WATCH)
-            wait_for("the events", lambda client=client: client.freshness().revision == 9)
-            client._router.doubt()
+    def test_map_is_polled_conditionally_if_a_proxy_refuses_differences(self) -> None:
+        maps = [Reply(200, map_at(5), {"ETag": '"5"'}), Reply(304), Reply(200, map_at(9, primary="d2")), SILENCE]
+        for refusal in (problem(404, "not_found"), problem(403, "forbidden"), Reply(403, b"<h1>Forbidden</h1>")):
+            node = self.serving({MAP: maps, changes_from(5, 5_000): refusal})
+            with mock.patch("ruvector_cluster._following._POLL_EVERY_S", 0.0):
+                client = self.follower(node, until=changes_from(5, 5_000))
+                wait_for("three polls", lambda node=node: targets(node).count(MAP) == 4)
             self.assertEqual((client.route("k").primary.id, client.freshness().last_error), ("d2", None))
-            self.assertEqual(targets(node), [MAP, changes_from(5, 5_000), WATCH])
+            self.assertEqual(targets(node), [MAP, changes_from(5, 5_000), MAP, MAP, MAP])
+            self.assertEqual([asked.headers.get("if-none-match") for asked in node.asked[2:]], ['"5"', '"5"', None])
 
-    def test_watch_ends_once_the_control_node_is_upgraded(self) -> None:
-        absent = problem(404, "not_found")
-        stream = Reply(200, events(snapshot(5), bookmark(6)), STREAM, length=1_000_000, stays_open=True)
-        before = {MAP: Reply(200, map_at(5)), changes_from(5, 5_000): absent, changes_from(5, 0): absent, WATCH: stream}
-        node = self.serving({**before, changes_from(6, 0): difference(7, "d2"), changes_from(7, 0): difference(7)})
-        with mock.patch("ruvector_cluster._following._RETRY_AFTER_S", 0.0):
+    def test_polling_ends_once_the_proxy_passes_differences(self) -> None:
+        node = self.serving({MAP: Reply(200, map_at(5)), changes_from(5, 5_000): [problem(404, "not_found"), difference(7, "d2")]})
+        with mock.patch.multiple("ruvector_cluster._following", _RETRY_AFTER_S=0.0, _POLL_EVERY_S=0.0):
             client = self.follower(node, until=changes_from(7, 5_000))
-        self.assertEqual((client.route("k").primary.id, targets(node).count(WATCH)), ("d2", 1))
+        self.assertEqual((client.route("k").primary.id, targets(node).count(MAP)), ("d2", 2))
 
     def test_other_refusals_are_reported_without_a_fallback(self) -> None:
         def script(asked: Asked) -> Reply:
@@ -130,7 +126,7 @@ class Following(Scripted):
         node = self.node(script)
         client = self.follower(node, until=changes_from(5, 0))
         self.assertIn("unauthenticated", client.freshness().last_error)
-        self.assertNotIn(WATCH, targets(node))
+        self.assertEqual(targets(node).count(MAP), 1)
 
     def test_difference_older_than_the_cached_map_is_ignored(self) -> None:
         held = HeldMap()

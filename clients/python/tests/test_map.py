@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from typing import Any, Optional, Union
+from typing import Any, Union
 from unittest import mock
 
 from ruvector_cluster import BadAnswer, Bookmark, Changes, Compacted, Snapshot, Unavailable, UnknownHash
@@ -216,25 +216,6 @@ class Watching(Scripted):
         node = self.streams(events(("change", 6, {"revision": "six", "changes": []})))
         with self.client(node.addr).watch() as watch, self.assertRaises(BadAnswer):
             next(watch)
-
-
-class Following(Scripted):
-    def test_routes_follow_the_watch_without_further_requests(self) -> None:
-        removed = {"type": "node_removed", "id": "d2"}
-        told = events(snapshot(5), change(6, shard(0, "d2", 6), shard(1, "d2", 6)), change(7, removed), bookmark(9))
-        stream = Reply(200, told, STREAM, length=1_000_000, stays_open=True)
-        node = self.node(self.in_turn(Reply(200, map_at(5)), problem(404, "not_found"), stream))
-        client = self.client(node.addr, max_map_age=0.05)
-        client.follow()
-        wait_for("the watch", lambda: client.freshness().revision == 9)
-        for n in range(100):
-            route = client.route(f"key-{n}")
-            self.assertEqual((route.revision, route.replicas), (9, ()))
-            expected: Optional[str] = None if route.shard < 2 else "d1"
-            self.assertEqual(route.primary and route.primary.id, expected)
-        self.assertEqual([asked.target.split("?")[0] for asked in node.asked], ["/v1/map", "/v1/map/changes", "/v1/watch"])
-        client.close()
-        self.assertNotIn("ruvector-cluster-map", [thread.name for thread in threading.enumerate()])
 
 
 class Long(Scripted):

@@ -9,7 +9,7 @@ from typing import Any, Callable
 from unittest import mock
 
 from ruvector_cluster import CollectionChanged, ConfigError, Invalid, NoCollection, Point, Refused, Search, ShardMap, hashing
-from ruvector_cluster.changes import read_poll
+from ruvector_cluster._map_changes import MapChanges
 from ruvector_cluster.decode import BadShape, decode
 from ruvector_cluster.held import HeldMap
 from ruvector_cluster.key_spaces import KeySpace
@@ -22,20 +22,20 @@ from test_retry import Scripted
 
 
 class Routing(unittest.TestCase):
-    def test_map_and_watch_agree_with_the_published_vectors(self) -> None:
+    def test_map_and_difference_agree_with_the_published_vectors(self) -> None:
         cases = json.loads(VECTORS.with_name("partition_vectors.json").read_text("utf-8"))["collections"]
         self.assertTrue(any(len(one["shards"]) > 2 for case in cases for one in case["partitions"]))
         for case in cases:
             docs = record(case["id"], "docs", num_shards=case["num_shards"], partition_separator=case["partition_separator"])
-            cuts = [{**shard(0, "d1", 1), **cut, "type": "partitioned_shard", "collection": case["id"]} for cut in case["split_off"]]
+            cuts = [{**shard(0, "d1", 1), **cut, "collection": case["id"]} for cut in case["split_off"]]
             default = {"num_shards": 1, "shards": [shard(0, "d1", 1)]}
-            loaded, watched = HeldMap(), HeldMap()
+            loaded, updated = HeldMap(), HeldMap()
             entry = in_map(docs, *["d1"] * case["num_shards"], split_off=cuts)
             loaded.install(decode(ShardMap, map_at(2, partitioned=[entry], **default)), "n1")
-            watched.install(decode(ShardMap, map_at(1, **default)), "n1")
-            changes = [{**docs, "type": "partitioned_collection"}, *reversed(cuts)]
-            watched.take(read_poll({"revision": 2, "events": [{"revision": 2, "changes": changes}]})[0], "n1")
-            for held in (loaded, watched):
+            updated.install(decode(ShardMap, map_at(1, **default)), "n1")
+            changes = {"generation": 1, "revision": 2, "collections": [docs], "shards": cuts[::-1]}
+            updated.take_difference(decode(MapChanges, changes))
+            for held in (loaded, updated):
                 self.check(held, case)
 
     def check(self, held: HeldMap, case: Any) -> None:

@@ -15,7 +15,7 @@ from unittest import mock
 from ruvector_cluster import (
     AsyncClient, BadAnswer, Changes, Client, Conflict, Invalid, NotFound, Point, ShardChanged, ShardMap, hashing,
 )
-from ruvector_cluster.changes import read_poll
+from ruvector_cluster._map_changes import MapChanges
 from ruvector_cluster.decode import decode
 from ruvector_cluster.held import HeldMap
 from support.cluster import VectorCluster
@@ -49,7 +49,7 @@ class CachedMap(Scripted):
         self.held.install(decode(ShardMap, split_map(revision, cuts, **more)), "n1")
 
     def change(self, revision: int, cuts: list[tuple[int, int]]) -> None:
-        self.held.take(read_poll({"revision": revision, "events": [{"revision": revision, "changes": split_off(cuts)}]})[0], "n1")
+        self.held.take_difference(decode(MapChanges, {"generation": 1, "revision": revision, "shards": split_off(cuts)}))
 
     def assert_routes(self, shards: list[int]) -> None:
         found = [(route.shard, route.primary.id) for route in self.held.routes(KEYS)]
@@ -65,7 +65,7 @@ class CachedMap(Scripted):
             self.change(2 + count, CUTS[:count])
             self.assert_routes(shards)
 
-    def test_one_event_adds_several_cuts_in_any_order(self) -> None:
+    def test_one_difference_adds_several_cuts_in_any_order(self) -> None:
         self.change(2, CUTS[::-1])
         self.assert_routes(SHARDS[-1])
 

@@ -1,4 +1,4 @@
-"""Updates the cached map with the differences from `GET /v1/map/changes`, or with a watch at a control node that lacks that route.
+"""Updates the cached map with the differences from `GET /v1/map/changes`. If a proxy refuses that route, polls the whole map.
 
 All reads are stale reads. In a burst of changes, a control node delays long polls, but not a request that doesn't wait.
 """
@@ -13,23 +13,25 @@ from typing import Optional
 
 from ._map_changes import MapChanges
 from .caller import Backoff, Call, Caller
-from .cancellation import Cancellation, Cancelled, check
+from .cancellation import Cancellation, Cancelled
 from .errors import BadAnswer, ClientClosed, ClusterError, Compacted, Refused
 from .held import HeldMap
 from .model import ShardMap
-from .watch import Watch
 
-#: The wait of a long poll, in milliseconds. An idle map is then confirmed as often as by a watch's bookmarks.
+#: The wait of a long poll, in milliseconds. An idle map is confirmed this often.
 _WAIT_MS = 5_000
 
 #: A long poll that ends sooner than this without a change is followed by a pause, in seconds.
 _MIN_EMPTY_POLL_S = 0.1
 
-#: How long the watch is used before the route is tried again, in seconds. The control node may have been upgraded.
-_RETRY_AFTER_S = 60.0
+#: How long the whole map is polled after a proxy has refused a difference, in seconds.
+_RETRY_AFTER_S = 30.0
 
-#: How a control node before 0.1.17 refuses the route (403 if it has tokens), or a proxy that doesn't pass it.
-_NOT_OFFERED_STATUSES = frozenset({400, 403, 404, 405, 406, 415})
+#: The longest pause between those polls, in seconds. Each is shortened at random by up to half.
+_POLL_EVERY_S = 1.0
+
+#: The statuses with which proxies refuse a path. Most use 403 or 404.
+_BLOCKING_STATUSES = frozenset({400, 403, 404, 405, 406, 415})
 
 
 class Outcome(Enum):
@@ -40,21 +42,38 @@ class Outcome(Enum):
     BEHIND = auto()
     #: No difference leads from the cached map to the control node's.
     NEEDS_MAP = auto()
-    NOT_OFFERED = auto()
+    #: A proxy doesn't pass the request.
+    BLOCKED = auto()
 
 
-class Differences:
-    """Applies differences to the cached map, and remembers whether the control nodes offer them. Thread-safe."""
+class MapReader:
+    """Reads a difference or the whole map into the cached map, and remembers whether a proxy refuses differences. Thread-safe."""
 
     def __init__(self, caller: Caller, held: HeldMap) -> None:
         self._caller = caller
         self._held = held
         self._retry_at = 0.0
+        # The version and the ETag of the last map that was loaded in full.
+        self._tag: Optional[tuple[tuple[int, int], str]] = None
 
-    def read(self, wait_ms: int, deadline_s: Optional[float] = None) -> Outcome:
+    def read_map(self, consistency: str, deadline_s: Optional[float] = None, *, notes_revision: bool = True) -> None:
+        """Loads the whole map. The request is conditional if the cached map's ETag is known. Raises as `Caller.call` does."""
+        tag = self._tag
+        headers = {"If-None-Match": tag[1]} if tag is not None and tag[0] == self._held.version() else {}
+        query = {"consistency": consistency}
+        call = Call("GET", "/v1/map", query, headers=headers, deadline_s=deadline_s, is_long=True, notes_revision=notes_revision)
+        response = self._caller.call(call)
+        if response.status == 304:
+            self._held.note_current()
+            return
+        whole = response.read(ShardMap)
+        self._held.install(whole, response.url)
+        self._tag = ((whole.generation, whole.revision), response.etag) if response.etag else None
+
+    def read_difference(self, wait_ms: int, deadline_s: Optional[float] = None) -> Outcome:
         """Waits up to `wait_ms` for a difference, and applies it. Raises as `Caller.call` does."""
         if time.monotonic() < self._retry_at:
-            return Outcome.NOT_OFFERED
+            return Outcome.BLOCKED
         held = self._held.version()
         if held is None:
             return Outcome.NEEDS_MAP
@@ -65,10 +84,10 @@ class Differences:
         except Compacted:
             return Outcome.NEEDS_MAP
         except (Refused, BadAnswer) as error:
-            if isinstance(error, Refused) and error.status not in _NOT_OFFERED_STATUSES:
+            if isinstance(error, Refused) and error.status not in _BLOCKING_STATUSES:
                 raise
             self._retry_at = time.monotonic() + _RETRY_AFTER_S
-            return Outcome.NOT_OFFERED
+            return Outcome.BLOCKED
         if changes.generation > held[0]:
             return Outcome.NEEDS_MAP
         if (changes.generation, changes.revision) < held:
@@ -80,21 +99,15 @@ class Differences:
 class Follower(threading.Thread):
     """A thread that keeps the cached map up to date until it is stopped."""
 
-    def __init__(self, caller: Caller, held: HeldMap, differences: Differences) -> None:
+    def __init__(self, caller: Caller, held: HeldMap, reader: MapReader) -> None:
         super().__init__(name="ruvector-cluster-map", daemon=True)
         self._caller = caller
         self._held = held
-        self._differences = differences
+        self._reader = reader
         self._cancellation = Cancellation()
         self._backoff = Backoff(caller.chance)
-        self._watch: Optional[Watch] = None
         #: Whether a control node has confirmed the map to this thread. Until then, the cached map may be stale.
         self.has_heard = False
-
-    @property
-    def is_polling(self) -> bool:
-        """Whether long polls update the map. Unlike a watch, they may deliver a change late."""
-        return self.has_heard and self._watch is None
 
     def run(self) -> None:
         with suppress(Cancelled, ClientClosed):
@@ -123,13 +136,14 @@ class Follower(threading.Thread):
         """Updates the map once. Returns False if the next request should back off."""
         began_at = time.monotonic()
         before = self._held.version()
-        outcome = self._differences.read(wait_ms)
-        if outcome is Outcome.NOT_OFFERED:
-            self._follow_watch()
-            return False
+        outcome = self._reader.read_difference(wait_ms)
+        if outcome is Outcome.BLOCKED:
+            self._reader.read_map("stale", notes_revision=False)
+            self.has_heard = True
+            self._caller.pause(_POLL_EVERY_S * self._caller.chance.uniform(0.5, 1.0))
+            return True
         if outcome is Outcome.NEEDS_MAP:
-            response = self._caller.call(Call("GET", "/v1/map", {"consistency": "stale"}, is_long=True, notes_revision=False))
-            self._held.install(response.read(ShardMap), response.url)
+            self._reader.read_map("stale", notes_revision=False)
         if self._held.version() != before:
             return True
         if outcome is not Outcome.APPLIED:
@@ -138,25 +152,7 @@ class Follower(threading.Thread):
         # A control node that is stopping ends each long poll at once.
         return wait_ms == 0 or time.monotonic() - began_at >= _MIN_EMPTY_POLL_S
 
-    def _follow_watch(self) -> None:
-        """Applies the events of a watch until differences are offered. The watch stays open meanwhile, which saves a snapshot."""
-        try:
-            with Watch(self._caller, None, "stale") as self._watch:
-                # `stop` may have run before the watch was set.
-                check()
-                for event in self._watch:
-                    self._held.take(event, "the watch")
-                    self.has_heard = True
-                    self._backoff = Backoff(self._caller.chance)
-                    if self._differences.read(0) is not Outcome.NOT_OFFERED:
-                        return
-        finally:
-            self._watch = None
-
     def stop(self) -> None:
         self._cancellation.cancel()
-        watch = self._watch
-        if watch is not None:
-            watch.close()
         if threading.current_thread() is not self:
             self.join()

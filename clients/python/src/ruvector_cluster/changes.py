@@ -140,12 +140,6 @@ class _ChangesOnWire:
 
 
 @dataclass(frozen=True)
-class _Poll:
-    revision: int
-    events: tuple[Any, ...]
-
-
-@dataclass(frozen=True)
 class _Removed:
     id: str
 
@@ -173,12 +167,6 @@ def read_event(event: StreamEvent) -> Union[WatchEvent, None]:
     if event.name == "bookmark":
         return Bookmark(decode(_AtRevision, data).revision)
     return _changes(data)
-
-
-def read_poll(data: Any) -> list[WatchEvent]:
-    """Decodes a long poll's response into its changes, followed by a bookmark at its revision. Raises BadShape."""
-    poll = decode(_Poll, data)
-    return [*map(_changes, poll.events), Bookmark(poll.revision)]
 
 
 def _changes(data: Any) -> Changes:

@@ -1,4 +1,4 @@
-"""The client's cache of the shard map. It ignores maps and events that are older than the cached version.
+"""The client's cache of the shard map. It ignores maps and differences that are older than the cached version.
 
 Invariants: (generation, revision) never decreases. Each lookup sees a single revision.
 """
@@ -8,28 +8,14 @@ from __future__ import annotations
 import threading
 import time
 from dataclasses import dataclass, replace
-from typing import Callable, Iterable, Optional, Sequence, Union
+from typing import Callable, Iterable, Optional, Sequence
 
 from ._map_changes import ChangedShard, MapChanges
-from .changes import (
-    Bookmark,
-    Changes,
-    CollectionRecordChanged,
-    CollectionRemoved,
-    CollectionShardChanged,
-    NodeChanged,
-    NodeRemoved,
-    PartitionedRecordChanged,
-    PartitionedShardChanged,
-    ShardChanged,
-    Snapshot,
-    WatchEvent,
-)
 from .errors import BadAnswer, UnknownHash
 from .hashing import KEY_HASH, SHARD_HASH
 from .identity import is_later_restore
 from .key_spaces import KeySpace, by_name
-from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, Shard, ShardMap, ShardStatus, SplitOffShard
+from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, ShardMap, ShardStatus, SplitOffShard
 from .model.collections import DEFAULT_COLLECTION
 from .partitions import check_has_partition, not_partitioned, partition_name, prefix_of
 
@@ -137,20 +123,6 @@ class HeldMap:
             self._nodes, self._rows, self._replication_factor = dict(whole.nodes), rows, whole.replication_factor
             self._note_current()
 
-    def take(self, event: WatchEvent, said_by: str) -> None:
-        """Applies a watch event. Raises as `install` does."""
-        if isinstance(event, Snapshot):
-            self.install(event.map, said_by)
-            return
-        with self._lock:
-            if self._version is None or event.revision < self._version[1]:
-                return
-            if isinstance(event, Changes) and event.revision > self._version[1]:
-                self._apply(event)
-            if isinstance(event, (Bookmark, Changes)):
-                self._version = (self._version[0], event.revision)
-            self._note_current()
-
     def take_difference(self, changes: MapChanges) -> None:
         """Applies a difference that starts at or before the cached revision, unless the cached map is newer."""
         with self._lock:
@@ -171,26 +143,7 @@ class HeldMap:
             self._version = (changes.generation, changes.revision)
             self._note_current()
 
-    def _apply(self, event: Changes) -> None:
-        spaces = self._spaces
-        for change in event.changes:
-            if isinstance(change, (ShardChanged, CollectionShardChanged, PartitionedShardChanged)):
-                self._put_shard(change.shard)
-            elif isinstance(change, (CollectionRecordChanged, PartitionedRecordChanged)):
-                self._put_record(change.record)
-            elif isinstance(change, CollectionRemoved):
-                self._remove_collection(change.id)
-            elif isinstance(change, NodeChanged):
-                node = change.node
-                # The map has only committed statuses, and `suspect` is never committed.
-                status = "down" if node.status == "down" else "alive"
-                self._nodes[node.id] = MapNode(node.addr, node.zone, node.rack, status)
-            elif isinstance(change, NodeRemoved):
-                self._nodes.pop(change.id, None)
-        if self._spaces is not spaces:
-            self._names = by_name(self._spaces.values())
-
-    def _put_shard(self, shard: Union[Shard, ChangedShard]) -> None:
+    def _put_shard(self, shard: ChangedShard) -> None:
         if shard.id not in self._rows:
             if shard.from_ is None or shard.collection not in self._spaces:
                 return

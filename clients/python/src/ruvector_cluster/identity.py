@@ -1,8 +1,8 @@
 """Binds a client to one cluster: the first one that responds.
 
 Another cluster may take over an address, for example when a control node is replaced or a port is reused. So each request carries the
-client's cluster id, and a response from another cluster counts as a failed attempt. Older control nodes send their id only in
-`/v1/map` and `/v1/cluster`, so a response without an id is accepted. A cluster that was restored from a backup has a new id, and
+client's cluster id, and a response from another cluster counts as a failed attempt. A response without an id, such as a
+proxy's, is accepted. A cluster that was restored from a backup has a new id, and
 clients of its predecessor switch to it.
 """
 

@@ -21,20 +21,17 @@ from contextlib import contextmanager, suppress
 from typing import Callable, Iterator, Optional
 
 from . import cancellation
-from ._following import Differences, Follower, Outcome
-from .caller import Call, Caller
-from .changes import read_poll
-from .decode import BadShape
+from ._following import Follower, MapReader, Outcome
+from .caller import Caller
 from .errors import ClientClosed, ClusterError, NoCollection, NotControlNode, Refused, Unavailable
 from .forks import notice_fork, register
 from .held import Freshness, HeldMap
-from .model import Route, ShardMap
+from .model import Route
 from .model.collections import DEFAULT_COLLECTION
 from .partitions import not_partitioned
-from .watch import SILENCE_S
 
-#: Without differences, a map that is further behind is reloaded in full, since a watch's long poll returns at most this many revisions.
-_MAX_REVISIONS_BEHIND = 256
+#: A followed map is fresh for at least this long, in seconds. The follower confirms it every 5 s.
+_FOLLOWED_MAX_AGE_S = 15.0
 
 #: How long a lagging control node may wait for the changes, in milliseconds. Followers lag by a round trip.
 _LAG_MS = 100
@@ -52,10 +49,9 @@ class Router:
     def __init__(self, caller: Caller, max_age_s: float) -> None:
         self.held = HeldMap()
         self._caller = caller
-        self._differences = Differences(caller, self.held)
+        self._reader = MapReader(caller, self.held)
         self._max_age_s = max_age_s
         self._reading = threading.Lock()
-        self._tag: Optional[tuple[tuple[int, int], str]] = None
         self._next_reload_at = 0.0
         # The target revision of the last successful catch-up.
         self._caught_up_to = 0
@@ -193,7 +189,7 @@ class Router:
         return found[0] if found else None
 
     def doubt(self) -> None:
-        """Schedules a reload because a data node failed or knows a newer epoch. Has no effect while a watch updates the map."""
+        """Schedules a reload because a data node failed or knows a newer epoch."""
         self._may_be_outdated = True
 
     def _keep_fresh(self) -> None:
@@ -226,10 +222,10 @@ class Router:
     def _renew(self, deadline_s: Optional[float]) -> None:
         was_cut_off = self._is_cut_off()
         try:
-            if deadline_s is not None and self._is_polled():
+            if deadline_s is not None and self._is_followed():
                 self._overtake_poll(time.monotonic() + deadline_s)
             else:
-                self._read("stale", deadline_s)
+                self._reader.read_map("stale", deadline_s)
         except ClusterError as error:
             self._note_failure(error)
             if self.held.version() is None or not isinstance(error, (Unavailable, NotControlNode)):
@@ -245,13 +241,13 @@ class Router:
     def _overtake_poll(self, until: float) -> None:
         """Fetches the changes that a control node may be holding back from the follower's long poll."""
         with suppress(Refused, Unavailable):
-            if self._differences.read(0, _half_of_rest(until)) in (Outcome.APPLIED, Outcome.BEHIND):
+            if self._reader.read_difference(0, _half_of_rest(until)) in (Outcome.APPLIED, Outcome.BEHIND):
                 return
-        self._read("stale", until - time.monotonic())
+        self._reader.read_map("stale", until - time.monotonic())
 
-    def _is_polled(self) -> bool:
+    def _is_followed(self) -> bool:
         follower = self._follower
-        return follower is not None and follower.is_polling
+        return follower is not None and follower.has_heard
 
     def _note_failure(self, error: ClusterError) -> None:
         self._reload_error = None
@@ -264,11 +260,9 @@ class Router:
         age_s = self.held.age_s()
         if age_s is None:
             return False
-        is_followed = self._follower is not None and self._follower.has_heard
-        is_watched = is_followed and not self._is_polled()
-        if self._may_be_outdated and not is_watched and time.monotonic() >= self._next_early_reload_at:
+        if self._may_be_outdated and time.monotonic() >= self._next_early_reload_at:
             return False
-        limit_s = max(self._max_age_s, SILENCE_S) if is_followed else self._max_age_s
+        limit_s = max(self._max_age_s, _FOLLOWED_MAX_AGE_S) if self._is_followed() else self._max_age_s
         return age_s <= limit_s or time.monotonic() < self._next_reload_at
 
     def _is_behind(self) -> bool:
@@ -293,7 +287,7 @@ class Router:
             try:
                 self._read_changes(wanted, until)
                 if self._lacks(wanted):
-                    self._read("linearizable", until - time.monotonic())
+                    self._reader.read_map("linearizable", until - time.monotonic())
                 self._caught_up_to = wanted
             except ClusterError as error:
                 self._note_failure(error)
@@ -303,46 +297,20 @@ class Router:
     def _read_changes(self, wanted: int, until: float) -> None:
         """Applies the changes up to `wanted`. Leaves the map older if they are unavailable."""
         changes_until = time.monotonic() + _half_of_rest(until)
-        with suppress(Refused, Unavailable, BadShape):
+        with suppress(Refused, Unavailable):
             # Only a request that doesn't wait is never delayed. The second one gives a lagging control node time.
             for wait_ms in (0, _LAG_MS):
-                outcome = self._differences.read(wait_ms, changes_until - time.monotonic())
-                if outcome is Outcome.NOT_OFFERED:
-                    self._read_events(wanted, changes_until)
-                if outcome in (Outcome.NOT_OFFERED, Outcome.NEEDS_MAP) or not self._lacks(wanted):
+                outcome = self._reader.read_difference(wait_ms, changes_until - time.monotonic())
+                if outcome in (Outcome.BLOCKED, Outcome.NEEDS_MAP) or not self._lacks(wanted):
                     return
-
-    def _read_events(self, wanted: int, until: float) -> None:
-        """Applies one long poll of the watch, unless that can't reach `wanted`. Raises BadShape, and as `Caller.call` does."""
-        _, held = self.held.version() or (0, 0)
-        if wanted - held > _MAX_REVISIONS_BEHIND:
-            return
-        call = Call("GET", "/v1/watch", {"from": held, "wait_ms": _LAG_MS, "consistency": "stale"}, deadline_s=until - time.monotonic())
-        response = self._caller.call(call)
-        for event in read_poll(response.data):
-            self.held.take(event, response.url)
 
     def refresh(self) -> bool:
         """Reloads the map with a linearizable read, and returns whether it changed. Raises as `Caller.call` does."""
         self._resume()
         before = self.held.version()
         with self._reload_lock(math.inf):
-            self._read("linearizable", None)
+            self._reader.read_map("linearizable", None)
         return self.held.version() != before
-
-    def _read(self, consistency: str, deadline_s: Optional[float]) -> None:
-        held = self.held.version()
-        headers = {}
-        if self._tag is not None and self._tag[0] == held:
-            headers["If-None-Match"] = self._tag[1]
-        call = Call("GET", "/v1/map", {"consistency": consistency}, headers=headers, deadline_s=deadline_s, is_long=True)
-        response = self._caller.call(call)
-        if response.status == 304:
-            self.held.note_current()
-            return
-        whole = response.read(ShardMap)
-        self.held.install(whole, response.url)
-        self._tag = ((whole.generation, whole.revision), response.etag) if response.etag else None
 
     def follow(self) -> None:
         """Starts the follower, unless it is running."""
@@ -351,7 +319,7 @@ class Router:
             if self._caller.closing.is_set():
                 raise ClientClosed("the client is closed")
             if self._follower is None:
-                self._follower = Follower(self._caller, self.held, self._differences)
+                self._follower = Follower(self._caller, self.held, self._reader)
                 self._follower.start()
             self._lacks_follower = False
 
