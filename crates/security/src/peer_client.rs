@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt;
+use h2::Reason;
 use http::Uri;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioIo;
@@ -24,12 +25,6 @@ use crate::https::{Https, SendError, pool_builder};
 
 /// How often a request is sent again if the server has not processed it.
 const MAX_RETRIES: usize = 2;
-/// h2's errors for a request that the server has not processed (RFC 9113, section 8.7): a graceful GOAWAY,
-/// and REFUSED_STREAM.
-const UNPROCESSED: [&str; 2] = [
-    "connection error received: not a result of an error",
-    "stream error received: refused stream before processing any application logic",
-];
 
 /// How much response data a connection may have in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +124,12 @@ impl PeerClient {
     }
 }
 
+/// Returns whether the server has said that it did not process the request (RFC 9113, section 8.7): by a graceful GOAWAY, or by
+/// REFUSED_STREAM.
 fn is_unprocessed(error: &SendError) -> bool {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
-    causes.any(|cause| UNPROCESSED.contains(&cause.to_string().as_str()))
+    let Some(error) = causes.find_map(|cause| cause.downcast_ref::<h2::Error>()) else { return false };
+    let is_graceful_stop = error.is_go_away() && error.reason() == Some(Reason::NO_ERROR);
+    let is_refused = error.is_reset() && error.reason() == Some(Reason::REFUSED_STREAM);
+    error.is_remote() && (is_graceful_stop || is_refused)
 }
