@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_raft::{Applied, RestoreError, StateMachine, StoredState};
 use tokio::sync::watch;
@@ -182,10 +183,4 @@ fn restore_error(error: RowsError) -> RestoreError {
         | RowsError::Orphan { key } => key.clone(),
     };
     RestoreError { row, why: with_causes(&error) }
-}
-
-/// Formats an error with its causes.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

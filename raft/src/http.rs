@@ -34,6 +34,7 @@ use futures::{StreamExt, TryStreamExt};
 use reqwest::dns::Resolve;
 use reqwest::{RequestBuilder, Response, StatusCode};
 use ruvector_cluster_process::serving::Tls;
+use ruvector_cluster_security::unstable::with_causes;
 use ruvector_cluster_security::{Credentials, Gate, Https, NodeKind, PeerClient, ReceiveWindow, SendError};
 
 use crate::transport::{
@@ -174,12 +175,7 @@ impl HttpTransport {
 
 fn failed(peer: &str, error: impl Into<SendError>) -> TransportError {
     let error = error.into();
-    let mut why = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        why = format!("{why}: {cause}");
-        source = cause.source();
-    }
+    let why = with_causes(&error);
     let peer = peer.to_owned();
     if error.may_be_delivered() {
         TransportError::NoAnswer { peer, why }

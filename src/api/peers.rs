@@ -13,11 +13,11 @@ pub(crate) mod codec;
 pub(crate) mod leader_wait;
 pub(crate) mod messages;
 
-use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{CollectionId, MigrationId, NodeId};
 use ruvector_cluster_protocol::wire::operator::VectorCount;
 use ruvector_cluster_protocol::wire::security::SecurityReport;
@@ -111,10 +111,7 @@ impl<'a> Peers<'a> {
 
     /// `GET /v1/hello` at the `host:port` of a client listener. The error describes the failure and its cause.
     pub(crate) async fn hello(self, addr: &str) -> Result<Greeting, String> {
-        self.app.node.greet(addr, HELLO_TIMEOUT).await.map_err(|error| {
-            let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            format!("{error}{cause}")
-        })
+        self.app.node.greet(addr, HELLO_TIMEOUT).await.map_err(|error| with_causes(&error))
     }
 
     /// `GET /v1/members` on the leader. Returns `None` if this node is the leader, and 503 for any failure.

@@ -1,24 +1,6 @@
 //! Formats errors for users.
 
-use std::error::Error;
-
-/// Joins the messages of the error and its causes with colons. Skips a cause that the previous message already includes.
-///
-/// Public errors use this as their `Debug`, since that is how an error that `main` returns is printed.
-pub fn with_causes(error: &dyn Error) -> String {
-    let (mut text, mut last) = (error.to_string(), error.to_string());
-    let mut source = error.source();
-    while let Some(cause) = source {
-        source = cause.source();
-        let next = cause.to_string();
-        if !last.contains(&next) {
-            text.push_str(": ");
-            text.push_str(&next);
-            last = next;
-        }
-    }
-    text
-}
+pub use ruvector_cluster_security::unstable::with_causes;
 
 /// Formats an error of parsing JSON. Serde names Rust's numeric types ("expected usize"), which mean nothing to a client in another
 /// language, so those are replaced.

@@ -22,6 +22,7 @@ mod access;
 mod audience;
 mod audit;
 mod authority;
+mod causes;
 mod certificate;
 mod connect;
 mod credentials;
@@ -66,9 +67,10 @@ pub use trust::{NodeKind, Trust};
 /// The interval at which certificate, key and token files are reloaded.
 pub const REREAD_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// For the backup commands' connections to S3. Outside the compatibility promise, since it changes with the version of rustls.
+/// For this project's other crates. Any release may change it.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::causes::with_causes;
     pub use crate::provider::PROVIDER;
     #[cfg(feature = "tls12")]
     pub use crate::provider::tls12::PROVIDER_WITH_TLS12;

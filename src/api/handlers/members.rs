@@ -8,12 +8,12 @@
 //! - When leadership is transferred, that command is proposed first, because the leader can't propose once the transfer has
 //!   begun.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use http::Uri;
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
 use ruvector_cluster_protocol::wire::{AddMemberRequest, LeaderInfo, Member, MemberRole, TransferRequest};
 use ruvector_cluster_raft as raft;
@@ -326,10 +326,11 @@ async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), H
     let invalid = |why: String| HttpError::invalid(format!("`peer_url` {peer_url}: {why}"));
     let addr = address_of(peer_url).ok_or_else(|| invalid("expected http://host:port".to_owned()))?;
     check_host_port(&addr).map_err(invalid)?;
-    let found = app.node.identify(peer_url, HELLO_TIMEOUT).await.map_err(|error| {
-        let why = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        invalid(format!("no control node responds there: {error}{why}"))
-    })?;
+    let found = app
+        .node
+        .identify(peer_url, HELLO_TIMEOUT)
+        .await
+        .map_err(|error| invalid(format!("no control node responds there: {}", with_causes(&error))))?;
     if found.raft_id == raft_id {
         return Ok(());
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use reqwest::header::HeaderMap;
 use reqwest::{RequestBuilder, StatusCode};
 use ruvector_cluster_check::history::{DataAct, DataRead, DataWriteOutcome};
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 use ruvector_cluster_security::{Credentials, Https, NodeKind};
 use serde::Deserialize;
@@ -239,9 +240,4 @@ pub fn read_result(value: Option<String>, epoch: Option<Epoch>) -> DataRead {
 
 fn placeholder_node() -> NodeId {
     NodeId::new("any").expect("it is a valid node id")
-}
-
-fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |&error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -10,6 +10,7 @@ use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 
 use super::exchange::{Body, Exchange, ExchangeError};
 use super::{ControlError, gzip};
+use crate::causes::with_causes;
 
 /// An HTTP/1.1 and HTTP/2 client. It requests gzip compression for JSON responses.
 pub struct Http {
@@ -46,7 +47,7 @@ impl Exchange for Http {
     }
 
     async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError> {
-        let failed = |error: reqwest::Error| ExchangeError(chain(&error));
+        let failed = |error: reqwest::Error| ExchangeError(with_causes(&error));
         let (mut parts, body) = request.into_parts();
         if parts.headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json") {
             parts.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
@@ -54,7 +55,7 @@ impl Exchange for Http {
         let url = parts.uri.to_string();
         let request = self.plain.request(parts.method, url).headers(parts.headers).body(body);
         let received =
-            send(self.tls.as_ref(), request).await.map_err(|error| ExchangeError(chain(&error)))?;
+            send(self.tls.as_ref(), request).await.map_err(|error| ExchangeError(with_causes(&error)))?;
         let mut response = http::Response::builder().status(received.status());
         let encoding = received.headers().get(header::CONTENT_ENCODING).cloned();
         if let Some(headers) = response.headers_mut() {
@@ -67,16 +68,4 @@ impl Exchange for Http {
         };
         response.body(body).map_err(|error| ExchangeError(error.to_string()))
     }
-}
-
-/// Formats an error with all its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text.push_str(": ");
-        text.push_str(&inner.to_string());
-        cause = inner.source();
-    }
-    text
 }
