@@ -1,17 +1,16 @@
 //! Writes a file atomically. Only the file's owner can access the file.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use tempfile::NamedTempFile;
+use ruvector_cluster_security::unstable::AtomicFile;
 
 use super::failure::{Exit, Failure};
 
 /// A file that is being written. Dropping it leaves any existing file untouched.
 pub(super) struct NewFile {
     path: PathBuf,
-    temporary: NamedTempFile,
+    file: AtomicFile,
 }
 
 fn failure(path: &Path, error: &io::Error) -> Failure {
@@ -33,28 +32,22 @@ impl NewFile {
             ));
         }
         let path = std::path::absolute(path).map_err(|error| failure(path, &error))?;
-        let temporary = NamedTempFile::with_prefix_in(".unfinished-", path.parent().unwrap_or(&path));
-        Ok(Self { temporary: temporary.map_err(|error| failure(&path, &error))?, path })
+        let file = AtomicFile::create(&path).map_err(|error| failure(&path, &error))?;
+        Ok(Self { path, file })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.temporary.write_all(bytes).map_err(|error| failure(&self.path, &error))
+        self.file.write_all(bytes).map_err(|error| failure(&self.path, &error))
     }
 
     /// Returns the temporary path that holds the content until `persist`.
     pub(super) fn temporary_path(&self) -> &Path {
-        self.temporary.path()
+        self.file.temporary_path()
     }
 
     /// Renames the file to its final path, durably.
     pub(super) fn persist(self) -> Result<(), Failure> {
-        let Self { path, temporary } = self;
-        let persist = || {
-            temporary.as_file().sync_all()?;
-            temporary.persist(&path)?;
-            File::open(path.parent().unwrap_or(&path))?.sync_all()
-        };
-        persist().map_err(|error| failure(&path, &error))
+        self.file.commit().map_err(|error| failure(&self.path, &error))
     }
 }
 

@@ -3,11 +3,11 @@
 mod list;
 mod verify;
 
-use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use ruvector_cluster_security::unstable::AtomicFile;
 
 use crate::catalog::{Catalog, Filter};
 use crate::client::collection_name;
@@ -133,13 +133,7 @@ async fn save_snapshot(catalog: &Catalog, filter: &Filter, file: &Path) -> anyho
 /// Replaces a file atomically and durably, with the mode 0600.
 fn replace_privately(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     ensure!(!path.symlink_metadata().is_ok_and(|found| !found.is_file()), "it is not a regular file");
-    let path = std::path::absolute(path)?;
-    let directory = path.parent().unwrap_or(&path);
-    let (handle, mut temporary) = (File::open(directory)?, tempfile::NamedTempFile::new_in(directory)?);
-    temporary.write_all(bytes)?;
-    temporary.as_file().sync_all()?;
-    temporary.persist(&path)?;
-    Ok(handle.sync_all()?)
+    Ok(AtomicFile::create(path)?.commit_with(bytes)?)
 }
 
 #[cfg(test)]

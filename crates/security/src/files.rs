@@ -1,10 +1,11 @@
 //! Reads and writes small text files, some of them secret. Follows symbolic links, since Kubernetes mounts secrets through them.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use crate::atomic_file::AtomicFile;
 use crate::error::SecurityError;
 
 /// The read limit, which is several times the roster of the largest cluster.
@@ -50,23 +51,6 @@ pub fn read_private(path: &Path) -> Result<String, SecurityError> {
 /// # Errors
 /// If it can't be written.
 pub fn write_private(path: &Path, text: &str) -> Result<(), SecurityError> {
-    replace(path, text).map_err(|error| SecurityError::of_file(path, format!("can't be written: {error}")))
-}
-
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-    let unfinished = path.with_added_extension("unfinished");
-    // A crash may have left this file.
-    fs::remove_file(&unfinished).ok();
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
-    if let Ok(old) = fs::metadata(&path) {
-        // Failure is ignored: only root can change the owner, and only a write by root would lock out the service that reads the
-        // file.
-        fchown(&file, Some(old.uid()), Some(old.gid())).ok();
-        file.set_permissions(old.permissions())?;
-    }
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, &path)?;
-    File::open(path.parent().unwrap_or(&path))?.sync_all()
+    let written = AtomicFile::update_alone(path).and_then(|file| file.commit_with(text.as_bytes()));
+    written.map_err(|error| SecurityError::of_file(path, format!("can't be written: {error}")))
 }

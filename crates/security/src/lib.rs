@@ -19,6 +19,7 @@
 
 mod accept;
 mod access;
+mod atomic_file;
 mod audience;
 mod audit;
 mod authority;
@@ -70,6 +71,7 @@ pub const REREAD_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 /// For this project's other crates. Any release may change it.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::atomic_file::AtomicFile;
     pub use crate::causes::with_causes;
     pub use crate::provider::PROVIDER;
     #[cfg(feature = "tls12")]

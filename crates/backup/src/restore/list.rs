@@ -19,6 +19,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use ruvector_cluster_protocol::hashing::{Partition, hash_of_key};
 use ruvector_cluster_protocol::ids::{CollectionId, Position};
+use ruvector_cluster_security::unstable::AtomicFile;
 use serde::{Deserialize, Serialize};
 
 use super::tally::Tally;
@@ -228,14 +229,11 @@ impl List {
     }
 
     fn write_seal(&self) -> io::Result<()> {
-        let unnamed = self.directory.join("seal.tmp");
-        fs::write(&unnamed, serde_json::to_vec(&self.seal)?)?;
-        for path in [&self.directory.join(KEYS), &self.directory.join(MARKS), &unnamed] {
-            sync(path)?;
-        }
-        fs::rename(&unnamed, self.directory.join(SEAL))?;
+        sync(&self.directory.join(KEYS))?;
+        sync(&self.directory.join(MARKS))?;
+        AtomicFile::create(&self.directory.join(SEAL))?.commit_with(&serde_json::to_vec(&self.seal)?)?;
         // The list's directory and the user's may both be new.
-        self.directory.ancestors().take(3).try_for_each(sync)
+        self.directory.ancestors().skip(1).take(2).try_for_each(sync)
     }
 }
 

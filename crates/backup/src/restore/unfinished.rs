@@ -16,6 +16,7 @@ use anyhow::{Context, bail, ensure};
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::RestoreRequest;
+use ruvector_cluster_security::unstable::AtomicFile;
 use serde::{Deserialize, Serialize};
 
 use super::Options;
@@ -55,12 +56,9 @@ impl Record {
 
     fn try_write(&self, goal: &Goal) -> anyhow::Result<()> {
         self.0.parent().map_or(Ok(()), create_private)?;
-        let unnamed = self.0.with_extension("tmp");
-        fs::write(&unnamed, serde_json::to_vec(goal)?)?;
-        sync(&unnamed)?;
-        fs::rename(&unnamed, &self.0)?;
+        AtomicFile::create(&self.0)?.commit_with(&serde_json::to_vec(goal)?)?;
         // The user's directory may be new.
-        Ok(self.0.ancestors().skip(1).take(2).try_for_each(sync)?)
+        Ok(self.0.ancestors().nth(2).map_or(Ok(()), sync)?)
     }
 
     fn read(&self) -> Option<Goal> {

@@ -1,72 +1,61 @@
 //! Writes the file of an export. A regular file is replaced atomically, so a failed export never damages an earlier one. Only its
-//! owner can read a new file, and a replaced one keeps its mode.
+//! owner can read a new file, and a replaced one keeps its owner and mode.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use tempfile::{NamedTempFile, TempPath};
+use ruvector_cluster_security::unstable::AtomicFile;
 
-/// Starts the name of each temporary file. A process that is killed leaves its file behind.
-const TEMPORARY_PREFIX: &str = ".vector-node-export-";
-
-/// The destination of an export. Dropping it without [`Output::commit`] removes the temporary file.
+/// The destination of an export. Dropping it without [`Output::commit`] leaves an existing file untouched.
 pub(super) struct Output {
-    file: File,
-    /// The temporary file, and the path that it will replace. `None` for stdout, a pipe or a device.
-    rename: Option<(TempPath, PathBuf)>,
+    destination: Destination,
     compression: Option<Compression>,
 }
 
+enum Destination {
+    File(AtomicFile),
+    /// Stdout, a pipe or a device.
+    Stream(File),
+}
+
 impl Output {
-    /// Opens stdout for `-`. Otherwise creates a temporary file beside `path`. A name that ends in `.gz` enables gzip.
+    /// Opens stdout for `-`. A name that ends in `.gz` enables gzip.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         let compression =
             path.extension().is_some_and(|end| end.eq_ignore_ascii_case("gz")).then(Compression::fast);
-        let direct = |file| Self { file, rename: None, compression };
-        if matches!(path.to_str(), Some("-" | "/dev/stdout")) {
-            return Ok(direct(io::stdout().as_fd().try_clone_to_owned()?.into()));
-        }
-        let (target, permissions) = match fs::metadata(path) {
-            // Resolve symbolic links, so that the rename replaces the file and not the link.
-            Ok(existing) if existing.is_file() => (fs::canonicalize(path)?, Some(existing.permissions())),
-            Ok(_) => return File::options().write(true).open(path).map(direct),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (std::path::absolute(path)?, None),
-            Err(error) => return Err(error),
+        let destination = if matches!(path.to_str(), Some("-" | "/dev/stdout")) {
+            Destination::Stream(io::stdout().as_fd().try_clone_to_owned()?.into())
+        } else if path.try_exists()? && !fs::metadata(path)?.is_file() {
+            Destination::Stream(File::options().write(true).open(path)?)
+        } else {
+            Destination::File(AtomicFile::update(path)?)
         };
-        // Otherwise the error for a missing directory would name the temporary file.
-        fs::metadata(directory_of(&target))?;
-        // A temporary file has the mode 0600.
-        let temporary = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, directory_of(&target))?;
-        let (file, temporary) = temporary.into_parts();
-        if let Some(permissions) = permissions {
-            file.set_permissions(permissions)?;
-        }
-        Ok(Self { file, rename: Some((temporary, target)), compression })
+        Ok(Self { destination, compression })
     }
 
     /// Appends `lines`. With gzip, each call writes one member. Decoders concatenate the members (RFC 1952, section 2.2).
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
-        let Some(compression) = self.compression else { return self.file.write_all(lines) };
-        let mut encoder = GzEncoder::new(&self.file, compression);
+        let writer: &mut dyn Write = match &mut self.destination {
+            Destination::File(file) => file,
+            Destination::Stream(stream) => stream,
+        };
+        let Some(compression) = self.compression else { return writer.write_all(lines) };
+        let mut encoder = GzEncoder::new(writer, compression);
         encoder.write_all(lines)?;
         encoder.try_finish()
     }
 
     /// Makes the file durable under its final name.
     pub(super) fn commit(self) -> io::Result<()> {
-        let Some((temporary, target)) = self.rename else { return Ok(()) };
-        self.file.sync_all()?;
-        temporary.persist(&target)?;
-        File::open(directory_of(&target))?.sync_all()
+        match self.destination {
+            Destination::File(file) => file.commit(),
+            Destination::Stream(_) => Ok(()),
+        }
     }
-}
-
-fn directory_of(absolute: &Path) -> &Path {
-    absolute.parent().unwrap_or(absolute)
 }
 
 #[cfg(test)]
