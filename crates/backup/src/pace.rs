@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ruvector_cluster_process::arguments::size_bytes;
-use tokio::time::{Duration, Instant, sleep_until};
+use ruvector_cluster_protocol::unstable::LeakyBucket;
+use tokio::time::{Duration, Instant, sleep};
 
 const MAX_PARALLEL: usize = 256;
 /// A lower rate is most likely a number that lacks its unit.
@@ -26,13 +27,17 @@ pub(crate) struct Pace {
 #[derive(Clone)]
 pub(crate) struct Limiter {
     bytes_per_s: Option<u64>,
-    /// When the bytes so far are within the rate.
-    due: Arc<Mutex<Instant>>,
+    /// The origin of the bucket's time.
+    created: Instant,
+    bucket: Arc<Mutex<LeakyBucket>>,
 }
 
 impl Pace {
     pub(crate) fn limiter(&self) -> Limiter {
-        Limiter { bytes_per_s: self.max_rate, due: Arc::new(Mutex::new(Instant::now())) }
+        // No time is unused yet, so the first transfer gets no burst.
+        let mut bucket = LeakyBucket::default();
+        bucket.add(Duration::ZERO, BURST, BURST);
+        Limiter { bytes_per_s: self.max_rate, created: Instant::now(), bucket: Arc::new(Mutex::new(bucket)) }
     }
 }
 
@@ -40,14 +45,10 @@ impl Limiter {
     /// Waits until `bytes` more are within the rate.
     pub(crate) async fn take(&self, bytes: u64) {
         let Some(bytes_per_s) = self.bytes_per_s else { return };
-        let until = {
-            let mut due = self.due.lock();
-            let unused = due.elapsed().saturating_sub(BURST);
-            *due += unused + Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64);
-            *due
-        };
-        if until > Instant::now() {
-            sleep_until(until).await;
+        let cost = Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64);
+        let level = self.bucket.lock().add(self.created.elapsed(), cost, Duration::MAX);
+        if level > BURST {
+            sleep(level - BURST).await;
         }
     }
 }

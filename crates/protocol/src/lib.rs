@@ -24,6 +24,7 @@ pub mod fail_point;
 pub mod gossip;
 pub mod hashing;
 pub mod ids;
+mod leaky_bucket;
 pub mod map;
 #[cfg(feature = "node")]
 pub mod metrics;
@@ -46,6 +47,7 @@ pub mod unstable {
     pub use crate::attached::AttachedStorage;
     pub use crate::control::attempt::retry_delay_ms;
     pub use crate::control::consent::{Consent, ask_for_consent};
+    pub use crate::leaky_bucket::LeakyBucket;
     pub use crate::rules::{BrokenRule, Labelled, broken_rule};
     pub use crate::wire::settings::values::SettingValues;
 }

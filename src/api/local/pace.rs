@@ -1,11 +1,12 @@
 //! Spreads a kind of work over time, so that a burst of it leaves the CPU and the network to more urgent work.
 //!
 //! Each piece of work has a *cost*: the time that is set aside for it, which is a multiple of the time that it takes. Work starts
-//! at once until the costs exceed an allowance, and then in the order of arrival. This is the generic cell rate algorithm.
+//! at once until the costs exceed an allowance, and then in the order of arrival.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ruvector_cluster_protocol::unstable::LeakyBucket;
 use tokio::time::Instant;
 
 /// The rate limit of one kind of work.
@@ -14,34 +15,29 @@ pub(crate) struct Pace {
     allowance: Duration,
     /// No work is delayed for longer, however much there is. That keeps the delay below the clients' timeouts.
     max_delay: Duration,
-    /// When the costs so far are paid off.
-    paid_at: Mutex<Option<Instant>>,
+    /// The origin of the bucket's time.
+    created: Instant,
+    bucket: Mutex<LeakyBucket>,
 }
 
 impl Pace {
-    pub(crate) const fn new(allowance: Duration, max_delay: Duration) -> Self {
-        Self { allowance, max_delay, paid_at: Mutex::new(None) }
+    pub(crate) fn new(allowance: Duration, max_delay: Duration) -> Self {
+        Self { allowance, max_delay, created: Instant::now(), bucket: Mutex::default() }
+    }
+
+    fn bucket(&self) -> MutexGuard<'_, LeakyBucket> {
+        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds `cost`, and returns how long that work should wait.
     pub(crate) fn charge(&self, cost: Duration) -> Duration {
-        let now = Instant::now();
-        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let owed = paid_at.map_or(Duration::ZERO, |at| at.duration_since(now));
-        let owed = owed.saturating_add(cost).min(self.allowance + self.max_delay);
-        *paid_at = Some(now + owed);
-        owed.saturating_sub(self.allowance)
+        let level = self.bucket().add(self.created.elapsed(), cost, self.allowance + self.max_delay);
+        level.saturating_sub(self.allowance)
     }
 
     /// Adds `cost` only if that work may start at once. Returns whether it may.
     pub(crate) fn try_charge(&self, cost: Duration) -> bool {
-        let now = Instant::now();
-        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let owed = paid_at.map_or(Duration::ZERO, |at| at.duration_since(now)).saturating_add(cost);
-        if owed <= self.allowance {
-            *paid_at = Some(now + owed);
-        }
-        owed <= self.allowance
+        self.bucket().try_add(self.created.elapsed(), cost, self.allowance)
     }
 
     /// Adds `cost`, and waits until that work may start.

@@ -2,8 +2,10 @@
 //! collection has a budget of entries.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::unstable::LeakyBucket;
 
 use super::Refusal;
 use crate::engine::leader_view::Now;
@@ -17,21 +19,22 @@ const MAX_SKEW_MS: u64 = 5 * 60_000;
 const BURST: u64 = 20;
 const INTERVAL_MS: u64 = 60_000;
 
-/// The boot time at which each collection's budget is full again. It is not replicated.
+/// The recent entries of each collection, in boot time. It is not replicated.
 #[derive(Default)]
-pub(crate) struct ReportBudget(BTreeMap<CollectionId, u64>);
+pub(crate) struct ReportBudget(BTreeMap<CollectionId, LeakyBucket>);
 
 impl ReportBudget {
     fn take(&mut self, id: CollectionId, boot_ms: u64) -> Result<(), Refusal> {
-        self.0.retain(|_, full_ms| *full_ms > boot_ms);
-        let full_ms = self.0.entry(id).or_insert(boot_ms);
-        if *full_ms - boot_ms > (BURST - 1) * INTERVAL_MS {
+        let now = Duration::from_millis(boot_ms);
+        self.0.retain(|_, bucket| !bucket.level(now).is_zero());
+        let cost = Duration::from_millis(INTERVAL_MS);
+        let capacity = Duration::from_millis(BURST * INTERVAL_MS);
+        if !self.0.entry(id).or_default().try_add(now, cost, capacity) {
             // Not 429, whose retries would delay the end of a backup that is complete.
             return Err(Refusal::Conflict(format!(
                 "too many backups of @{id} were reported: at most one a minute is recorded"
             )));
         }
-        *full_ms += INTERVAL_MS;
         Ok(())
     }
 }
