@@ -14,18 +14,18 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     compressed
 }
 
-/// They got the JSON parser's error about their first byte.
 #[tokio::test(flavor = "multi_thread")]
-async fn compressed_and_utf16_bodies_are_decoded_by_leader_and_followers() {
+async fn bodies_are_decoded_or_refused_by_leader_and_followers() {
     let cluster = ControlCluster::start_with(Options::default().shards(2)).await;
     let _node = ScriptedNode::start(&cluster, "d1", None).await;
     let json = "\u{feff}{\"labels\": {\"city\": \"Zürich\"}}";
     let utf16: Vec<u8> = json.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let cases = [
         ("identity", json.as_bytes().to_vec(), 200, "Zürich"),
-        ("gzip", gzip(&utf16), 200, "Zürich"),
+        ("gzip", gzip(json.as_bytes()), 200, "Zürich"),
         ("br", utf16.clone(), 400, "Content-Encoding"),
-        ("gzip", utf16, 400, "not valid gzip"),
+        ("identity", utf16, 400, "save it as UTF-8"),
+        ("gzip", json.as_bytes().to_vec(), 400, "not valid gzip"),
         ("gzip", gzip(&vec![b' '; 2 << 20]), 413, "1048576 bytes"),
     ];
     for api in (0..cluster.len()).map(|node| cluster.api(node)) {

@@ -7,7 +7,7 @@
 //! - [`write_id`]: identifies the attempts of a write to a data node.
 //! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
 //! - [`origin`], [`resolve`]: a check that rejects cross-origin browser requests, and name resolution that survives DNS outages.
-//! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
+//! - [`decode_json_body`]: decompresses request bodies within a limit, for servers.
 //! - `gossip`, `metrics` (feature `node`): node discovery over UDP, and the metrics that all nodes expose.
 //!
 //! The crate does not depend on openraft, sled or axum.
@@ -37,8 +37,6 @@ pub mod watch;
 pub mod wire;
 pub mod write_id;
 
-#[doc(hidden)]
-pub use body::is_plain as is_plain_body;
 pub use body::{BodyError, decode_json_body};
 
 /// For this project's other crates. Any release may change it.

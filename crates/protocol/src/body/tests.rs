@@ -1,5 +1,5 @@
 use flate2::Compression;
-use flate2::bufread::{DeflateEncoder, GzEncoder, ZlibEncoder};
+use flate2::bufread::{GzEncoder, ZlibEncoder};
 
 use super::*;
 
@@ -28,16 +28,11 @@ fn decode(codings: &[&str], body: &[u8]) -> Result<Bytes, BodyError> {
 #[test]
 fn compressed_bodies_are_decoded() {
     let json = JSON.as_bytes();
-    let cases: [(&[&str], Vec<u8>); 11] = [
-        (&["gzip"], json.to_vec()),
-        (&["application/json"], json.to_vec()),
+    let cases: [(&[&str], Vec<u8>); 6] = [
         (&["identity"], json.to_vec()),
-        (&["UTF-8"], json.to_vec()),
         (&["GZIP"], gzip(json)),
-        (&[], gzip(json)),
         (&["x-gzip"], [gzip(&json[..5]), gzip(&json[5..])].concat()),
         (&["deflate"], zlib(json)),
-        (&["deflate"], read_all(DeflateEncoder::new(json, Compression::fast()))),
         (&["deflate, gzip"], gzip(&zlib(json))),
         (&["gzip", "deflate"], zlib(&gzip(json))),
     ];
@@ -49,27 +44,16 @@ fn compressed_bodies_are_decoded() {
 
 #[cfg(feature = "node")]
 #[test]
-fn zstd_is_decoded_with_or_without_its_header() {
+fn zstd_is_decoded() {
     let body = zstd::encode_all(JSON.as_bytes(), 3).unwrap();
     assert_eq!(decode(&["zstd"], &body).unwrap(), JSON);
-    assert_eq!(decode(&[], &body).unwrap(), JSON);
 }
 
 #[test]
-fn each_unicode_encoding_is_decoded_with_or_without_a_byte_order_mark() {
-    for text in [JSON.to_owned(), format!("\u{feff}{JSON}")] {
-        let bodies: [Vec<u8>; 5] = [
-            text.bytes().collect(),
-            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            text.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
-            text.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
-        ];
-        for body in bodies {
-            assert_eq!(decode(&[], &body).unwrap(), JSON, "{body:?}");
-            assert_eq!(decode(&["gzip"], &gzip(&body)).unwrap(), JSON, "{body:?}");
-        }
-    }
+fn byte_order_mark_is_removed() {
+    let body = format!("\u{feff}{JSON}").into_bytes();
+    assert_eq!(decode(&[], &body).unwrap(), JSON);
+    assert_eq!(decode(&["gzip"], &gzip(&body)).unwrap(), JSON);
 }
 
 #[test]
@@ -78,11 +62,11 @@ fn errors_name_the_cause() {
     let cases: [(&[&str], &[u8], &str); 7] = [
         (&["br"], b"x", r#""br" is not supported"#),
         (&["gzip, gzip", "gzip, gzip"], b"x", "more than 3 compression layers"),
-        (&["gzip"], b"other bytes", "not valid gzip"),
+        (&["gzip"], JSON.as_bytes(), "not valid gzip"),
         (&["gzip"], &whole[..whole.len() - 1], "not valid gzip"),
-        (&[], b"{\"Z\xfcrich\": 1}", "not valid UTF-8 at byte 3"),
-        (&[], b"\xff\xfe{\0}", "not valid UTF-16 at byte 2"),
-        (&[], b"{\0\0\xd8}\0", "not valid UTF-16 at byte 2"),
+        (&[], b"{\"Z\xfcrich\": 1}", "not UTF-8 text at byte 3"),
+        (&[], b"\xff\xfe{\0}\0", "save it as UTF-8"),
+        (&[], &whole, "send `Content-Encoding`"),
     ];
     for (codings, body, cause) in cases {
         let error = decode(codings, body).unwrap_err().to_string();
@@ -97,9 +81,10 @@ fn the_decoded_size_is_limited_and_reserved() {
     assert_eq!(decode(&["gzip, gzip"], &gzip(&too_large)), Err(BodyError::TooLarge(LIMIT_BYTES)));
     let empty_members = gzip(&gzip(b"").repeat(10_000));
     assert_eq!(decode(&["gzip, gzip"], &empty_members), Err(BodyError::TooManyCodings));
+    let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, "gzip".parse().unwrap())]);
     let within = |budget: usize| {
         let mut reserved = 0;
-        decode_json_body(&HeaderMap::new(), fits.clone().into(), LIMIT_BYTES, |bytes| {
+        decode_json_body(&headers, fits.clone().into(), LIMIT_BYTES, |bytes| {
             reserved += bytes;
             reserved <= budget
         })

@@ -122,12 +122,14 @@ async fn partly_failed_batch_lists_unwritten_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compressed_and_utf16_bodies_are_decoded() {
+async fn bodies_are_utf_8_in_the_declared_coding() {
     let cluster = Cluster::start().await;
     let body =
         format!("\u{feff}{{\"points\":[{{\"id\":\"a\",\"vector\":{VECTOR},\"metadata\":{{\"ü\":1}}}}]}}");
     let utf16: Vec<u8> = body.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(cluster.post_bytes("/v1/vectors", "identity", utf16).await, (200, json!({"written": 1})));
+    let (status, problem) = cluster.post_bytes("/v1/vectors", "identity", utf16).await;
+    assert!(status == 400 && problem["detail"].as_str().unwrap().contains("save it as UTF-8"), "{problem}");
+    assert_eq!(cluster.post_bytes("/v1/vectors", "identity", body).await, (200, json!({"written": 1})));
     cluster.assert_metadata("a", r#"{"ü":1}"#).await;
     let (status, problem) = cluster.post_bytes("/v1/delete", "br", GZIPPED_DELETE).await;
     assert!(status == 400 && problem["detail"].as_str().unwrap().contains("Content-Encoding"), "{problem}");

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::stream::{Stream, StreamExt};
 use http::HeaderMap;
-use ruvector_cluster_protocol::{BodyError, decode_json_body, is_plain_body};
+use ruvector_cluster_protocol::{BodyError, decode_json_body};
 
 use super::{ByteBudget, ReservedBytes, Tenant, is_from_peer, is_message};
 use crate::authority::Caller;
@@ -132,7 +132,8 @@ pub(crate) async fn decode_json(
     headers: &HeaderMap,
     body: ReceivedBody,
 ) -> Result<ReceivedBody, RequestError> {
-    if is_plain_body(headers, &body) {
+    // Only decompression takes long.
+    if !headers.contains_key(http::header::CONTENT_ENCODING) {
         return decode_within(headers, body);
     }
     let headers = headers.clone();
