@@ -6,8 +6,6 @@
 //!
 //! Each error names the offending field or header. This module doesn't read the replicated state.
 
-mod bounded;
-
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -19,13 +17,11 @@ use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use percent_encoding::percent_decode_str;
-use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::json::{Fault, Limits, parse_body};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use self::bounded::Budget;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
@@ -33,6 +29,7 @@ use crate::api::limits::PARSED_LIMIT_BYTES;
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::Params;
 use crate::engine::admission::nodes::Existence;
+use crate::engine::metadata::view::collections::RESERVED_KEY;
 use crate::engine::metadata::{RejectionCode, RequestKey};
 
 /// The maximum length of an Idempotency-Key.
@@ -157,106 +154,26 @@ fn parse_json<T: DeserializeOwned>(
     limit_bytes: usize,
     ignored: &mut Vec<String>,
 ) -> Result<T, HttpError> {
-    parse_exactly(bytes, limit_bytes, ignored).or_else(|error| {
-        // JSON Schema and many clients treat 60000.0 as an integer, but serde doesn't.
-        let may_be_whole =
-            error.detail.contains("invalid type: floating point") && bytes.len() <= MAX_REREAD_BYTES;
-        let Some(mut json) = may_be_whole.then(|| serde_json::from_slice(bytes).ok()).flatten() else {
-            return Err(error);
-        };
-        make_integers(&mut json);
-        ignored.clear();
-        parse_exactly(json.to_string().as_bytes(), limit_bytes, ignored)
-    })
-}
-
-/// Integer fields also accept whole floats, such as `60000.0`, in bodies up to this size.
-///
-/// Such a body is parsed a second time as a JSON tree, which takes about 30 times its size.
-const MAX_REREAD_BYTES: usize = 64 << 10;
-
-/// Converts whole floats to integers, within the range that an `f64` represents exactly.
-fn make_integers(json: &mut Value) {
-    let whole =
-        json.as_f64().filter(|number| number.fract() == 0.0 && (0.0..=2_f64.powi(53)).contains(number));
-    match (json, whole) {
-        (Value::Array(items), _) => items.iter_mut().for_each(make_integers),
-        (Value::Object(fields), _) => fields.values_mut().for_each(make_integers),
-        (json, Some(whole)) if json.is_f64() => *json = (whole as u64).into(),
-        _ => {}
-    }
-}
-
-fn parse_exactly<T: DeserializeOwned>(
-    bytes: &[u8],
-    limit_bytes: usize,
-    ignored: &mut Vec<String>,
-) -> Result<T, HttpError> {
+    let bytes = if bytes.is_empty() { b"{}" } else { bytes };
+    // Responses repeat the keys of labels and configs, and a Rust client can't parse this one.
+    let limits = Limits { parsed_bytes: limit_bytes, reserved_key: Some(RESERVED_KEY) };
     let mut has_dry_run = false;
-    let mut ignore = |name: String| {
+    let parsed = parse_body(bytes, limits, &mut |path| {
+        let name = path.to_string();
         has_dry_run |= name.replace(['_', '-'], "").eq_ignore_ascii_case("dryrun");
         if ignored.len() < MAX_IGNORED {
             ignored.push(name.chars().take(128).collect());
         }
-    };
-    let bytes = if bytes.is_empty() { b"{}" } else { bytes };
-    // Serde would accept an array as a struct, matching fields by position.
-    if bytes.iter().find(|b| !b.is_ascii_whitespace()) != Some(&b'{') {
-        return Err(HttpError::malformed("the body is not a JSON object"));
-    }
-    let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let (mut track, budget) = (serde_path_to_error::Track::new(), Budget::new(limit_bytes));
-    let tracked = serde_path_to_error::Deserializer::new(budget.bound(&mut deserializer), &mut track);
-    let value = serde_ignored::deserialize(tracked, |path| ignore(path.to_string())).map_err(
-        |cause: serde_json::Error| {
-            let field = track.path();
-            let path = field.to_string();
-            let expected = if cause.is_syntax() { expected_variants::<T>(bytes, &field) } else { None };
-            if budget.has_refused() {
-                let place = if path == "." { "the body".to_owned() } else { format!("field `{path:.128}`") };
-                HttpError::invalid(format!("{place}: {cause}"))
-            } else if let Some(expected) = expected {
-                HttpError::malformed(format!("field `{path}`: invalid type, {expected}"))
-            } else if cause.is_syntax() || cause.is_eof() {
-                let location = if path == "." { String::new() } else { format!(", in field `{path}`") };
-                HttpError::malformed(format!("the body is not JSON{location}: {cause}"))
-            } else if path == "." {
-                HttpError::malformed(format!("invalid request body: {}", in_json_terms(&cause)))
-            } else {
-                HttpError::malformed(format!("field `{path}`: {}", in_json_terms(&cause)))
-            }
-        },
-    )?;
-    deserializer.end().map_err(|e| HttpError::malformed(format!("the body is not JSON: {e}")))?;
+    });
+    let value = parsed.map_err(|error| match error.fault {
+        Fault::Limit => HttpError::invalid(error.to_string()),
+        Fault::NotObject | Fault::Syntax | Fault::Structure => HttpError::malformed(error.to_string()),
+    })?;
     // Ignoring this field would carry out a request that the client only wanted to try.
     if has_dry_run {
         return Err(HttpError::malformed("this endpoint has no `dry_run`; nothing was done"));
     }
     Ok(value)
-}
-
-/// Returns "expected `a` or `b`" if the body is valid JSON, and `field` is an enum.
-///
-/// `serde_json` reports a boolean, number or array in place of an enum as a syntax error. It lists the variants only for an
-/// unknown name, so this parses the body again with an empty name in that field.
-fn expected_variants<T: DeserializeOwned>(bytes: &[u8], field: &serde_path_to_error::Path) -> Option<String> {
-    use serde_path_to_error::Segment;
-
-    if bytes.len() > MAX_REREAD_BYTES {
-        return None;
-    }
-    let mut json: Value = serde_json::from_slice(bytes).ok()?;
-    let mut value = &mut json;
-    for segment in field.iter() {
-        value = match segment {
-            Segment::Seq { index } => value.get_mut(*index)?,
-            Segment::Map { key } => value.get_mut(key.as_str())?,
-            _ => return None,
-        };
-    }
-    *value = Value::from("");
-    let error = serde_json::from_value::<T>(json).err()?.to_string();
-    error.strip_prefix("unknown variant ``, ").map(str::to_owned)
 }
 
 /// The JSON body of a read-only request.
@@ -381,4 +298,40 @@ fn fingerprint(method: &str, path: &str, body: &[u8]) -> String {
     // The lossy conversion can't cause a false match: a body that is not UTF-8 is rejected as invalid JSON.
     let text = format!("{method}\n{path}\n{}", String::from_utf8_lossy(body));
     format!("{:016x}", hashing::hash_of_key(&text))
+}
+
+#[cfg(test)]
+mod tests {
+    use ruvector_cluster_protocol::wire::{FullRegistration, HeartbeatRequest};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::api::limits::{LARGE_BODY_LIMIT_BYTES, LARGE_PARSED_LIMIT_BYTES, PARSED_PER_CONFIG_BYTE};
+
+    fn is_accepted<T: DeserializeOwned>(json: &str, limit_bytes: usize) -> bool {
+        parse_json::<T>(json.as_bytes(), limit_bytes, &mut Vec::new()).is_ok()
+    }
+
+    #[test]
+    fn reserved_key_is_refused_but_not_the_same_value() {
+        let has_valid_labels = |labels: &str| {
+            let node = format!(r#"{{"addr": "a:1", "store_id": "s", "labels": {labels}}}"#);
+            is_accepted::<FullRegistration>(&node, PARSED_LIMIT_BYTES)
+        };
+        assert!(!has_valid_labels(r#"{"a": "", "\u0024serde_json::private::RawValue": ""}"#));
+        assert!(has_valid_labels(r#"{"a": "$serde_json::private::RawValue"}"#));
+    }
+
+    /// A refused heartbeat would cost the node its lease.
+    #[test]
+    fn densest_valid_heartbeats_are_within_their_budget() {
+        let copies = vec![json!({"id": 0, "epoch": 1, "position": 2}); 1_000];
+        let beat = json!({"incarnation": 1, "installed_revision": 1, "shards": copies}).to_string();
+        assert!(is_accepted::<HeartbeatRequest>(
+            &beat,
+            LARGE_PARSED_LIMIT_BYTES * beat.len() / LARGE_BODY_LIMIT_BYTES
+        ));
+        let config = format!("{}0{}", r#"{"":"#.repeat(100), "}".repeat(100));
+        assert!(is_accepted::<Value>(&config, config.len() * PARSED_PER_CONFIG_BYTE));
+    }
 }

@@ -43,7 +43,9 @@ async fn a_new_cluster_has_serve_and_a_change_takes_effect_once() {
         assert!(refused["detail"].as_str().unwrap().contains("`serve` or `stop`"), "{refused}");
     }
     let mistyped = call(api, "PATCH", PATH, Some(json!({"without_quorum": true})), 400).await.body;
-    assert_eq!(mistyped["detail"], "field `without_quorum`: invalid type, expected `serve` or `stop`");
+    let detail = mistyped["detail"].as_str().unwrap();
+    assert!(detail.starts_with("field `without_quorum`: invalid type"), "{detail}");
+    assert!(detail.contains("expected `serve` or `stop`"), "{detail}");
     assert_eq!((written.without_quorum, client.settings().await.unwrap()), (Serve, written.clone()));
     assert_eq!(
         call(api, "GET", "/v1/rebalance/policy", None, 200).await.header("etag"),

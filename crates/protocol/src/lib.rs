@@ -24,6 +24,9 @@ pub mod fail_point;
 pub mod gossip;
 pub mod hashing;
 pub mod ids;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod json;
 mod leaky_bucket;
 pub mod map;
 #[cfg(feature = "node")]

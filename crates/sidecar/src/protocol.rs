@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::json::from_slice;
 use ruvector_cluster_server::json::JsonText;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -171,12 +171,12 @@ pub(crate) fn decode<T: DeserializeOwned>(line: &[u8]) -> Result<T, Unexpected> 
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(invalid("not a JSON object"));
     }
-    let Failure { error } = serde_json::from_slice(line).map_err(|error| invalid(&in_json_terms(&error)))?;
+    let Failure { error } = from_slice(line).map_err(|error| invalid(&error.to_string()))?;
     if let Some(error) = error {
         let text = serde_json::from_str(error.get()).unwrap_or_else(|_| error.get().to_owned());
         return Err(Unexpected::Error(text.chars().take(ERROR_CHARS).collect()));
     }
-    serde_json::from_slice(line).map_err(|error| invalid(&in_json_terms(&error)))
+    from_slice(line).map_err(|error| invalid(&error.to_string()))
 }
 
 /// Checks the first line of the first connection.

@@ -9,11 +9,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use ruvector_cluster_data_node::node::{DataNode, PEER_PATH, ShardStore};
 use ruvector_cluster_data_node::unstable::RequestMeter;
-use ruvector_cluster_protocol::causes::in_json_terms;
+use ruvector_cluster_protocol::json::{Fault, JsonError, Limits, Segment, parse_body};
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::Need;
 use serde::de::DeserializeOwned;
-use serde_path_to_error::{Path as ErrorPath, Segment, Track};
 
 use super::unknown::{Vocabulary, fields_of, listed, refusal_of_skipped};
 use super::{ApiError, collections, metering, parsing, partition};
@@ -172,35 +171,33 @@ fn is_json(headers: &HeaderMap) -> bool {
 }
 
 fn parse<T: DeserializeOwned, V: Vocabulary>(body: &[u8]) -> Result<T, ApiError> {
-    // Serde would read an array as the fields in order.
-    if body.trim_ascii_start().starts_with(b"[") {
-        let why = format!("the body must be an object, whose fields are {}", listed(fields_of::<T>()));
-        return Err(ApiError::malformed(why).nothing_was("done"));
-    }
     let mut unknown = None;
-    let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
-    let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
-    let parsed = serde_ignored::deserialize(tracked, |skipped| {
+    let parsed = parse_body(body, Limits::NONE, &mut |skipped| {
         if unknown.is_none() {
             unknown = refusal_of_skipped::<T, V>(&skipped);
         }
     });
-    let parsed = parsed.and_then(|request| json.end().map(|()| request));
-    let path = track.path();
     match (parsed, unknown) {
         (Ok(request), None) => Ok(request),
         (Ok(_), Some(refusal)) => Err(refusal),
         // The body lacks a field, and the unknown one is probably its misspelling. An error within an item names that item instead.
-        (Err(error), Some(refusal)) if error.is_data() && path.iter().next().is_none() => Err(refusal),
-        (Err(error), _) => Err(refusal_of::<V>(body, &error, &path)),
+        (Err(error), Some(refusal))
+            if error.fault == Fault::Structure && error.path.iter().next().is_none() =>
+        {
+            Err(refusal)
+        }
+        (Err(error), _) if error.fault == Fault::NotObject => {
+            let why = format!("{error}, whose fields are {}", listed(fields_of::<T>()));
+            Err(ApiError::malformed(why).nothing_was("done"))
+        }
+        (Err(error), _) => Err(refusal_of::<V>(body, &error)),
     }
 }
 
-/// Describes the `error` at `path` of a body that failed to parse.
-fn refusal_of<V: Vocabulary>(body: &[u8], error: &serde_json::Error, path: &ErrorPath) -> ApiError {
-    let hint = if is_at_non_finite(body, error) { " (JSON has no NaN or Infinity)" } else { "" };
-    let why = format!("{}{hint}", in_json_terms(error));
-    let segments: Vec<&Segment> = path.iter().collect();
+/// Describes the `error` of a body that failed to parse, with the item of a list that caused it.
+fn refusal_of<V: Vocabulary>(body: &[u8], error: &JsonError) -> ApiError {
+    let why = &error.why;
+    let segments: Vec<&Segment> = error.path.iter().collect();
     let mut row = None;
     let mut refusal = ApiError::malformed(why.clone());
     if let [Segment::Map { key: field }, Segment::Seq { index }, within @ ..] = &segments[..] {
@@ -211,13 +208,7 @@ fn refusal_of<V: Vocabulary>(body: &[u8], error: &serde_json::Error, path: &Erro
         refusal = refusal.of_items(field, Some(*index));
     }
     let row = row.map(|row| format!(" {row}")).unwrap_or_default();
-    let place = match (error.is_data(), path.to_string().as_str()) {
-        (true, ".") => "the body does not have the expected structure".to_owned(),
-        (true, path) => format!("field `{path}`{row}"),
-        (false, ".") => "the body is not JSON".to_owned(),
-        (false, path) => format!("the body is not JSON, in field `{path}`{row}"),
-    };
-    refusal.reworded(|_| format!("{place}: {why}")).nothing_was("done")
+    refusal.reworded(|_| format!("{}{row}: {why}", error.location())).nothing_was("done")
 }
 
 /// Formats segments as `vector[3]`.
@@ -230,11 +221,4 @@ fn path_of(segments: &[&Segment]) -> String {
         path += &segment.to_string();
     }
     path
-}
-
-/// Whether the error is at `NaN` or `Infinity`, which Python's `json` module writes by default.
-fn is_at_non_finite(body: &[u8], error: &serde_json::Error) -> bool {
-    let line = body.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
-    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..)).unwrap_or_default();
-    error.is_syntax() && (rest.starts_with(b"NaN") || rest.starts_with(b"Infinity"))
 }

@@ -6,8 +6,8 @@
 use axum::extract::Query;
 use axum::http::Uri;
 use ruvector_cluster_process::typo;
+use ruvector_cluster_protocol::json::IgnoredPath as Path;
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
-use serde_ignored::Path;
 
 use super::ApiError;
 use crate::raw::Piece;

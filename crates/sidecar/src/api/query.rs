@@ -5,8 +5,8 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::Searched;
 use ruvector_cluster_data_node::replica::Key;
-use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::json::from_slice;
 use ruvector_cluster_server::http::{
     ApiError, Batch, List, MAX_ROWS, in_partition, partition_field, requested_options,
 };
@@ -154,16 +154,15 @@ fn error_of(errors: &[ShardError], answered: usize) -> Option<ApiError> {
 
 /// Merges lists of hits, and keeps the `count` with the lowest scores. Keys break ties.
 fn lowest(results: &[JsonText], count: usize) -> Result<Vec<JsonText>, ApiError> {
-    let unfit = |error| {
+    let unfit = |error: serde_json::Error| {
         ApiError::invalid(format!(
-            "`top` needs each shard's result to be a list of objects with `key` and `score`: {}",
-            in_json_terms(&error)
+            "`top` needs each shard's result to be a list of objects with `key` and `score`: {error}"
         ))
     };
     let mut hits = Vec::new();
     for result in results {
         for json in serde_json::from_str::<Vec<JsonText<&str>>>(result.get()).map_err(unfit)? {
-            hits.push((serde_json::from_str::<Hit>(json.get()).map_err(unfit)?, json));
+            hits.push((from_slice::<Hit>(json.get().as_bytes()).map_err(unfit)?, json));
         }
     }
     hits.sort_by(|(a, _), (b, _)| a.score.total_cmp(&b.score).then_with(|| a.key.cmp(&b.key)));

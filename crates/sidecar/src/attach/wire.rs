@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::json::{Limits, parse_body};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -57,14 +58,8 @@ fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Thousandths, D::Er
 impl Poll {
     /// Parses and validates a body. The error names the wrong field.
     pub(super) fn parse(body: &[u8], storage: AttachedStorage) -> Result<Self, String> {
-        // Serde would also read a struct from an array.
-        if !body.trim_ascii_start().starts_with(b"{") {
-            return Err("the body must be a JSON object".to_owned());
-        }
-        let mut json = serde_json::Deserializer::from_slice(body);
         let poll: Self =
-            serde_path_to_error::deserialize(&mut json).map_err(|error| one_line(&error.to_string()))?;
-        json.end().map_err(|error| error.to_string())?;
+            parse_body(body, Limits::NONE, &mut |_| {}).map_err(|error| one_line(&error.to_string()))?;
         if !(1..=MAX_RUN_BYTES).contains(&poll.run.len()) {
             return Err(format!("`run` must have 1 to {MAX_RUN_BYTES} bytes"));
         }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use ruvector_cluster_protocol::causes::in_json_terms;
+use ruvector_cluster_protocol::json::from_slice;
 use ruvector_cluster_server::json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -39,8 +39,8 @@ impl Samples {
         if str::from_utf8(bytes).is_err() {
             return Err("the file has another encoding, such as UTF-16: save it as UTF-8".to_owned());
         }
-        let parsed = serde_json::from_slice(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes));
-        let Self { config, values, queries } = parsed.map_err(|error| in_json_terms(&error))?;
+        let parsed = from_slice(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes));
+        let Self { config, values, queries } = parsed.map_err(|error| error.to_string())?;
         let (mut values, mut seen) = (compact_all(&values, "values")?, BTreeSet::new());
         values.retain(|value| seen.insert(value.get().to_owned()));
         values.truncate(MAX_VALUES);

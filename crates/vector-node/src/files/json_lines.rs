@@ -88,8 +88,9 @@ pub(super) fn seem_escaped<'a>(lines: impl Iterator<Item = &'a str>) -> bool {
 pub(super) fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
     let message = error.to_string();
     // The parser sees a single line, so its line number is always 1.
-    let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
     let column = error.column();
+    let position = format!(" at line {} column {column}", error.line());
+    let message = message.strip_suffix(&position).unwrap_or(&message);
     let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
     if seem_escaped(std::iter::once(line)) {
         anyhow!("invalid JSON at column {column}, and {IF_ESCAPED}")
@@ -101,13 +102,19 @@ pub(super) fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
         )
     } else if let Some(word) = ["NaN", "Infinity"].into_iter().find(|word| rest.starts_with(word)) {
         anyhow!("JSON does not allow the {word} at column {column}: correct or remove this point")
-    } else if message.starts_with("trailing characters") {
+    } else if error.is_syntax() && has_text_after_value(line) {
         anyhow!(
             "text follows the object at column {column}: end each object with LF or CRLF, without a comma"
         )
     } else {
         anyhow!("invalid JSON at column {column}: {message}")
     }
+}
+
+/// Returns whether the line starts with a whole JSON value, and has more text after it.
+fn has_text_after_value(line: &str) -> bool {
+    let mut values = serde_json::Deserializer::from_str(line).into_iter::<serde::de::IgnoredAny>();
+    values.next().is_some_and(|first| first.is_ok()) && values.next().is_some()
 }
 
 #[cfg(test)]

@@ -2,16 +2,18 @@
 //!
 //! A parsed list or map can take over 100 times the size of its JSON, and the limits on its length apply only afterwards. So
 //! [`Bounded`] wraps the deserializer, and charges each element to a [`Budget`] by the size of its Rust type. That covers every
-//! field of every body. It also refuses [`RESERVED_KEY`] in maps, such as labels and configs, since responses repeat their keys.
+//! field of every body. It also refuses [`Limits::reserved_key`] in maps, and hands numbers and enums to the visitors of `scalars`.
 //!
-//! Caveat: strings and the content of enums are not charged. A string takes no more than its JSON, and no enum of a body has a list.
+//! Caveat: strings and the content of enums are not charged. A string takes no more than its JSON, and no enum of a control
+//! node's body has a list.
 
 use std::cell::Cell;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use crate::engine::metadata::view::collections::RESERVED_KEY;
+use super::Limits;
+use super::scalars::{Float, Integer, Variants};
 
 /// The first allocation of a `Vec` has room for this many elements.
 const FIRST_ELEMENTS: usize = 4;
@@ -20,14 +22,14 @@ const NODE_ENTRIES: usize = 11;
 
 /// The memory that the lists and maps of one body may take.
 pub(super) struct Budget {
-    limit_bytes: usize,
+    limits: Limits,
     used_bytes: Cell<usize>,
     has_refused: Cell<bool>,
 }
 
 impl Budget {
-    pub(super) fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, used_bytes: Cell::new(0), has_refused: Cell::new(false) }
+    pub(super) fn new(limits: Limits) -> Self {
+        Self { limits, used_bytes: Cell::new(0), has_refused: Cell::new(false) }
     }
 
     /// Wraps a deserializer.
@@ -46,10 +48,10 @@ impl Budget {
 
     fn charge<E: Error>(&self, bytes: usize) -> Result<(), E> {
         self.used_bytes.set(self.used_bytes.get() + bytes);
-        if self.used_bytes.get() <= self.limit_bytes {
+        if self.used_bytes.get() <= self.limits.parsed_bytes {
             return Ok(());
         }
-        let mib = self.limit_bytes >> 20;
+        let mib = self.limits.parsed_bytes >> 20;
         Err(self.refuse(format_args!("too many elements: the parsed body exceeds its limit of {mib} MiB")))
     }
 
@@ -91,8 +93,8 @@ impl<T> Bounded<'_, T> {
     }
 
     fn check_text<E: Error>(&self, text: &str) -> Result<(), E> {
-        if self.role == Role::Key && text == RESERVED_KEY {
-            return Err(self.budget.refuse(format_args!("the key `{RESERVED_KEY}` is reserved")));
+        if self.role == Role::Key && self.budget.limits.reserved_key == Some(text) {
+            return Err(self.budget.refuse(format_args!("the key `{text}` is reserved")));
         }
         Ok(())
     }
@@ -108,15 +110,33 @@ macro_rules! forward {
     };
 }
 
+/// Implements the methods of `Deserializer` for integers.
+macro_rules! integers {
+    ($($method:ident: $type:ty),*) => {
+        $(forward! { |this, visitor| Integer::new(visitor, <$type>::MIN.into(), <$type>::MAX.into()); $method() })*
+    };
+}
+
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Bounded<'_, D> {
     type Error = D::Error;
 
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        names: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_any(Variants { visitor, names })
+    }
+
+    integers! {
+        deserialize_i8: i8, deserialize_i16: i16, deserialize_i32: i32, deserialize_i64: i64,
+        deserialize_u8: u8, deserialize_u16: u16, deserialize_u32: u32, deserialize_u64: u64
+    }
+    forward! { |this, visitor| Float(visitor); deserialize_f32() deserialize_f64() }
     forward! { |this, visitor| visitor;
-        deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64() deserialize_bytes() deserialize_byte_buf()
-        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
-        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_bool() deserialize_char() deserialize_bytes() deserialize_byte_buf() deserialize_i128() deserialize_u128()
         deserialize_unit() deserialize_unit_struct(name: &'static str) deserialize_ignored_any()
-        deserialize_enum(name: &'static str, variants: &'static [&'static str])
     }
     forward! { |this, visitor| this.budget.wrap(visitor, this.role);
         deserialize_any() deserialize_str() deserialize_string() deserialize_identifier() deserialize_option()
@@ -216,19 +236,17 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Bounded<'_, A> {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_protocol::wire::{FullRegistration, HeartbeatRequest};
     use serde::de::DeserializeOwned;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::api::limits::{LARGE_BODY_LIMIT_BYTES, LARGE_PARSED_LIMIT_BYTES, PARSED_PER_CONFIG_BYTE};
 
     /// Returns the bytes that `json` is charged, or `None` if it is refused.
     fn cost<T: DeserializeOwned + PartialEq + fmt::Debug>(json: &str) -> Option<usize> {
-        let budget = Budget::new(1 << 20);
+        let budget = Budget::new(Limits { parsed_bytes: 1 << 20, reserved_key: None });
         let parsed = T::deserialize(budget.bound(&mut serde_json::Deserializer::from_str(json))).ok();
         assert_eq!(parsed.is_none(), budget.has_refused());
-        assert_eq!(parsed?, serde_json::from_str(json).unwrap());
+        assert_eq!(parsed?, serde_json::from_str::<T>(json).unwrap());
         Some(budget.used_bytes.get())
     }
 
@@ -237,26 +255,5 @@ mod tests {
         assert_eq!(cost::<Vec<(u32, u64)>>(&json!(vec![(1, 2); 100]).to_string()), Some(103 * 16));
         assert!(cost::<Value>(r#"{"a\n": [null, true, -1, 2, 0.5, "b", {}]}"#).is_some());
         assert_eq!(cost::<Value>(&json!(vec![vec![0; 200]; 200]).to_string()), None);
-    }
-
-    #[test]
-    fn reserved_key_is_refused_but_not_the_same_value() {
-        let node = |labels| format!(r#"{{"addr": "a:1", "store_id": "s", "labels": {labels}}}"#);
-        assert_eq!(
-            cost::<FullRegistration>(&node(r#"{"a": "", "\u0024serde_json::private::RawValue": ""}"#)),
-            None
-        );
-        assert!(cost::<FullRegistration>(&node(r#"{"a": "$serde_json::private::RawValue"}"#)).is_some());
-    }
-
-    /// A refused heartbeat would cost the node its lease.
-    #[test]
-    fn densest_valid_heartbeats_are_within_their_budget() {
-        let copies = vec![json!({"id": 0, "epoch": 1, "position": 2}); 1_000];
-        let beat = json!({"incarnation": 1, "installed_revision": 1, "shards": copies}).to_string();
-        let bytes = cost::<HeartbeatRequest>(&beat).unwrap();
-        assert!(bytes * LARGE_BODY_LIMIT_BYTES / beat.len() < LARGE_PARSED_LIMIT_BYTES);
-        let config = format!("{}0{}", r#"{"":"#.repeat(100), "}".repeat(100));
-        assert!(cost::<Value>(&config).unwrap() < config.len() * PARSED_PER_CONFIG_BYTE);
     }
 }
