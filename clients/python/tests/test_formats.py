@@ -145,8 +145,11 @@ class Formats(SharedCluster):
             table, expected = random_table(Random(seed))
             for name, write in writers(table):
                 with self.subTest(name, seed=seed), tempfile.TemporaryDirectory() as folder:
-                    write(Path(folder, name))
-                    self.load(Path(folder, name))
+                    path = Path(folder, name)
+                    write(path)
+                    # In TSV, `C:\new` could also be PostgreSQL's escape of a line end.
+                    is_ambiguous = path.suffix == ".tsv" and b"\\" in path.read_bytes()
+                    self.load(path, *(["--quoting", "csv"] if is_ambiguous else []))
                     self.assert_stored(expected)
             frames = {"pandas": table.to_pandas(), "arrow": table.to_pandas(types_mapper=pd.ArrowDtype), "polars": pl.from_arrow(table)}
             for name, frame in frames.items():

@@ -3,7 +3,8 @@
 //! A vector is the text of one cell, or has a column for each component. The other columns become metadata.
 //!
 //! As in DuckDB, a sample of the first lines gives the dialect (`dialect.rs`), and then one type for each column (`evidence.rs`).
-//! Both are printed, and options override them. No row is left out without a message.
+//! Both are printed, and options override them. A row that could be read in two ways is an error that names the option. No row
+//! is left out without a message.
 
 mod cell;
 mod column;
@@ -21,7 +22,7 @@ use std::io::BufRead;
 use anyhow::{Context, ensure};
 
 use super::columns::{Columns, print_columns};
-use super::point::{BadRow, Location, Point, excerpt};
+use super::point::{BadRow, Point, excerpt};
 use super::progress::print_line;
 use super::quoting::{Quoting, unescape};
 use super::record;
@@ -43,8 +44,8 @@ pub(super) struct Csv<R> {
     sums: Sums,
     /// The number of rows so far, including bad ones.
     row: u64,
-    /// The delimiter is usual in psql's text format, the quoting was inferred, and no cell has contradicted that yet.
-    watches_quoting: bool,
+    /// Other kinds of quoting are common with this delimiter, and neither an option nor quotes in the header rule them out.
+    is_quoting_unknown: bool,
 }
 
 impl<R: BufRead> Csv<R> {
@@ -66,9 +67,9 @@ impl<R: BufRead> Csv<R> {
                 has_unquoted_numbers: false,
                 shows_decimal_comma: false,
             },
-            watches_quoting: matches!(dialect.delimiter, b'\t' | b'|')
-                && dialect.quoting != Quoting::Postgres
-                && columns.csv.quoting.is_none(),
+            is_quoting_unknown: matches!(dialect.delimiter, b'\t' | b'|')
+                && columns.csv.quoting.is_none()
+                && !header.has_quotes,
             header,
             columns,
             metadata,
@@ -116,8 +117,8 @@ impl<R: BufRead> Csv<R> {
             record.lines.end - 1
         );
         self.sums.add(&vector);
-        if self.watches_quoting {
-            self.check_quoting(&cells, location);
+        if self.is_quoting_unknown {
+            self.check_quoting(&cells)?;
         }
         let mut fields = Vec::new();
         for column in &mut self.metadata {
@@ -148,53 +149,54 @@ impl<R: BufRead> Csv<R> {
 
     /// Whether a record spans lines of which the first and the last would each be a point, if quotes were ordinary text.
     fn has_swallowed_rows(&self, record: &Record) -> bool {
+        if record.lines.end - record.lines.start == 1 {
+            return false;
+        }
         let dialect = Dialect { delimiter: self.syntax.delimiter, quoting: Quoting::None };
         let mut lines = Records::new(&record.text[..], dialect, 1).flatten();
         let is_point = |line: Record| self.header.split(&line).is_ok();
-        record.lines.end - record.lines.start > 1
-            && lines.next().is_some_and(is_point)
-            && lines.last().is_some_and(is_point)
+        lines.next().is_some_and(is_point) && lines.last().is_some_and(is_point)
     }
 
-    /// Warns of the first cell that suggests another quoting.
-    fn check_quoting(&mut self, cells: &[Cell<'_>], location: Location) {
-        let doubt = self.metadata.iter().find_map(|column| {
-            let Cell { text, is_quoted, .. } = &cells[column.position];
-            let is_quotation = *is_quoted
-                && column.evidence.has_unquoted
-                && !text.is_empty()
-                && !text.contains(['\t', '\r', '\n', '"', ',', '|']);
-            let has_escape = !*is_quoted && (*text == POSTGRES_NULL || unescape(text).is_some());
-            let has_doubled_quote = !*is_quoted && text.starts_with('"') && text.contains("\"\"");
-            let doubts = [
-                (is_quotation, "loses its quotes"),
-                (has_escape, "keeps its backslashes"),
-                (has_doubled_quote, "keeps its quotes"),
-            ];
-            doubts.iter().find(|(applies, _)| *applies).map(|(_, what)| format!("`{}` {what}", excerpt(text)))
-        });
-        if let Some(doubt) = doubt {
-            self.watches_quoting = false;
-            print_line(&format!(
-                "warning: {location}: {doubt}: pass --quoting postgres if the file is in psql's text format, \
-                 or else --quoting csv or none"
-            ));
+    /// Refuses a cell whose value depends on the program that wrote the file.
+    fn check_quoting(&self, cells: &[Cell<'_>]) -> anyhow::Result<()> {
+        let metadata = self.metadata.iter().map(|column| column.position);
+        for at in metadata.chain(self.header.id).chain(self.header.partition) {
+            let text = &*cells[at].text;
+            if cells[at].is_quoted {
+                let needs_quotes = text.is_empty() || text.contains(['\t', '\r', '\n', '"', ',', '|']);
+                ensure!(
+                    needs_quotes,
+                    "the quotes around `{}` may be a part of the text: pass --quoting csv to remove them; {IF_UNQUOTED}",
+                    excerpt(text)
+                );
+            } else {
+                ensure!(
+                    text != POSTGRES_NULL && unescape(text).is_none(),
+                    "the backslashes in `{}` may be escapes: pass --quoting postgres for psql's text format, \
+                     or --quoting csv to keep them",
+                    excerpt(text)
+                );
+            }
         }
+        Ok(())
     }
 
-    /// Decides and reports whether the last row, which has a label such as "Total", is left out.
-    fn skips_as_footer(&self, record: &Record) -> bool {
-        let is_footer = self.header.split(record).ok().is_none_or(|(_, vector)| self.sums.matches(&vector));
-        let location = record.location();
-        print_line(&match is_footer {
-            true => {
-                format!("note: {location} is a row of totals, so it is left out: --skip-footer 0 keeps it")
-            }
-            false => {
-                format!("warning: {location} becomes a point: if it is a row of totals, pass --skip-footer 1")
-            }
-        });
-        is_footer
+    /// Decides whether the last row, which has a label such as "Total", is a row of totals.
+    ///
+    /// # Errors
+    /// If it may be either that or a point.
+    fn is_footer(&self, record: &Record) -> anyhow::Result<bool> {
+        let Ok((_, vector)) = self.header.split(record) else { return Ok(true) };
+        if self.sums.matches(&vector) {
+            return Ok(true);
+        }
+        // A spreadsheet can total columns of numbers, but not the text of vectors.
+        ensure!(
+            !self.header.has_component_columns(),
+            "this may be a row of totals: pass --skip-footer 1 to leave it out, or --skip-footer 0 if it is a point"
+        );
+        Ok(false)
     }
 }
 
@@ -202,12 +204,19 @@ impl<R: BufRead> Iterator for Csv<R> {
     type Item = anyhow::Result<Point>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let record = match self.body.next()? {
-            Ok((record, true)) if self.skips_as_footer(&record) => return None,
-            Ok((record, _)) => record,
+        let (record, may_be_footer) = match self.body.next()? {
+            Ok(next) => next,
             Err(error) => return Some(Err(error)),
         };
-        let parsed = self.parse(&record);
+        let is_footer = if may_be_footer { self.is_footer(&record) } else { Ok(false) };
+        if let Ok(true) = is_footer {
+            let location = record.location();
+            print_line(&format!(
+                "note: {location} is a row of totals, so it is left out: --skip-footer 0 keeps it"
+            ));
+            return None;
+        }
+        let parsed = is_footer.and_then(|_| self.parse(&record));
         self.row += 1;
         Some(BadRow { location: record.location(), text: record.text }.unless_ok(parsed))
     }

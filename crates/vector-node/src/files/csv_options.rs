@@ -13,7 +13,7 @@ pub(super) struct CsvOptions {
     /// The character between cells, or `tab` [default: inferred]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// How cells protect delimiters and line ends. `postgres` and `none` also apply to JSON Lines [default: inferred]
+    /// How cells protect delimiters and line ends. `postgres` and `none` also apply to JSON Lines [default: csv, with an error for an ambiguous cell]
     #[arg(long, value_enum)]
     pub(super) quoting: Option<Quoting>,
     /// The number of lines to leave out at the start [default: any title above the header]

@@ -1,8 +1,11 @@
-//! Converts text in other encodings to UTF-8. Only UTF-16 is detected, since a wrong guess at a code page would corrupt the text.
+//! Converts text in other encodings to UTF-8. A byte order mark or `--encoding` names the encoding, since a wrong guess
+//! would corrupt the text.
+//!
+//! The reader of `encoding_rs_io` is not used, because it replaces malformed text silently.
 
 use std::io::{self, BufRead, Cursor, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// May begin any line, since files get concatenated.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -34,13 +37,8 @@ pub(super) fn parse_label(label: &str) -> Result<&'static Encoding, String> {
 }
 
 /// Returns the encoding of a text with this start, or `None` for UTF-8. A byte order mark overrides `named`.
-pub(super) fn detect(start: &[u8], named: Option<&'static Encoding>) -> Option<&'static Encoding> {
-    let unmarked = match start {
-        [1..=127, 0, 1..=127, 0, ..] => Some(UTF_16LE),
-        [0, 1..=127, 0, 1..=127, ..] => Some(UTF_16BE),
-        _ => None,
-    };
-    Encoding::for_bom(start).map(|(marked, _)| marked).or(named).or(unmarked).filter(|found| *found != UTF_8)
+pub(super) fn declared(start: &[u8], named: Option<&'static Encoding>) -> Option<&'static Encoding> {
+    Encoding::for_bom(start).map(|(marked, _)| marked).or(named).filter(|found| *found != UTF_8)
 }
 
 /// The text of `input` as UTF-8.
@@ -86,7 +84,7 @@ mod tests {
     fn characters_may_span_reads_and_malformed_input_stays_invalid() {
         let bytes: Vec<u8> = "\u{feff}é😀".encode_utf16().flat_map(u16::to_be_bytes).chain([0]).collect();
         let (input, mut text) = (io::BufReader::with_capacity(1, &bytes[..]), Vec::new());
-        Decoded::new(input, detect(&bytes, parse_label("latin-1").ok()).unwrap())
+        Decoded::new(input, declared(&bytes, parse_label("latin-1").ok()).unwrap())
             .read_to_end(&mut text)
             .unwrap();
         assert_eq!(text, ["é😀".as_bytes(), &[INVALID_BYTE]].concat());

@@ -39,7 +39,7 @@ pub(crate) struct Options {
     /// The file's format. By default, its content and its name decide. Only .fvecs data need the name or this option.
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// The encoding of a text file, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
+    /// The encoding of a text file, such as windows-1252 or shift_jis [default: as its byte order mark says, or UTF-8]
     #[arg(long, value_name = "NAME", value_parser = encoding::parse_label)]
     encoding: Option<&'static encoding_rs::Encoding>,
     /// Reads the whole file, and prints its types and first points. Needs no cluster, and writes nothing to one.

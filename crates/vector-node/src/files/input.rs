@@ -94,7 +94,8 @@ impl Format {
             // .fvecs has no signature, and .ivecs and .bvecs start with the same bytes.
             _ if start.contains(&0) => {
                 bail!(
-                    "the file is in an unknown binary format: pass `--format fvecs` if it is an fvecs file, or {CONVERT}"
+                    "the file is in an unknown binary format: pass `--format fvecs` if it is an fvecs file, \
+                     `--encoding utf-16le` if it is UTF-16 text, or {CONVERT}"
                 )
             }
             Some(format @ (Self::Csv | Self::Json)) => Ok(format),
@@ -164,7 +165,7 @@ fn read_points(
         (start, reader) = peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder)))?;
     }
     let binary = Format::of_binary(&start, named)?;
-    if let Some(encoding) = encoding::detect(&start, encoding).filter(|_| binary.is_none()) {
+    if let Some(encoding) = encoding::declared(&start, encoding).filter(|_| binary.is_none()) {
         print_line(&format!("encoding: {}", encoding.name()));
         (start, reader) =
             peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, Decoded::new(reader, encoding))))?;
@@ -239,8 +240,8 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_is_detected_with_and_without_a_byte_order_mark() {
-        for text in ["\u{feff}id\tvector\r\né\t[2]\r\n", "{\"id\":0,\"vector\":[2]}"] {
+    fn utf_16_is_read_by_its_byte_order_mark() {
+        for text in ["\u{feff}id\tvector\r\né\t[2]\r\n", "\u{feff}{\"id\":0,\"vector\":[2]}"] {
             for order in [u16::to_le_bytes, u16::to_be_bytes] {
                 let file: Vec<u8> = text.encode_utf16().flat_map(order).collect();
                 assert_eq!(read("a.txt", &file).unwrap(), [[2.0]], "{text}");
@@ -253,6 +254,7 @@ mod tests {
         let gzipped = gzip(LINE);
         for (name, file, cause) in [
             ("a.jsonl", &b"\xff\xfe\0\0{\0\0\0"[..], "UTF-32"),
+            ("a.jsonl", b"{\0}\0", "--encoding utf-16le"),
             ("a.npz", b"PK\x03\x04\0\0", "ZIP archive"),
             ("a.parquet", b"PAR1", "python -m ruvector_cluster import"),
             ("a.feather", b"ARROW1\0\0", "Arrow or Feather"),

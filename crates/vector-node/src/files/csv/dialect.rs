@@ -1,14 +1,11 @@
-//! Infers from a sample where a CSV file's table starts, its delimiter and its quoting.
-
-use std::borrow::Cow;
+//! Infers from a sample where a CSV file's table starts, and its delimiter. The quoting is never inferred.
 
 use super::header::{has_vector_column, is_component, is_vector};
-use super::records::{Dialect, POSTGRES_NULL, Record, Records};
+use super::records::{Dialect, Record, Records};
 use super::sample::Sample;
 use crate::files::columns::Columns;
 use crate::files::progress::print_line;
-use crate::files::quoting::{Quoting, unescape};
-use crate::files::types::is_json;
+use crate::files::quoting::Quoting;
 
 /// In order of preference, if a line has equally many of several.
 const DELIMITERS: [u8; 4] = *b"\t;,|";
@@ -41,11 +38,7 @@ pub(super) fn infer(sample: &mut Sample, columns: &Columns) -> Dialect {
     let delimiter = delimiter
         .or_else(|| DELIMITERS.into_iter().find(gives_named_columns))
         .unwrap_or_else(|| delimiter_of(first_line(&sample.text)));
-    let quoting = match options.quoting {
-        Some(quoting) => quoting,
-        None if delimiter == b'\t' => quoting_of_tsv(&sample.text),
-        None => Quoting::Csv,
-    };
+    let quoting = options.quoting.unwrap_or(Quoting::Csv);
     let name = format!("{quoting:?}").to_ascii_lowercase();
     print_line(&format!("dialect: --delimiter {:?} --quoting {name}", char::from(delimiter)));
     Dialect { delimiter, quoting }
@@ -100,77 +93,4 @@ fn header_below_title(sample: &Sample, delimiter: Option<u8>, columns: &Columns)
         (line, title_width) = (record.lines.end, title_width.max(filled.len()));
     }
     None
-}
-
-/// Spreadsheets and pandas quote TSV like CSV. PostgreSQL escapes with backslashes, and many scripts do neither.
-fn quoting_of_tsv(sample: &[u8]) -> Quoting {
-    let (mut signs, mut width) = (Signs::default(), None);
-    for line in Records::new(sample, Dialect { delimiter: b'\t', quoting: Quoting::None }, 1).flatten() {
-        let cells: Vec<Cow<'_, str>> = line.raw_cells();
-        // A quoted tab or line end leaves a line with another number of cells.
-        signs.is_ragged |= *width.get_or_insert(cells.len()) != cells.len();
-        cells.iter().for_each(|cell| signs.observe(cell));
-    }
-    if signs.has_csv_quote || (signs.is_ragged && signs.has_leading_quote) {
-        Quoting::Csv
-    } else if signs.has_null && !signs.has_plain_backslash {
-        Quoting::Postgres
-    } else if signs.has_escape && signs.has_pgvector && !signs.has_plain_backslash && !signs.has_other_writer
-    {
-        print_line(
-            "warning: the file looks like PostgreSQL's text format, so escapes such as \\n are decoded: \
-             pass --quoting postgres to confirm that, or --quoting csv to keep them",
-        );
-        Quoting::Postgres
-    } else if signs.has_plain_quote {
-        Quoting::None
-    } else {
-        Quoting::Csv
-    }
-}
-
-/// What the cells of TSV reveal about the program that wrote them.
-#[derive(Default)]
-struct Signs {
-    is_ragged: bool,
-    has_leading_quote: bool,
-    /// A quoted cell that is no quotation: it is empty, or has doubled quotes or a list.
-    has_csv_quote: bool,
-    /// A quote that a CSV writer would have doubled.
-    has_plain_quote: bool,
-    has_null: bool,
-    has_escape: bool,
-    /// A backslash that PostgreSQL would have doubled.
-    has_plain_backslash: bool,
-    has_pgvector: bool,
-    /// An apparent escape that more likely belongs to a Windows path, to TeX or to JSON.
-    has_other_writer: bool,
-}
-
-impl Signs {
-    fn observe(&mut self, cell: &str) {
-        self.has_leading_quote |= cell.starts_with('"');
-        match cell.trim_ascii_end().strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-            Some(inner) if !inner.split("\"\"").any(|part| part.contains('"')) => {
-                self.has_csv_quote |= inner.is_empty() || inner.contains('"') || is_vector(inner);
-            }
-            _ => self.has_plain_quote |= cell.contains('"'),
-        }
-        // pgvector and PostgreSQL's arrays have no spaces.
-        self.has_pgvector = self.has_pgvector || (!cell.contains(' ') && is_vector(cell));
-        if cell == POSTGRES_NULL {
-            self.has_null = true;
-        } else if let Some(text) = unescape(cell).filter(|_| !has_escaped_punctuation(cell)) {
-            let is_path = matches!(cell.as_bytes(), [b'C'..=b'H' | b'c', b':', b'\\', b'a'..=b'z', ..]);
-            self.has_escape = true;
-            self.has_other_writer |= is_path || text.contains('\x08') || (is_json(cell) && !is_json(&text));
-        } else {
-            self.has_plain_backslash |= cell.contains('\\');
-        }
-    }
-}
-
-/// PostgreSQL escapes these only if they are the delimiter.
-fn has_escaped_punctuation(cell: &str) -> bool {
-    cell.split("\\\\").any(|part| ["\\,", "\\;", "\\|"].iter().any(|escape| part.contains(escape)))
 }

@@ -7,6 +7,7 @@ use anyhow::{anyhow, bail, ensure};
 use super::records::{Cell, Record};
 use crate::files::columns::{Choice, Columns};
 use crate::files::point::{check_finite, excerpt};
+use crate::files::progress::print_line;
 use crate::files::record::first_repeated;
 use crate::files::vector_text;
 
@@ -24,6 +25,10 @@ pub(super) struct Header {
     pub(super) metadata: Vec<(usize, Choice)>,
     /// The first row is a point: it has only numbers, or an option names the columns.
     pub(super) is_absent: bool,
+    /// A name is quoted, so the program that wrote the file quotes as in CSV.
+    pub(super) has_quotes: bool,
+    /// A space follows each delimiter between the names, as in `id, text, vector`.
+    is_padded: bool,
 }
 
 enum Vector {
@@ -48,12 +53,32 @@ impl Header {
         columns.declare_text_columns(&names)?;
         let header = Self::parse(&names, columns)?;
         columns.check_names(&names)?;
-        Ok(Self { is_absent: header.is_absent || is_named, ..header })
+        if header.is_absent || is_named {
+            return Ok(Self { is_absent: true, ..header });
+        }
+        let cells = first.cells()?;
+        let is_padded =
+            cells.len() > 1 && cells[1..].iter().all(|cell| !cell.is_quoted && cell.text.starts_with(' '));
+        if is_padded {
+            print_line(
+                "note: the header has a space after each delimiter, so spaces at the start of a cell are left out: \
+                 --column-names with --skip-rows keeps them",
+            );
+        }
+        Ok(Self { has_quotes: cells.iter().any(|cell| cell.is_quoted), is_padded, ..header })
+    }
+
+    pub(super) fn has_component_columns(&self) -> bool {
+        matches!(self.vector, Vector::Components(_))
     }
 
     /// Returns a row's cells, of which there is one for each name, and its vector.
     pub(super) fn split<'a>(&self, record: &'a Record) -> anyhow::Result<(Vec<Cell<'a>>, Vec<f32>)> {
-        let (cells, width) = (record.cells()?, self.names.len());
+        let mut cells = record.cells()?;
+        if self.is_padded {
+            cells.iter_mut().for_each(Cell::remove_padding);
+        }
+        let width = self.names.len();
         ensure!(
             cells.get(width..).is_some_and(|extra| extra.iter().all(|cell| cell.text.is_empty())),
             "expected {width} cells, but the row has {}: quote each cell that contains the delimiter, \
@@ -111,6 +136,8 @@ impl Header {
                 vector,
                 metadata: Vec::new(),
                 is_absent: true,
+                has_quotes: false,
+                is_padded: false,
             });
         }
         if let Some(name) = first_repeated(names.iter().copied().filter(|name| !name.is_empty())) {
@@ -142,7 +169,17 @@ impl Header {
         }
         let is_chosen = columns.id_column.is_some() || columns.numbers_rows();
         let has_made_up_ids = !is_chosen && (id.is_none() || id == index);
-        Ok(Self { names: owned(), id, has_made_up_ids, partition, vector, metadata, is_absent: false })
+        Ok(Self {
+            names: owned(),
+            id,
+            has_made_up_ids,
+            partition,
+            vector,
+            metadata,
+            is_absent: false,
+            has_quotes: false,
+            is_padded: false,
+        })
     }
 }
 

@@ -1,13 +1,15 @@
 //! Splits CSV into records and cells. A line ends with LF, CRLF or CR, and a quoted cell keeps the line ends that it has.
 //!
-//! The `csv` crate is not used, because it accepts text after a closing quote, and doesn't report which cells were quoted.
+//! `csv-core` finds and unquotes the cells. It accepts any input, so this module reports a quote that is never closed, and text
+//! after a closing one.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead};
 use std::ops::Range;
 
 use anyhow::{Context, anyhow, ensure};
-use memchr::{memchr, memchr2};
+use csv_core::ReadFieldResult;
+use memchr::memchr2;
 
 use crate::files::encoding::NAME_ENCODING;
 use crate::files::point::{Location, MAX_RECORD_BYTES};
@@ -31,12 +33,24 @@ pub(super) struct Cell<'a> {
     pub(super) is_missing: bool,
 }
 
+impl Cell<'_> {
+    /// Removes the spaces at the start of an unquoted cell.
+    pub(super) fn remove_padding(&mut self) {
+        if !self.is_quoted && self.text.starts_with(' ') {
+            self.text = Cow::Owned(self.text.trim_start_matches(' ').to_owned());
+            self.is_missing = self.text.is_empty();
+        }
+    }
+}
+
 pub(super) struct Record {
     /// The lines that it spans.
     pub(super) lines: Range<u64>,
     /// As in the file, without the last line end.
     pub(super) text: Vec<u8>,
-    /// Where each cell is in `text`, and whether quotes surround that range.
+    /// The cells without their quotes, one after another.
+    values: Vec<u8>,
+    /// Where each cell is in `values`, and whether it was quoted.
     spans: Vec<(Range<usize>, bool)>,
     has_text_after_quote: bool,
     quoting: Quoting,
@@ -49,33 +63,46 @@ impl Record {
 
     /// Returns the cells without checks and with their escapes, which is enough to recognize a title or a header.
     pub(super) fn raw_cells(&self) -> Vec<Cow<'_, str>> {
-        self.spans.iter().map(|(range, _)| String::from_utf8_lossy(&self.text[range.clone()])).collect()
+        self.spans.iter().map(|(range, _)| String::from_utf8_lossy(&self.values[range.clone()])).collect()
     }
 
     pub(super) fn cells(&self) -> anyhow::Result<Vec<Cell<'_>>> {
-        let text =
-            str::from_utf8(&self.text).map_err(|_| anyhow!("the text is not UTF-8: {NAME_ENCODING}"))?;
         ensure!(
             !self.has_text_after_quote,
             "text follows a closing quote, in a row that ends on line {}: {IF_UNQUOTED}",
             self.lines.end - 1
         );
-        let cells = self.spans.iter().map(|(range, is_quoted)| {
-            let (raw, is_quoted) = (&text[range.clone()], *is_quoted);
+        let mut cells = Vec::with_capacity(self.spans.len());
+        for (range, is_quoted) in self.spans.iter().cloned() {
+            let raw = str::from_utf8(&self.values[range]);
+            let raw = raw.map_err(|_| anyhow!("the text is not UTF-8: {NAME_ENCODING}"))?;
             let (text, is_missing) = match self.quoting {
                 Quoting::Postgres if raw == POSTGRES_NULL => (Cow::Borrowed(""), true),
                 Quoting::Postgres => (unescape(raw).map_or(Cow::Borrowed(raw), Cow::Owned), false),
-                _ if is_quoted && raw.contains('"') => (Cow::Owned(raw.replace("\"\"", "\"")), false),
-                _ => (Cow::Borrowed(raw), raw.is_empty() && !is_quoted),
+                Quoting::Csv | Quoting::None => (Cow::Borrowed(raw), raw.is_empty() && !is_quoted),
             };
-            Cell { text, is_quoted, is_missing }
-        });
-        Ok(cells.collect())
+            cells.push(Cell { text, is_quoted, is_missing });
+        }
+        Ok(cells)
+    }
+
+    /// Adds a cell that is at `raw` in `text`, and at `value` in `values`.
+    fn push_cell(&mut self, raw: Range<usize>, mut value: Range<usize>) {
+        let raw = &self.text[raw];
+        let is_quoted = self.quoting == Quoting::Csv && raw.starts_with(b"\"");
+        if is_quoted {
+            // Spaces after the closing quote are no part of the cell.
+            let quoted = raw.trim_ascii_end();
+            value.end -= raw.len() - quoted.len();
+            let inner_quotes = memchr::memchr_iter(b'"', &self.values[value.clone()]).count();
+            self.has_text_after_quote |=
+                !quoted.ends_with(b"\"") || quoted.len() != value.len() + inner_quotes + 2;
+        }
+        self.spans.push((value, is_quoted));
     }
 
     fn is_blank(&self) -> bool {
-        !self.has_text_after_quote
-            && self.spans.iter().all(|(range, _)| self.text[range.clone()].trim_ascii().is_empty())
+        !self.has_text_after_quote && self.values.trim_ascii().is_empty()
     }
 }
 
@@ -112,6 +139,7 @@ pub(super) fn read_line(reader: &mut impl BufRead, text: &mut Vec<u8>) -> io::Re
 pub(super) struct Records<R> {
     reader: R,
     dialect: Dialect,
+    splitter: csv_core::Reader,
     /// The number of the next line.
     line: u64,
     has_ended: bool,
@@ -119,53 +147,85 @@ pub(super) struct Records<R> {
 
 impl<R: BufRead> Records<R> {
     pub(super) fn new(reader: R, dialect: Dialect, line: u64) -> Self {
-        Self { reader, dialect, line, has_ended: false }
+        let splitter = csv_core::ReaderBuilder::new()
+            .delimiter(dialect.delimiter)
+            .quoting(dialect.quoting == Quoting::Csv)
+            .build();
+        Self { reader, dialect, splitter, line, has_ended: false }
     }
 
     fn read_record(&mut self) -> anyhow::Result<Option<Record>> {
-        let (first_line, quoting) = (self.line, self.dialect.quoting);
-        let (mut text, mut spans, mut has_text_after_quote) = (Vec::new(), Vec::new(), false);
-        let Some(mut end) = read_line(&mut self.reader, &mut text)? else { return Ok(None) };
-        self.line += 1;
-        let mut start = 0;
-        while start <= end {
-            let is_quoted = quoting == Quoting::Csv && text.get(start) == Some(&b'"');
-            let after = if is_quoted { self.pass_quoted(&mut text, start + 1, &mut end)? } else { start };
-            let stop = after + self.cell_length(&text[after..end]);
-            has_text_after_quote |= is_quoted && !text[after..stop].trim_ascii().is_empty();
-            spans.push((if is_quoted { start + 1..after - 1 } else { start..stop }, is_quoted));
-            start = stop + 1;
-        }
-        text.truncate(end);
-        Ok(Some(Record { lines: first_line..self.line, text, spans, has_text_after_quote, quoting }))
-    }
-
-    /// Returns the position after the closing quote. Reads more lines as needed, and moves `end` to the end of the last one.
-    fn pass_quoted(&mut self, text: &mut Vec<u8>, mut at: usize, end: &mut usize) -> anyhow::Result<usize> {
-        loop {
-            match memchr(b'"', &text[at..*end]).map(|offset| at + offset + 1) {
-                Some(after) if text.get(after) == Some(&b'"') => at = after + 1,
-                Some(after) => return Ok(after),
-                None => {
-                    at = *end;
-                    *end = read_line(&mut self.reader, text)?.with_context(|| {
-                        format!(
-                            "a quote is never closed: correct this row, or copy the file again; {IF_UNQUOTED}"
-                        )
-                    })?;
-                    self.line += 1;
-                }
+        let mut record = Record {
+            lines: self.line..self.line,
+            text: Vec::new(),
+            values: Vec::new(),
+            spans: Vec::new(),
+            has_text_after_quote: false,
+            quoting: self.dialect.quoting,
+        };
+        let mut cursor = Cursor::default();
+        while let Some(end) = read_line(&mut self.reader, &mut record.text)? {
+            self.line += 1;
+            // The last line may lack its line end.
+            if end == record.text.len() {
+                record.text.push(b'\n');
+            }
+            // The splitter would skip an empty line, and wait for the next.
+            if end == 0 || self.split_line(&mut record, &mut cursor) {
+                record.lines.end = self.line;
+                record.text.truncate(end);
+                record.values.truncate(cursor.value.end);
+                return Ok(Some(record));
             }
         }
+        ensure!(
+            record.text.is_empty(),
+            "a quote is never closed: correct this row, or copy the file again; {IF_UNQUOTED}"
+        );
+        Ok(None)
     }
 
-    fn cell_length(&self, rest: &[u8]) -> usize {
-        let is_escaped = |at: usize| {
-            self.dialect.quoting == Quoting::Postgres
-                && rest[..at].iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
-        };
-        memchr::memchr_iter(self.dialect.delimiter, rest).find(|at| !is_escaped(*at)).unwrap_or(rest.len())
+    /// Adds the cells that end in the record's newest line. Returns `false` if that line ends within quotes.
+    fn split_line(&mut self, record: &mut Record, cursor: &mut Cursor) -> bool {
+        let Cursor { raw, value } = cursor;
+        record.values.resize(record.text.len(), 0);
+        while raw.end < record.text.len() {
+            let (result, read, written) =
+                self.splitter.read_field(&record.text[raw.end..], &mut record.values[value.end..]);
+            raw.end += read;
+            value.end += written;
+            let ReadFieldResult::Field { record_end } = result else { continue };
+            // The splitter knows escapes only within quotes, which PostgreSQL's text format lacks.
+            if self.dialect.quoting == Quoting::Postgres
+                && !record_end
+                && ends_in_escape(&record.values[value.clone()])
+            {
+                record.values[value.end] = self.dialect.delimiter;
+                value.end += 1;
+                continue;
+            }
+            record.push_cell(raw.start..raw.end - 1, value.clone());
+            if record_end {
+                return true;
+            }
+            raw.start = raw.end;
+            value.start = value.end;
+        }
+        false
     }
+}
+
+/// The part of a cell that the splitter has seen so far.
+#[derive(Default)]
+struct Cursor {
+    /// In the record's `text`.
+    raw: Range<usize>,
+    /// In the record's `values`.
+    value: Range<usize>,
+}
+
+fn ends_in_escape(text: &[u8]) -> bool {
+    text.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
 }
 
 impl<R: BufRead> Iterator for Records<R> {

@@ -103,6 +103,7 @@ fn error_names_the_line_and_the_cause() {
         (b"id;vector;n\na;[1];1,5\n", "line 2: column `n`: `1,5` may be a number or text"),
         (b"id,vector,metadata\na,[1],{a: 1}\n", "line 2: column `metadata`: expected a JSON object"),
         (b"id,vector,text\na,[1],\"Heroes\" by Bowie\n", "line 2: text follows a closing quote"),
+        (b"id,vector,text\na,[1],\"a\" or \"b\"\n", "line 2: text follows a closing quote"),
         (b"id,text,vector\na,\"x,[1]\nb,y\",[2]\n", "line 2: a quoted cell runs to line 3"),
         (b"a,x,[1]\nid,text,vector\nc,y,[2]\n", "line 1: the first row has a vector"),
         (b"id,0,1\na,1,\n", "line 2: vector[1] must be a number, but is empty"),
@@ -150,7 +151,7 @@ fn column_has_one_type() {
         (&["2024-03-01 15:00:00+01", "infinity"], json!(["2024-03-01T14:00:00.000000Z", "infinity"])),
     ];
     for (cells, expected) in cases {
-        assert_eq!(&values('|', cells, "").unwrap(), expected);
+        assert_eq!(&values('|', cells, "--quoting csv").unwrap(), expected);
     }
     assert_eq!(values(';', &["01.03.2024"], "--date-format %d.%m.%Y").unwrap(), json!(["2024-03-01"]));
 }
@@ -172,7 +173,10 @@ fn type_any_turns_the_conversions_off() {
     for cell in ["t", "{a}", "[1 2]", "2024-03-01 15:00:00"] {
         assert_eq!(values('|', &[cell], "--column-type *=any").unwrap(), json!([cell]));
     }
-    assert_eq!(values('|', &["\"1\"", "NA", "\"\""], "--column-type C=any").unwrap(), json!([1, "NA", null]));
+    assert_eq!(
+        values('|', &["\"1\"", "NA", "\"\""], "--column-type C=any --quoting csv").unwrap(),
+        json!([1, "NA", null])
+    );
 }
 
 #[test]
@@ -185,22 +189,38 @@ fn misfit_after_the_sample_keeps_its_value_unless_the_type_is_declared() {
 }
 
 #[test]
-fn quoting_of_tsv_is_inferred() {
-    let literal: [&[&str]; 4] = [
+fn tsv_whose_quoting_matters_needs_the_option() {
+    let literal: [&[&str]; 5] = [
         &["\"We ship,", "if", "it works,\" she said."],
         &["\"We ship,", "if it works\""],
+        &["\"Heroes\""],
         &[r"C:\new\table"],
-        &[r"\nu", r"\alpha"],
+        &[r"\N"],
     ];
     for cells in literal {
-        assert_eq!(values('\t', cells, "").unwrap(), json!(cells));
+        assert!(values('\t', cells, "").unwrap_err().contains("--quoting"), "{cells:?}");
+        assert_eq!(values('\t', cells, "--quoting none").unwrap(), json!(cells));
     }
+    let escaped = [r"a\nb", r"C:\\d", r"\N", "", r"x\|y", r"z\\"];
+    assert!(values('|', &escaped, "").unwrap_err().contains("--quoting postgres"));
+    let decoded = json!(["a\nb", r"C:\d", null, "", "x|y", "z\\"]);
+    assert_eq!(values('|', &escaped, "--quoting postgres").unwrap(), decoded);
+}
+
+#[test]
+fn tsv_that_has_one_reading_needs_no_option() {
+    assert_eq!(values('\t', &[r"\alpha", "5\" disk"], "").unwrap(), json!([r"\alpha", "5\" disk"]));
+    let quoted_header = "\"id\"\t\"vector\"\t\"text\"\n\"a\"\t[1]\t\"x\" \n";
+    assert_eq!(read(quoted_header).unwrap(), [r#"line 2 a [1.0] {"text":"x"}"#]);
+}
+
+#[test]
+fn spaces_after_delimiters_are_left_out_if_the_header_has_them() {
     assert_eq!(
-        values('\t', &[r"a\nb", r"C:\\d", r"\N", ""], "").unwrap(),
-        json!(["a\nb", r"C:\d", null, ""])
+        read("id, vector, a, b\nk, [1], x,\" y\"\n").unwrap(),
+        [r#"line 2 k [1.0] {"a":"x","b":" y"}"#]
     );
-    assert_eq!(values('\t', &[r"a\nb"], "").unwrap(), json!(["a\nb"]));
-    assert_eq!(values('\t', &[r"a\nb"], "--quoting none").unwrap(), json!([r"a\nb"]));
+    assert_eq!(read("id,vector,a\nk,[1], x\n").unwrap(), [r#"line 2 k [1.0] {"a":" x"}"#]);
 }
 
 #[test]
@@ -216,7 +236,9 @@ fn title_and_totals_are_left_out() {
     ] {
         assert_eq!(read_with([title, table, footer].concat().as_bytes(), options(flags)).unwrap(), expected);
     }
-    assert_eq!(read(&format!("{table}total;3;5;5\n")).unwrap().len(), 3, "the embedding of a word");
+    let error = read(&format!("{table}total;3;5;5\n")).unwrap_err();
+    assert!(error.starts_with("line 4: this may be a row of totals: pass --skip-footer 1"), "{error}");
+    assert_eq!(read("id;vector\na;[1]\ntotal;[2]\n").unwrap().len(), 2, "the embedding of a word");
     let with_totals = format!("{table}Total;3;4;6\n");
     assert_eq!(read_with(with_totals.as_bytes(), options("--skip-footer 0")).unwrap().len(), 3);
 }
