@@ -112,6 +112,9 @@ print_failures() {
         printf '\n== %s failed\n' "$name"
         {
             grep -a -m 20 -E '^test .* FAILED$|^  process didn.t exit successfully' "$logs/$name.step" || true
+            # The last lines that the first failed test's processes logged.
+            awk '/^---- .* stdout ----$/ && tests++ || /^test result:/ && tests { exit } /^---- the end of/, /^$/' "$logs/$name.step" |
+                grep -av 'request failed' | tail -n 60 || true
             grep -a -m 4 -A 8 ' panicked at ' <(sed -n '/^failures:$/,/^test result:/p' "$logs/$name.step") ||
                 tail -n 30 "$logs/$name.step"
         } | cut -c 1-500

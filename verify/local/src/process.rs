@@ -1,7 +1,8 @@
 //! A child process that can be signalled and awaited, and is killed on drop.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -20,7 +21,20 @@ pub struct Process {
     /// `None` after [`Process::detach`].
     child: Option<Child>,
     id: u32,
-    log: Option<PathBuf>,
+    log: Option<Log>,
+}
+
+/// A process's log. It stays open, since a failed test may remove its directory before it drops the process.
+#[derive(Debug)]
+struct Log {
+    path: PathBuf,
+    file: File,
+}
+
+impl Log {
+    fn tail(&self, count: usize) -> String {
+        log_tail(Path::new(&format!("/proc/self/fd/{}", self.file.as_raw_fd())), count)
+    }
 }
 
 impl Process {
@@ -29,9 +43,10 @@ impl Process {
     /// # Errors
     /// If the log can't be opened, or the program can't be started.
     pub fn start(mut command: Command, log: &Path) -> io::Result<Self> {
-        let out = OpenOptions::new().create(true).append(true).open(log)?;
-        let child = command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn()?;
-        Ok(Self { id: child.id(), child: Some(child), log: Some(log.to_path_buf()) })
+        let file = OpenOptions::new().create(true).append(true).open(log)?;
+        let child =
+            command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?).spawn()?;
+        Ok(Self { id: child.id(), child: Some(child), log: Some(Log { path: log.to_path_buf(), file }) })
     }
 
     /// Starts `command` with the standard streams that the caller has configured.
@@ -98,7 +113,7 @@ impl Process {
 
     /// Returns the whole log, including the output of earlier processes that used the same file.
     pub fn log(&self) -> String {
-        self.log.as_deref().map(read_log).unwrap_or_default()
+        self.log.as_ref().map(|log| read_log(&log.path)).unwrap_or_default()
     }
 }
 
@@ -106,11 +121,11 @@ impl Drop for Process {
     fn drop(&mut self) {
         let exited = self.try_wait().ok().flatten();
         self.kill();
-        if let Some(log) = self.log.as_deref().filter(|_| std::thread::panicking()) {
+        if let Some(log) = self.log.as_ref().filter(|_| std::thread::panicking()) {
             if let Some(status) = exited {
-                eprintln!("---- the process had ended ({status}) after: {}", log_tail(log, 1));
+                eprintln!("---- the process had ended ({status}) after: {}", log.tail(1));
             }
-            eprintln!("---- the end of {} ----\n{}", log.display(), log_tail(log, LINES_ON_PANIC));
+            eprintln!("---- the end of {} ----\n{}", log.path.display(), log.tail(LINES_ON_PANIC));
         }
     }
 }
