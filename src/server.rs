@@ -271,7 +271,7 @@ impl Running {
             }
         }
         match &fatal {
-            Some(FatalError::Core(_) | FatalError::Storage(_)) => self.node.abort(),
+            Some(FatalError::Core(_) | FatalError::Diverged(_) | FatalError::Storage(_)) => self.node.abort(),
             // A refused node's disk works. An abort would log the writes that it interrupts as disk errors.
             Some(FatalError::Refused(_)) | None => self.node.shutdown().await,
         }

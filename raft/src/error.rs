@@ -218,6 +218,9 @@ pub enum FatalError {
     /// The Raft core stopped because of a failed fsync, corruption or a bug.
     #[error("the Raft core stopped: {0}")]
     Core(String),
+    /// The leader's log contradicts the entry that this node applied last, whose index this variant has.
+    #[error("the leader's log contradicts entry {0}, which this control node has applied")]
+    Diverged(u64),
     /// The cluster refuses this node; an operator must act.
     #[error("the cluster rejected this control node: {0}")]
     Refused(String),

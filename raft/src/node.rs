@@ -15,6 +15,7 @@ pub(crate) mod core;
 mod faults;
 mod full_disk;
 mod heartbeats;
+mod history;
 mod killed_leader;
 mod membership_query;
 mod peers;

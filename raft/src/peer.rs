@@ -155,6 +155,7 @@ impl Core {
             RpcKind::Append => {
                 self.record_leader_contact();
                 let request = codec::decode_append(body).map_err(malformed)?;
+                self.check_history(&request).map_err(unable)?;
                 let result = raft.append_entries(request).await.map_err(unable)?;
                 encode(kind, &AppendResponse::from(result))
             }
@@ -226,7 +227,7 @@ fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
         .map(move |message| {
             let message = message.ok()?;
             core.record_leader_contact();
-            codec::decode_append(message).ok()
+            codec::decode_append(message).ok().filter(|request| core.check_history(request).is_ok())
         })
         .take_while(|request| std::future::ready(request.is_some()))
         .filter_map(std::future::ready);

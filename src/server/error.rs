@@ -30,6 +30,10 @@ fn remedy(stopped: &FatalError) -> &'static str {
         FatalError::Core(_) | FatalError::Storage(_) => {
             ": start it again; if it stops again, check the earlier lines of its log"
         }
+        FatalError::Diverged(_) => {
+            ", because the disk of a control node was rolled back; empty no data node, and see \
+             \"Rolled-back control nodes\" in the troubleshooting guide"
+        }
         // This error has its own remedy.
         FatalError::Refused(_) => "",
     }
