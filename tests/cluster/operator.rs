@@ -8,6 +8,7 @@ mod data_nodes;
 mod displaced;
 mod guesses;
 mod limits;
+mod machines;
 mod member_events;
 mod outdated;
 mod remedies;

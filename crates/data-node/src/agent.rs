@@ -66,6 +66,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use collections::{CollectionHost, CollectionShards};
 pub use config::AgentConfig;
 pub use host::ShardHost;
+pub(crate) use memory::EPOCH_JUMP;
 // Public only for the model checker.
 #[doc(hidden)]
 pub use lease::Lease;

@@ -108,6 +108,11 @@ pub fn remove(path: &Path) -> io::Result<()> {
     if_present(call(CallKind::Remove, path, |disk| disk.remove(path))).map(drop)
 }
 
+/// Removes a directory if it is empty. That is atomic, so it never takes a file that another thread has just created.
+pub(crate) fn remove_if_empty(dir: &Path) {
+    call(CallKind::Remove, dir, |disk| disk.remove_empty_dir(dir)).ok();
+}
+
 /// Makes the creation, renaming or removal of `path` durable.
 #[track_caller]
 pub fn sync_parent(path: &Path) -> io::Result<()> {

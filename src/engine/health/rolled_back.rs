@@ -107,8 +107,8 @@ pub(crate) fn nodes_ahead(evidence: &BTreeMap<&NodeId, &str>, stopped: &BTreeSet
         some(evidence.iter().map(|(node, evidence)| format!("{node} ({evidence})")))
     );
     let advice = "Don't force primaries or empty any data node. Restart the control nodes with their \
-                  up-to-date disks, if those exist. Otherwise save a backup now and restore it: \
-                  `cluster resume` then chooses the newest copies";
+                  up-to-date disks, if those exist and no client has written since. Otherwise save a backup now \
+                  and restore it: `cluster resume` then chooses the newest copies";
     let finding = Issue::new(Code::NodesAhead, status, detail).about(evidence.keys().copied());
     Some(finding.remedy(advice, Remedy::ExplainRestore))
 }

@@ -35,7 +35,7 @@ use crate::files::{read_json, write_json};
 const FILE: &str = "cluster.json";
 
 /// Only a restore raises epochs by this much. Storing each epoch would add an fsync to every failover.
-const EPOCH_JUMP: u64 = 1 << 31;
+pub(crate) const EPOCH_JUMP: u64 = 1 << 31;
 
 /// As many purges as the control nodes retain.
 const MAX_PURGES: usize = 1_000;

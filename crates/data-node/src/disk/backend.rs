@@ -65,6 +65,7 @@ pub(super) trait Backend: Send + Sync {
     fn exchange(&self, one: &Path, other: &Path) -> io::Result<()>;
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
 pub(super) trait Handle: Send + Sync {

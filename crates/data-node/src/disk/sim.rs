@@ -217,6 +217,16 @@ impl Backend for Arc<Shared> {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.on_path(CallKind::Remove, path, Image::remove)
     }
+
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
+        self.on_path(CallKind::Remove, dir, |image, dir| {
+            if image.list(dir)?.is_empty() {
+                image.remove(dir)
+            } else {
+                Err(io::ErrorKind::DirectoryNotEmpty.into())
+            }
+        })
+    }
 }
 
 struct SimFile {

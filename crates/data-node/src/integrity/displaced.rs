@@ -33,7 +33,8 @@ use crate::store::ShardStore;
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The number of concurrent reads of a restore.
 const READS_AT_A_TIME: usize = 16;
-/// How often a row is tried whose key changes between its read and its write. The second read finds that change.
+/// How often a row is tried whose key changes between its read and its write, or whose write has an unknown outcome. The next read
+/// finds out what happened.
 const ATTEMPTS: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +78,7 @@ async fn restore_rows<S: ShardStore>(
     fork: Fork,
 ) -> Result<Vec<Key>, RequestError> {
     let mut superseded = Vec::new();
-    for _ in 0..ATTEMPTS {
+    for attempt in 1..=ATTEMPTS {
         let plan = |row: Write| async move {
             let current = gateway.read(scope, &row.key, None).await?;
             Ok::<_, RequestError>(plan_row(row, current, fork))
@@ -97,7 +98,12 @@ async fn restore_rows<S: ShardStore>(
         }
         let mut changed = BTreeSet::new();
         for writes in [absent, outdated] {
-            changed.extend(gateway.write(scope, writes, None).await.map_err(|failed| failed.error)?.skipped);
+            let keys: Vec<Key> = writes.iter().map(|write| write.key.clone()).collect();
+            match gateway.write(scope, writes, None).await.map_err(|failed| failed.error) {
+                Ok(written) => changed.extend(written.skipped),
+                Err(RequestError::Failed(_)) if attempt < ATTEMPTS => changed.extend(keys),
+                Err(error) => return Err(error),
+            }
         }
         rows.retain(|row| changed.contains(&row.key));
     }

@@ -17,6 +17,7 @@ use crate::peers::relay::{RELAY_PATH, relayed_path};
 use crate::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use crate::replica::encoding;
 use crate::replica::input::ClientWrite;
+use crate::replica::wire::Request;
 use crate::store::ShardStore;
 
 /// Longer queries are decoded on a blocking thread, so that they don't delay replication.
@@ -115,11 +116,15 @@ impl<S: ShardStore> Inner<S> {
         shard: ShardId,
         message: Message,
     ) -> Result<Vec<u8>, BadRequest> {
-        let Message { from, to, layout, placeholders, forks, request } = message;
+        let Message { from, to, layout, placeholders, forks, mut request } = message;
         check_sender(sender, &from)?;
         self.check_layout(Some(shard), layout)?;
-        if let Some(store) = self.copies.store(shard) {
-            store.inner().observe_primary(&request, forks);
+        if let Some(store) = self.copies.store(shard)
+            && let Some(branch) = store.inner().observe_primary(&request, forks)
+            && let Request::Adopt { marks, .. } = &mut request
+        {
+            // On another branch, equal positions are different writes.
+            marks.retain(|mark| mark.epoch < branch.epoch);
         }
         let answer = self.copies.message_for(to, shard, from, request).await;
         to_json(&self.for_agent.integrity.screen(shard, answer, placeholders))

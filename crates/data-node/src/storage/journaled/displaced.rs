@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
-use ruvector_cluster_protocol::ids::{Position, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use ruvector_cluster_protocol::wire::DisplacedRows;
 use serde::{Deserialize, Serialize};
 
@@ -104,10 +104,7 @@ impl DisplacedFiles {
         disk::if_present(disk::sync_parent(path))?;
         self.listed().remove(path);
         // An empty directory would keep the node from forgetting the collection.
-        let dir = disk::parent_of(path);
-        if disk::list(&dir).is_ok_and(|rest| rest.is_empty()) {
-            disk::remove(&dir).ok();
-        }
+        disk::remove_if_empty(&disk::parent_of(path));
         Ok(())
     }
 
@@ -135,7 +132,7 @@ impl DisplacedFiles {
     ) -> Result<(), StoreError> {
         let temporary = path.with_extension("partial");
         let mut write = || {
-            let file = File::open(&temporary, Mode::Truncate)?;
+            let file = evidence::create_file(&temporary, Mode::Truncate)?;
             let mut offset = 0;
             let mut append = |lines: Vec<u8>| {
                 file.write_at(&lines, offset)?;
@@ -232,15 +229,27 @@ impl<S: ShardStore> Kept<S> {
     /// Saves the rows that this copy has beyond one of another log's `forks`. Repeating it is harmless. Blocks.
     pub(crate) fn displace(&self, forks: &[Fork]) -> Result<(), StoreError> {
         let Ok(copy) = self.copy() else { return Ok(()) };
+        let last = copy.state().tail.last();
+        let Some(&fork) = forks.iter().find(|fork| fork.skips(last)) else { return Ok(()) };
+        self.save_rows(&copy, fork, fork.epoch)
+    }
+
+    /// Saves all rows that this copy has written since its log left the primary's at `branch`. Blocks.
+    pub(super) fn displace_branch(&self, branch: Fork) -> Result<(), StoreError> {
+        let Ok(copy) = self.copy() else { return Ok(()) };
+        self.save_rows(&copy, branch, Epoch(u64::MAX))
+    }
+
+    /// Saves the rows that were written after `fork`, and before the epoch `until`.
+    fn save_rows(&self, copy: &Copy<S>, fork: Fork, until: Epoch) -> Result<(), StoreError> {
         let state = copy.state();
         let last = state.tail.last();
-        let Some(&fork) = forks.iter().find(|fork| fork.skips(last)) else { return Ok(()) };
         let mut header = Header { fork, last, rows: 0 };
         // No write waits for a copy that is being filled, so it is usually ahead of a primary that crashes.
         if !state.full && header.may_be_in_flight() {
             return Ok(());
         }
-        let keys = keys_beyond(&copy, fork);
+        let keys = keys_beyond(copy, Fork { epoch: until, ..fork });
         if keys.is_empty() {
             return Ok(());
         }
@@ -259,10 +268,7 @@ impl<S: ShardStore> Kept<S> {
         };
         let kept = evidence::dir_of(&self.dir);
         let path = kept.join(format!("{PREFIX}{}-{}.{EXTENSION}", last.epoch, last.n));
-        self.unless_discarded(|| {
-            evidence::create_kept_dir(&kept)?;
-            self.repairs.shared.displaced.write(&path, &header, next)
-        })??;
+        self.unless_discarded(|| self.repairs.shared.displaced.write(&path, &header, next))??;
         tracing::warn!(file = %path.display(), rows = header.rows, "a restarted primary has continued without these rows, so they were moved to a file; see the cluster's health");
         Ok(())
     }

@@ -64,11 +64,8 @@ pub(super) fn keep_database(database: &Path, dir: &Path) -> io::Result<()> {
 /// Removes the kept databases after all rows were repaired, unless rows are listed as lost.
 pub(super) fn release_databases(dir: &Path) {
     let kept = dir_of(dir);
-    if matches!(disk::exists(&kept.join(LOST_IDS)), Ok(false))
-        && disk::remove(&kept.join("rows")).is_ok()
-        && disk::list(&kept).is_ok_and(|rest| rest.is_empty())
-    {
-        disk::remove(&kept).ok();
+    if matches!(disk::exists(&kept.join(LOST_IDS)), Ok(false)) && disk::remove(&kept.join("rows")).is_ok() {
+        disk::remove_if_empty(&kept);
     }
 }
 
@@ -104,14 +101,29 @@ fn list(dir: &Path, name: &str, keys: &[Key], mode: Mode) -> io::Result<()> {
         lines.push(b'\n');
     }
     let path = dir_of(dir).join(name);
-    create_kept_dir(&dir_of(dir))?;
-    let file = File::open(&path, mode)?;
+    let file = create_file(&path, mode)?;
     file.write_at(&lines, file.metadata()?.bytes)?;
     file.sync_all()?;
     disk::sync_parent(&path)
 }
 
-pub(super) fn create_kept_dir(dir: &Path) -> io::Result<()> {
+/// Opens a file for writing, and durably creates its directory. While that is empty, other threads may remove it.
+pub(super) fn create_file(path: &Path, mode: Mode) -> io::Result<File> {
+    let dir = disk::parent_of(path);
+    let create = || disk::create_dir(&dir).and_then(|()| File::open(path, mode));
+    // Only two callers remove it: the copy's maintenance, and the end of a displaced file.
+    let mut file = create();
+    for _ in 0..2 {
+        if file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            file = create();
+        }
+    }
+    let file = file?;
+    disk::sync_parent(&dir)?;
+    Ok(file)
+}
+
+fn create_kept_dir(dir: &Path) -> io::Result<()> {
     disk::create_dir(dir)?;
     disk::sync_parent(dir)
 }

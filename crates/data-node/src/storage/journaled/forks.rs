@@ -13,6 +13,9 @@
 //!
 //! A failover to a running replica makes no fork, and so displaces nothing.
 //!
+//! If the control nodes were rolled back too, two copies may have written on different branches. They first meet after a restore.
+//! The copy that doesn't become primary then saves all rows of its branch.
+//!
 //! Caveat: if a primary crashes, and continues without a replica, that replica's writes in flight are displaced too. Nothing
 //! distinguishes that from a rollback.
 
@@ -24,15 +27,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Kept;
 use super::copy::unpoison;
+use crate::agent::EPOCH_JUMP;
 use crate::files::{read_json, write_json};
-use crate::replica::fork::Fork;
+use crate::replica::fork::{Fork, MAX_FORKS, branch_point};
 use crate::replica::store::StoreError;
 use crate::replica::wire::Request;
 use crate::store::ShardStore;
 use crate::store::content::Record;
-
-/// How many of its latest forks a log retains. A copy is filled or deleted long before its shard has that many more.
-const MAX_FORKS: usize = 32;
 
 /// What the latest primary has said about its log.
 #[derive(Clone, Debug)]
@@ -40,6 +41,8 @@ struct Primary {
     epoch: Epoch,
     last: Position,
     forks: Vec<Fork>,
+    /// Where this copy's log has left the primary's, if it is on another branch.
+    branch: Option<Fork>,
 }
 
 /// The forks of a copy's log. It does no I/O.
@@ -49,6 +52,8 @@ pub(super) struct Forks {
     own: Vec<Fork>,
     is_unsaved: bool,
     is_unchecked: bool,
+    /// The id of the fork that this process makes.
+    next_id: u32,
     primary: Option<Primary>,
 }
 
@@ -65,7 +70,7 @@ impl Forks {
         let mut forks: Vec<Fork> = self.own.iter().copied().filter(|fork| !fork.skips(last)).collect();
         let follows = self.primary.as_ref().is_some_and(|primary| primary.epoch >= epoch);
         if self.is_unchecked && !follows && last.epoch < epoch {
-            forks.push(Fork { after: last, epoch });
+            forks.push(Fork { after: last, epoch, id: self.next_id });
         }
         forks
     }
@@ -115,13 +120,14 @@ impl<S: ShardStore> Kept<S> {
         self.inspect(|content| content.state.adopted).map(|epoch| self.forks_in(epoch)).unwrap_or_default()
     }
 
-    /// Records the `forks` that came with a primary's request, before the copy handles that. Doesn't block.
-    pub(crate) fn observe_primary(&self, request: &Request, forks: Vec<Fork>) {
+    /// Records the `forks` that came with a primary's request, before the copy handles that. Returns the branch point, if the
+    /// copy is on another branch. Doesn't block.
+    pub(crate) fn observe_primary(&self, request: &Request, forks: Vec<Fork>) -> Option<Fork> {
         let last = match request {
             Request::Adopt { marks, .. } => marks.last().copied().unwrap_or_default(),
             Request::Align { alignment, .. } => alignment.last,
             Request::Open { base, .. } => *base,
-            Request::Forward { .. } | Request::Chunk { .. } => return,
+            Request::Forward { .. } | Request::Chunk { .. } => return None,
         };
         let epoch = request.epoch();
         let own = self.copy().ok().map(|copy| {
@@ -131,16 +137,19 @@ impl<S: ShardStore> Kept<S> {
         let mut state = unpoison(self.forks.lock());
         let latest = state.primary.as_ref().map(|primary| primary.epoch).max(own.map(|(adopted, _)| adopted));
         if Some(epoch) < latest {
-            return;
+            return None;
         }
+        let own_last = own.map(|(_, last)| last);
+        // At other times, forks differ only for harmless reasons, such as a primary of 0.1.17.
+        let before_restore = own_last.filter(|own| epoch.0.saturating_sub(own.epoch.0) > EPOCH_JUMP);
+        let branch = before_restore.and_then(|own| branch_point(own, &state.own, &forks));
         // A copy that is beyond a fork keeps its own, since the primary may yet yield to it.
-        let own_last = own
-            .map(|(_, last)| last)
-            .filter(|own| *own <= last && !forks.iter().any(|fork| fork.skips(*own)));
-        state.primary = Some(Primary { epoch, last, forks });
-        if let (Request::Adopt { .. }, Some(own_last)) = (request, own_last) {
-            state.follow(own_last);
+        let prefix = own_last.filter(|own| *own <= last && !forks.iter().any(|fork| fork.skips(*own)));
+        state.primary = Some(Primary { epoch, last, forks, branch });
+        if let (Request::Adopt { .. }, Some(prefix), None) = (request, prefix, branch) {
+            state.follow(prefix);
         }
+        branch
     }
 
     /// Reads the forks of a copy that was found on disk.
@@ -157,6 +166,7 @@ impl<S: ShardStore> Kept<S> {
         let mut state = unpoison(self.forks.lock());
         state.own = own;
         state.is_unchecked = true;
+        state.next_id = getrandom::u32().unwrap_or_default();
     }
 
     /// Forgets the forks of a deleted copy.
@@ -175,7 +185,11 @@ impl<S: ShardStore> Kept<S> {
     /// Saves the rows that an alignment or a fill is about to displace, and takes the primary's forks.
     pub(super) fn yield_to_primary(&self, last: Position) -> Result<(), StoreError> {
         let primary = unpoison(self.forks.lock()).primary.clone();
-        self.displace(&primary.map(|primary| primary.forks).unwrap_or_default())?;
+        match primary {
+            Some(Primary { branch: Some(branch), .. }) => self.displace_branch(branch)?,
+            Some(Primary { forks, .. }) => self.displace(&forks)?,
+            None => {}
+        }
         unpoison(self.forks.lock()).follow(last);
         Ok(())
     }

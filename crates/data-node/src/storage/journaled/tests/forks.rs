@@ -8,7 +8,12 @@ use crate::replica::tail::TailEntry;
 use crate::replica::wire::Request;
 use crate::storage::journaled::displaced::Reader;
 
-const FORK: Fork = Fork { after: Position { epoch: Epoch(1), n: 1 }, epoch: Epoch(2) };
+const FORK: Fork = Fork { after: Position { epoch: Epoch(1), n: 1 }, epoch: Epoch(2), id: 0 };
+
+/// Returns the forks that `store` sends as the primary of `epoch`, without their random ids.
+fn forks_in(store: &Kept<Plain>, epoch: u64) -> Vec<Fork> {
+    store.forks_in(Epoch(epoch)).into_iter().map(|fork| Fork { id: 0, ..fork }).collect()
+}
 
 /// Returns a copy with the first `count` writes of epoch 1.
 fn with_writes(dir: &Path, count: usize) -> Kept<Plain> {
@@ -50,7 +55,7 @@ fn failover_to_a_running_replica_displaces_nothing() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let primary = restarted(dirs[0].path(), 1);
     adopt(&primary, 1, at(1, 1), &[]);
-    let forks = primary.forks_in(Epoch(2));
+    let forks = forks_in(&primary, 2);
     assert_eq!(forks, []);
     assert_eq!(cut_back(&with_writes(dirs[1].path(), 3), &forks), []);
 }
@@ -59,15 +64,15 @@ fn failover_to_a_running_replica_displaces_nothing() {
 fn restarted_primary_displaces_writes_and_deletes_even_after_another_restart() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let primary = restarted(dirs[0].path(), 1);
-    assert_eq!(primary.forks_in(Epoch(2)), [FORK]);
+    assert_eq!(forks_in(&primary, 2), [FORK]);
     primary.append(&[write(2, 2, "c", Some(3))]).unwrap();
     drop(primary);
-    let forks = open(dirs[0].path()).forks_in(Epoch(3));
-    assert_eq!(forks, [FORK, Fork { after: at(2, 2), epoch: Epoch(3) }]);
+    let forks = forks_in(&open(dirs[0].path()), 3);
+    assert_eq!(forks, [FORK, Fork { after: at(2, 2), epoch: Epoch(3), id: 0 }]);
 
     let replica = with_writes(dirs[1].path(), 3);
     assert_eq!(cut_back(&replica, &[FORK]), [write(0, 0, "a", None), write(1, 2, "b", Some(2))]);
-    assert_eq!(replica.forks_in(Epoch(3)), [FORK], "it passes the fork on as the next primary");
+    assert_eq!(forks_in(&replica, 3), [FORK], "it passes the fork on as the next primary");
 }
 
 #[test]
@@ -84,8 +89,8 @@ fn copy_with_a_damaged_file_of_forks_opens_and_records_new_ones() {
     assert!(primary.get("c").unwrap().is_some());
     primary.append(&[write(3, 3, "d", Some(4))]).unwrap();
     drop(primary);
-    let forks = open(dir.path()).forks_in(Epoch(4));
-    assert_eq!(forks.first(), Some(&Fork { after: at(2, 2), epoch: Epoch(3) }));
+    let forks = forks_in(&open(dir.path()), 4);
+    assert_eq!(forks.first(), Some(&Fork { after: at(2, 2), epoch: Epoch(3), id: 0 }));
 }
 
 #[test]
@@ -94,9 +99,9 @@ fn restarted_replica_is_checked_only_once_it_has_caught_up() {
     let replica = restarted(dir.path(), 1);
     adopt(&replica, 1, at(1, 3), &[]);
     replica.append(&[write(1, 2, "b", Some(2))]).unwrap();
-    assert_eq!(replica.forks_in(Epoch(2)), [Fork { after: at(1, 2), epoch: Epoch(2) }]);
+    assert_eq!(forks_in(&replica, 2), [Fork { after: at(1, 2), epoch: Epoch(2), id: 0 }]);
     replica.append(&[write(1, 3, "a", None)]).unwrap();
-    assert_eq!(replica.forks_in(Epoch(2)), []);
+    assert_eq!(forks_in(&replica, 2), []);
 }
 
 #[test]
@@ -104,8 +109,8 @@ fn primary_that_yields_leaves_no_fork() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let yielding = restarted(dirs[0].path(), 1);
     let ahead = with_writes(dirs[1].path(), 2);
-    adopt(&ahead, 2, at(1, 1), &yielding.forks_in(Epoch(2)));
-    assert_eq!(ahead.forks_in(Epoch(3)), []);
+    adopt(&ahead, 2, at(1, 1), &forks_in(&yielding, 2));
+    assert_eq!(forks_in(&ahead, 3), []);
     assert!(ahead.repairs.shared.displaced.list().is_empty());
 
     let tail = vec![TailEntry { position: at(1, 2), key: "b".into(), id: None }];
@@ -116,7 +121,7 @@ fn primary_that_yields_leaves_no_fork() {
         Vec::new(),
     );
     yielding.align(&alignment).unwrap();
-    assert_eq!(yielding.forks_in(Epoch(4)), []);
+    assert_eq!(forks_in(&yielding, 4), []);
 }
 
 #[test]

@@ -7,6 +7,8 @@ use super::power::{Machine, put};
 use super::*;
 use crate::disk::sim::{Fault, SimDisk};
 use crate::disk::{CallKind, has_waited_for_calls};
+use crate::replica::fork::Fork;
+use crate::storage::journaled::evidence;
 
 pub(super) const ALL_CALLS: [CallKind; 6] =
     [CallKind::Read, CallKind::Write, CallKind::Sync, CallKind::Lookup, CallKind::Change, CallKind::Remove];
@@ -61,4 +63,23 @@ fn copy_is_not_recreated_while_a_call_on_its_files_is_outstanding() {
         assert!(!creating.is_finished() && disk.image().changes() == changes);
     });
     assert_eq!(store.size(), Some(CopySize::default()));
+}
+
+/// Regression: maintenance removed the new, empty directory. The copy then counted as damaged, and its rows were not saved.
+#[test]
+fn rows_are_displaced_although_maintenance_removes_their_empty_directory() {
+    for kind in [CallKind::Change, CallKind::Sync] {
+        let Machine { disk, lower: store, .. } = &Machine::with_rows(&["a", "b"]);
+        let files = if kind == CallKind::Change { "displaced" } else { "" };
+        disk.inject(Fault::hanging(files, &[kind]));
+        std::thread::scope(|scope| {
+            let _healing = Healing(disk);
+            let saving = scope.spawn(|| store.displace(&[Fork { after: at(1, 1), epoch: Epoch(2), id: 0 }]));
+            until(|| disk.hung_calls() == 1);
+            evidence::release_databases(&store.dir);
+            disk.heal();
+            saving.join().unwrap().unwrap();
+        });
+        assert_eq!(store.repairs.shared.displaced.list()[0].1.rows, 1);
+    }
 }
