@@ -68,9 +68,8 @@ fn copy_is_not_recreated_while_a_call_on_its_files_is_outstanding() {
 /// Regression: maintenance removed the new, empty directory. The copy then counted as damaged, and its rows were not saved.
 #[test]
 fn rows_are_displaced_although_maintenance_removes_their_empty_directory() {
-    for kind in [CallKind::Change, CallKind::Sync] {
+    for (files, kind) in [("displaced", CallKind::Lookup), ("", CallKind::Sync)] {
         let Machine { disk, lower: store, .. } = &Machine::with_rows(&["a", "b"]);
-        let files = if kind == CallKind::Change { "displaced" } else { "" };
         disk.inject(Fault::hanging(files, &[kind]));
         std::thread::scope(|scope| {
             let _healing = Healing(disk);
