@@ -280,12 +280,15 @@ impl HttpError {
 /// # Errors
 /// 503 before the cluster is bootstrapped.
 pub(crate) fn bootstrapped(state: &Metadata) -> Result<&Founded, HttpError> {
-    state.founded().ok_or_else(|| {
-        HttpError::new(
-            ErrorCode::Rejected(RejectionCode::Founding),
-            "the cluster is not bootstrapped yet: too few of its control nodes have found each other",
-        )
-    })
+    state.founded().ok_or_else(not_bootstrapped)
+}
+
+/// Returns the 503 of a control node that knows no cluster yet.
+pub(crate) fn not_bootstrapped() -> HttpError {
+    HttpError::new(
+        ErrorCode::Rejected(RejectionCode::Founding),
+        "the cluster is not bootstrapped yet: too few of its control nodes have found each other",
+    )
 }
 
 /// Returns the raw 429 response for a connection over the limit. It is sent before anything is read from the connection.

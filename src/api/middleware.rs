@@ -43,6 +43,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::limits::{BODY_LIMIT_BYTES, Place};
+use crate::api::local::foreign_nodes::check_early_write;
 use crate::api::parameters::Params;
 use crate::api::route::{AnsweredBy, Query, Route};
 
@@ -120,6 +121,7 @@ impl Endpoint {
         authorization::check_audience(app, parts)?;
         let is_credible = || !authorization::is_anonymous(app, parts);
         app.foreign_nodes.check(&parts.headers, observation.cluster.as_ref(), is_credible)?;
+        check_early_write(&parts.method, &parts.headers, observation.cluster.as_ref())?;
         cross_origin::check(app, parts, &self.allowed)?;
         let route = match self.target {
             Target::Route(route) => route,

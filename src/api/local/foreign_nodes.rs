@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, Method};
 use ruvector_cluster_protocol::control::{CLUSTER_ID, NODE_ID, RESTORED_FROM};
 use ruvector_cluster_protocol::ids::NodeId;
 use tokio::time::Instant;
 
-use crate::api::error::{ErrorCode, HttpError};
+use crate::api::error::{ErrorCode, HttpError, not_bootstrapped};
 use crate::engine::health::foreign_nodes;
 use crate::engine::health::issue::Issue;
 use crate::engine::metadata::Metadata;
@@ -68,6 +68,22 @@ impl ClusterIdentity {
             headers.insert(RESTORED_FROM, restored_from);
         }
     }
+}
+
+/// Refuses a write that names a cluster while this node has none. The node may bootstrap another cluster while the write waits
+/// for a leader.
+///
+/// # Errors
+/// 503, so that the client tries another control node.
+pub(crate) fn check_early_write(
+    method: &Method,
+    headers: &HeaderMap,
+    own: Option<&ClusterIdentity>,
+) -> Result<(), HttpError> {
+    if own.is_none() && !method.is_safe() && headers.contains_key(CLUSTER_ID) {
+        return Err(not_bootstrapped());
+    }
+    Ok(())
 }
 
 impl ForeignNodes {
@@ -127,6 +143,17 @@ mod tests {
     fn request(cluster: &'static str, node: &'static str) -> HeaderMap {
         let named = [(CLUSTER_ID, cluster), (NODE_ID, node)];
         named.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn write_for_a_cluster_is_refused_before_bootstrap() {
+        let named = request("c1", "d1");
+        let refused = check_early_write(&Method::PUT, &named, None).unwrap_err();
+        assert_eq!(refused.problem("r").status, 503);
+        check_early_write(&Method::GET, &named, None).unwrap();
+        check_early_write(&Method::PUT, &HeaderMap::new(), None).unwrap();
+        let own = ClusterIdentity { id: HeaderValue::from_static("c1"), restored_from: None };
+        check_early_write(&Method::PUT, &named, Some(&own)).unwrap();
     }
 
     #[tokio::test(start_paused = true)]
