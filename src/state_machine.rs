@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use crate::engine::metadata::{
     COMMAND_VERSION, FIRST_VERSION, LogEntry, Metadata, Modified, Reader, RowId, RowsError, apply_for,
-    local_home,
+    outdated_keys,
 };
 
 pub use changes::{ChangeLog, Compacted, Logged};
@@ -152,17 +152,11 @@ impl StateMachine for Machine {
         _time_ms: u64,
         rows: Vec<(Vec<u8>, Bytes)>,
     ) -> Result<(), RestoreError> {
-        self.outdated = outdated(&rows);
+        self.outdated = outdated_keys(&rows);
         self.state = Metadata::from_rows(rows).map_err(restore_error)?;
         self.changes.forget_before(&self.state);
         Ok(())
     }
-}
-
-/// Returns the keys of rows in an older format, and the keys that replace them.
-fn outdated(rows: &[(Vec<u8>, Bytes)]) -> BTreeSet<Vec<u8>> {
-    let moved = rows.iter().filter_map(|(key, _)| local_home(key).map(|to| [key.clone(), to.bytes()]));
-    moved.flatten().collect()
 }
 
 impl StoredState for Metadata {

@@ -18,6 +18,7 @@ mod stored;
 mod stored_attached;
 mod stored_collections;
 mod stored_partitions;
+mod stored_rewrite;
 mod stored_sidecar;
 mod stored_three;
 mod traffic;

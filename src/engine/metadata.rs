@@ -75,8 +75,8 @@ pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
 pub use recovery::RecoveryCommand;
 pub use restarts::RestartSettings;
 pub use restore::RESTORE_STEP;
+pub(crate) use rows::RowId;
 pub use rows::RowsError;
-pub(crate) use rows::{RowId, local_home};
 pub use runtime_settings::SettingsCommand;
 pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};
 pub use settings::Settings;
@@ -85,6 +85,7 @@ pub(crate) use splits::IDS_PER_GENERATION;
 pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
 pub(crate) use stops::CoordinateStops;
+pub(crate) use stored::outdated::outdated_keys;
 pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 /// What `crate::unstable` exports.

@@ -55,9 +55,8 @@ use super::entry::{LogEntry, Op};
 use super::node::NodeRow;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 use super::profile::NodeProfile;
-use super::rows::{Layout, RowId};
+use super::rows::RowId;
 use super::state::Metadata;
-use super::stored::combined;
 use tx::{About, Tx};
 
 pub(crate) use collections::check_row as check_collection;
@@ -110,22 +109,12 @@ fn apply_unchecked(
     if let Some(outcome) = entry.key.as_ref().and_then(|key| state.earlier_outcome(key)) {
         return Effects { outcome, rows: vec![RowId::Head], changes: Vec::new() };
     }
-    let old_layout = Layout::of_version(state.command_version());
     let mut tx = Tx::new(state, Revision(index), &entry.actor);
     // With a key, the outcome becomes part of the state.
     tx.is_answer_read = reader == Reader::Proposer || entry.key.is_some();
     tx.adopt(entry.version);
     let result = tx.run(&entry.op);
     let (mut rows, changes) = tx.commit();
-    match (old_layout, Layout::of_version(state.command_version())) {
-        (_, Layout::Combined) => rows = rows.into_iter().map(combined::holder).collect(),
-        // The command's own rows are mapped too: a table's row that it deleted is still inside the holder.
-        (Layout::Combined, Layout::Separate) => {
-            let holders: Vec<RowId> = rows.iter().cloned().map(combined::holder).collect();
-            rows.extend(holders.into_iter().chain(combined::separated_rows(state)));
-        }
-        (Layout::Separate, Layout::Separate) => {}
-    }
     // Rows get their revisions only at the commit. Other operations return no stored rows.
     let result = match entry.op {
         Op::Command(_)

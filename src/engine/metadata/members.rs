@@ -286,7 +286,9 @@ mod tests {
         };
         let command = Command::Found { cluster_id: "c".to_owned(), settings };
         apply_log_entry(&mut state, 1, 0, &LogEntry::new("coordinator", None, command));
-        assert!(apply_log_entry(&mut state, 2, 0, &entry).rows.contains(&RowId::Policy));
+        assert!(
+            apply_log_entry(&mut state, 2, 0, &entry).rows.contains(&RowId::Table("members", Vec::new()))
+        );
         apply_log_entry(&mut state, 3, 0, &entry);
         let elections = state.events(Revision(0), usize::MAX).filter(|event| event.kind == "leader_elected");
         assert_eq!(

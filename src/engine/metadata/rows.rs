@@ -16,7 +16,7 @@
 //! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
 //! | `n/` id | a data node |
 //! | `s/` number (4 bytes) | a shard; one that was never assigned has no row |
-//! | table name, `/`, key | from version 8 on: a row of a table (`rows/table_rows.rs`); before, see `stored/combined.rs` |
+//! | table name, `/`, key | a row of a table (`rows/table_rows.rs`); older releases stored some inside other rows (`stored/combined.rs`) |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
 //! | `E/` number (8 bytes) | in local storage: the events of 64 revisions |
@@ -39,17 +39,13 @@ pub(super) mod table_rows;
 use ruvector_cluster_protocol::ids::Revision;
 
 pub use id::RowId;
-pub(crate) use id::local_home;
 pub use load::RowsError;
 
 use super::command::FIRST_VERSION;
 use super::events::StoredEvent;
-use super::node_record::NodeRecord;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
-use super::stored::combined::{self, CombinedPolicy, SEPARATES_TABLES};
-use super::tables::Tables;
 use encoding::{FORMAT, Row, value};
 
 /// The format tag of the command version's row from [`GUARDED_SINCE`] on. Builds that support at most version 2 accept any number
@@ -61,35 +57,6 @@ const GUARDED_SINCE: u32 = 3;
 
 /// The size of one part of a cached outcome.
 const PART_BYTES: usize = 32 * 1024;
-
-/// Where the tables are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Layout {
-    /// Inside the rows of the policy, the nodes and the shards (`stored/combined.rs`).
-    Combined,
-    /// In their own rows.
-    Separate,
-}
-
-impl Layout {
-    pub(super) fn of_version(command_version: u32) -> Self {
-        if command_version >= SEPARATES_TABLES { Self::Separate } else { Self::Combined }
-    }
-
-    fn node_value(self, record: &NodeRecord) -> Vec<u8> {
-        match self {
-            Self::Combined => combined::node_value(record),
-            Self::Separate => value(&record.row),
-        }
-    }
-
-    fn shard_value(self, row: &ShardRow, tables: &Tables) -> Vec<u8> {
-        match self {
-            Self::Combined => combined::shard_value(row, tables),
-            Self::Separate => value(row),
-        }
-    }
-}
 
 fn version_value(version: u32) -> Vec<u8> {
     let mut value = value(&version);
@@ -127,17 +94,13 @@ impl Metadata {
     pub fn to_rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + Send + use<> {
         let remembers = !mutants::is_on(mutants::Mutant::SnapshotWithoutRequests);
         let requests = self.remembered.owned().filter(move |_| remembers);
-        self.common_rows(self.layout())
+        self.common_rows()
             .chain(self.events.owned().map(|row| event(&row)))
             .chain(requests.flat_map(|(index, row)| request_in_parts(index, &row)))
     }
 
     /// Iterates over all rows in the format of local storage. Entries applied later are not visible.
     pub(crate) fn local_rows(&self) -> impl Iterator<Item = Row> + Send + use<> {
-        self.local_rows_in(self.layout())
-    }
-
-    pub(super) fn local_rows_in(&self, layout: Layout) -> impl Iterator<Item = Row> + Send + use<> {
         let mut events = self.events.owned().peekable();
         let shared = std::iter::from_fn(move || {
             let first = events.next()?;
@@ -150,16 +113,16 @@ impl Metadata {
         });
         let requests = self.remembered.owned();
         let requests = requests.map(|(index, row)| (RowId::Request(index).bytes(), value(&*row)));
-        self.common_rows(layout).chain(shared).chain(requests)
+        self.common_rows().chain(shared).chain(requests)
     }
 
     /// Returns the value that [`Metadata::local_rows`] has for `key`. Returns `None` if there is none, or if the key belongs
     /// to the snapshot format.
     pub(crate) fn local_row(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.local_row_in(self.layout(), RowId::parse(key)?)
+        self.encode_row(RowId::parse(key)?)
     }
 
-    pub(super) fn local_row_in(&self, layout: Layout, id: RowId) -> Option<Vec<u8>> {
+    fn encode_row(&self, id: RowId) -> Option<Vec<u8>> {
         match id {
             RowId::Head => Some(value(&self.head)),
             RowId::Founded => self.founded().map(value),
@@ -168,18 +131,12 @@ impl Metadata {
                 (self.command_version() > FIRST_VERSION).then(|| version_value(self.command_version))
             }
             RowId::Day => (!self.day.is_empty()).then(|| value(&*self.day)),
-            RowId::Policy => self.founded().map(|_| match layout {
-                Layout::Combined => value(&CombinedPolicy::of(self)),
-                Layout::Separate => value(&*self.policy),
-            }),
+            RowId::Policy => self.founded().map(|_| value(&*self.policy)),
             RowId::Security => self.security.row.as_ref().map(value),
             RowId::Token(name) => self.security.tokens.get(&name).map(value),
             RowId::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
-            RowId::Node(id) => self.nodes.get(&id).map(|record| layout.node_value(record)),
-            RowId::Shard(id) => {
-                let row = self.shard(id).filter(|row| self.was_assigned(row))?;
-                Some(layout.shard_value(row, &self.tables))
-            }
+            RowId::Node(id) => self.node(&id).map(value),
+            RowId::Shard(id) => self.shard(id).filter(|row| self.was_assigned(row)).map(value),
             RowId::Retiring(shard, node) => self.retiring_row(shard, &node).map(value),
             RowId::Migration(id) => self.migration(id).map(value),
             RowId::Events(number) => {
@@ -189,12 +146,8 @@ impl Metadata {
                 (!rows.is_empty()).then(|| value(&rows))
             }
             RowId::Request(index) => self.remembered.get(&index).map(|row| value(&**row)),
-            RowId::Table(name, key) => self.table_row(name, &key).filter(|_| layout == Layout::Separate),
+            RowId::Table(name, key) => self.table_row(name, &key),
         }
-    }
-
-    fn layout(&self) -> Layout {
-        Layout::of_version(self.command_version())
     }
 
     /// Returns whether the shard's row has changed since bootstrap.
@@ -203,7 +156,7 @@ impl Metadata {
     }
 
     /// Iterates over the rows that are the same in both formats.
-    fn common_rows(&self, layout: Layout) -> impl Iterator<Item = Row> + Send + use<> {
+    fn common_rows(&self) -> impl Iterator<Item = Row> + Send + use<> {
         let once = [
             RowId::Head,
             RowId::Founded,
@@ -214,16 +167,12 @@ impl Metadata {
             RowId::Security,
         ]
         .into_iter();
-        let once = once.filter_map(|id| Some((id.bytes(), self.local_row_in(layout, id)?)));
+        let once = once.filter_map(|id| Some((id.bytes(), self.encode_row(id)?)));
         let once: Vec<Row> = once.collect();
         let never_assigned = self.founded().map(|founded| founded.revision);
         let shards = self.shards.owned().filter(move |(_, entry)| Some(entry.row.revision) != never_assigned);
-        let nodes =
-            self.nodes.owned().map(move |(id, record)| (RowId::Node(id).bytes(), layout.node_value(&record)));
-        let tables = self.tables.clone();
-        let shards = shards
-            .map(move |(id, entry)| (RowId::Shard(id).bytes(), layout.shard_value(&entry.row, &tables)));
-        let tables = (layout == Layout::Separate).then(|| self.table_rows());
+        let nodes = self.nodes.owned().map(|(id, record)| (RowId::Node(id).bytes(), value(&record.row)));
+        let shards = shards.map(|(id, entry)| (RowId::Shard(id).bytes(), value(&*entry.row)));
         once.into_iter()
             .chain(self.security.tokens.owned().map(|(name, row)| (RowId::Token(name).bytes(), value(&row))))
             .chain(self.security.keys.owned().map(|row| (RowId::NodeKey(row.0.clone()).bytes(), value(&row))))
@@ -235,6 +184,6 @@ impl Metadata {
                     .map(|((shard, node), row)| (RowId::Retiring(shard, node).bytes(), value(&*row))),
             )
             .chain(self.migrations.owned().map(|(id, row)| (RowId::Migration(id).bytes(), value(&*row))))
-            .chain(tables.into_iter().flatten())
+            .chain(self.table_rows())
     }
 }

@@ -7,6 +7,7 @@ pub(super) mod combined;
 mod entry;
 pub(super) mod logged;
 pub(super) mod node;
+pub(super) mod outdated;
 pub(super) mod part;
 pub(super) mod settings;
 mod since;

@@ -6,7 +6,7 @@
 //! A fact about a node belongs in its record instead (`node_record.rs`), and a setting in theirs (`runtime_settings.rs`).
 //!
 //! Nodes, shards, migrations, events and security have their own codecs (`rows.rs`), since their formats are
-//! older than tables. Up to command version 7, the first tables are stored inside those rows
+//! older than tables. Releases up to command version 7 stored the first tables inside those rows
 //! (`stored/combined.rs`).
 
 use std::ops::Deref;

@@ -115,17 +115,6 @@ impl RowId {
     }
 }
 
-/// Maps a key of an older build or a snapshot to the row that now stores its content. Returns `None` if the key is the same in
-/// both formats.
-pub(crate) fn local_home(key: &[u8]) -> Option<RowId> {
-    let leading = |rest: &[u8]| rest.first_chunk::<8>().map(|bytes| Revision(u64::from_be_bytes(*bytes)));
-    match key {
-        [b'e', b'/', revision @ ..] => leading(revision).map(RowId::events_of),
-        [b'k', b'/', index @ ..] => leading(index).map(RowId::Request),
-        _ => None,
-    }
-}
-
 fn number(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
 }

@@ -101,11 +101,7 @@ impl Metadata {
             b"restored" => parse::<RestoredRow>(key, json)?.load_into(self),
             b"command_version" => self.command_version = known_version(key, parse(key, json)?)?,
             b"day" => self.day = Arc::new(parse::<Vec<DayOffset>>(key, json)?),
-            b"policy" => {
-                for (key, value) in parse::<CombinedPolicy>(key, json)?.load_into(self) {
-                    self.load_tagged(&key, &value, pending)?;
-                }
-            }
+            b"policy" => parse::<CombinedPolicy>(key, json)?.load_into(self),
             b"security" => self.security.row = Some(parse(key, json)?),
             [b't', b'/', ..] => {
                 let row: TokenRow = parse(key, json)?;

@@ -16,6 +16,7 @@ use serde_json::Value;
 use twox_hash::XxHash64;
 
 use super::super::*;
+use super::combined::{LAST_COMBINED, combine};
 use super::properties::Coverage;
 
 /// The highest command version of each log.
@@ -29,9 +30,12 @@ pub(super) fn log_of(version: u32) -> String {
     std::fs::read_to_string(path_of(version)).unwrap()
 }
 
-pub(in crate::engine::metadata) fn digest(state: &Metadata) -> String {
+/// Returns the hash of the rows that a release of the state's command version wrote for it.
+pub(super) fn digest(state: &Metadata) -> String {
+    let is_combined = state.command_version() <= LAST_COMBINED;
+    let rows = if is_combined { combine(state.to_rows()) } else { state.to_rows().collect() };
     let mut hash = XxHash64::with_seed(0);
-    for part in state.to_rows().flat_map(|(key, value)| [key, value]) {
+    for part in rows.into_iter().flat_map(|(key, value)| [key, value]) {
         hash.write(&(part.len() as u64).to_le_bytes());
         hash.write(&part);
     }
@@ -47,7 +51,7 @@ fn entries(log: &str) -> impl Iterator<Item = &str> {
 }
 
 /// A step in the replay of a log.
-pub(in crate::engine::metadata) enum Line<'a> {
+pub(super) enum Line<'a> {
     /// The state was replaced, by a new log or by a restore.
     Reset,
     /// An entry to apply.
@@ -61,7 +65,7 @@ pub(in crate::engine::metadata) enum Line<'a> {
 }
 
 /// Passes each line of all logs to `visit`, with the state and a description of the position.
-pub(in crate::engine::metadata) fn replay(visit: impl FnMut(&mut Metadata, Line<'_>, &str)) {
+pub(super) fn replay(visit: impl FnMut(&mut Metadata, Line<'_>, &str)) {
     replay_log(&VERSIONS.map(log_of).concat(), visit);
 }
 
@@ -144,10 +148,6 @@ fn objects(value: &Value, path: &str, found: &mut Vec<String>) {
 /// A build that ignored the field would diverge from the others.
 #[test]
 fn unknown_field_at_any_depth_is_rejected() {
-    rejects_unknown_fields::<LogEntry>();
-}
-
-pub(in crate::engine::metadata) fn rejects_unknown_fields<T: serde::de::DeserializeOwned>() {
     let (mut seen, mut tried) = (BTreeSet::new(), 0);
     for entry in entries(&VERSIONS.map(log_of).concat()) {
         let whole: Value = serde_json::from_str(entry).unwrap();
@@ -161,7 +161,7 @@ pub(in crate::engine::metadata) fn rejects_unknown_fields<T: serde::de::Deserial
             let place: String = path.chars().filter(|letter| !letter.is_ascii_digit()).collect();
             if seen.insert((place, names, format!("{kind:?}"))) {
                 object.insert("unheard_of".to_owned(), Value::from(1));
-                let refused = serde_json::from_value::<T>(changed);
+                let refused = serde_json::from_value::<LogEntry>(changed);
                 assert!(refused.is_err(), "an unknown field at {path:?} of {entry} was ignored");
                 tried += 1;
             }

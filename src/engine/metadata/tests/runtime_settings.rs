@@ -42,7 +42,7 @@ fn new_cluster_starts_with_serve() {
     assert_eq!(after(&["found shards=2 rf=1"]).without_quorum(), Serve);
     let mut state = after(&["version 1", "found shards=2 rf=1", "register a"]);
     assert_eq!(state.without_quorum(), Stop);
-    assert!(upgrade(&mut state).rows.contains(&RowId::Policy));
+    assert!(upgrade(&mut state).rows.contains(&RowId::Table("settings", Vec::new())));
     assert_eq!(state.without_quorum(), Serve);
 }
 

@@ -28,6 +28,7 @@ use serde_json::Value;
 
 use super::super::check::check;
 use super::super::maintenance::GrantMaintenance;
+use super::super::stored::outdated::local_home;
 use super::super::*;
 
 /// Returns the snapshot keys for the changes in a stored row. Returns none for the head and for cached outcomes.
@@ -355,13 +356,8 @@ fn told(result: &Result<Answer, Rejection>) -> String {
     }
 }
 
-/// A row, with its checkpoint as one of its fields.
 fn json(value: &[u8]) -> Value {
-    let Ok((mut row, checkpoint)) = serde_json::from_slice::<(Value, Value)>(&value[1..]) else {
-        return serde_json::from_slice(&value[1..]).unwrap();
-    };
-    row["checkpoint"] = checkpoint;
-    row
+    serde_json::from_slice(&value[1..]).unwrap()
 }
 
 /// Timestamps and revisions, which are omitted to keep the scripts short.
