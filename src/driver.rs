@@ -1,4 +1,4 @@
-//! Runs [`decide`] in a task on the leader, and proposes the resulting operations. This module also has the
+//! Runs [`decide`] in a task on the leader, and proposes the resulting commands. This module also has the
 //! methods that the API calls when a data node registers, or sends a heartbeat or a report.
 //!
 //! The task starts and stops with this control node's leadership. It works in *rounds* (`rounds.rs`). Each round

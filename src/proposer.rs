@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeError};
 
 use crate::engine::metadata::members::{MemberChange, RecordMembers, SeenMember, SeenMembers};
-use crate::engine::metadata::{LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
+use crate::engine::metadata::{Command, LogEntry, Metadata, Outcome, Rejection, RejectionCode};
 use crate::state_machine::encode;
 
 /// Proposes an entry and waits for its outcome. Works only on the leader. With a `fence`, proposes only if this
@@ -52,9 +52,9 @@ pub(crate) fn members_to_record(
     node: &Node,
     state: &Metadata,
     requested: Vec<MemberChange>,
-) -> Option<(Leadership, Op)> {
+) -> Option<(Leadership, Command)> {
     let (leadership, seen) = seen_members(node)?;
-    Some((leadership, Op::RecordMembers(RecordMembers::due(state, seen, requested)?)))
+    Some((leadership, Command::RecordMembers(RecordMembers::due(state, seen, requested)?)))
 }
 
 /// Returns the control nodes as Raft lists them, or `None` if this node does not lead.
@@ -78,7 +78,7 @@ pub(crate) fn seen_members(node: &Node) -> Option<(Leadership, SeenMembers)> {
 
 /// Returns a rejection if the entry uses or declares a version above the one in force.
 fn too_new(entry: &LogEntry, in_force: u32) -> Option<Outcome> {
-    let needed = entry.version.max(entry.op.since());
+    let needed = entry.version.max(entry.command.since());
     let detail = || {
         format!(
             "this request needs command version {needed}, and version {in_force} is in force until all control nodes run a \

@@ -94,10 +94,10 @@ fn decode_entry(index: u64, command: &[u8]) -> LogEntry {
         }
     };
     assert!(
-        entry.version >= entry.op.since(),
+        entry.version >= entry.command.since(),
         "log entry {index} declares command version {}, but contains a command of version {}: run the newest build",
         entry.version,
-        entry.op.since()
+        entry.command.since()
     );
     entry
 }

@@ -24,7 +24,7 @@ use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
 pub use crate::engine::metadata::for_tools::*;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
-use crate::engine::metadata::{Metadata, Outcome, Register, SplitPolicyChange};
+use crate::engine::metadata::{Command, Metadata, Outcome, Register, SplitPolicyChange};
 use crate::engine::text::quoted;
 pub use crate::restore::owner::Owner;
 pub use crate::restore::steps::unit_steps;
@@ -92,17 +92,22 @@ pub fn describe_setup(state: &Metadata) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the registration of a data node that holds only named collections.
-pub fn register_named_only(register: Register) -> Op {
+pub fn register_named_only(register: Register) -> Command {
     let profile = NodeProfile { features: [Feature::Collections].into(), kind: None, named_only: true };
-    Op::RegisterNode(RegisterNode { register, profile })
+    Command::RegisterNode(RegisterNode { register, profile })
 }
 
 /// Returns the creation of a collection whose shards split at `split_bytes`. `required` is a label and its value, which the
 /// collection's nodes must have.
-pub fn create_collection(name: &str, shards: u32, split_bytes: u64, required: Option<(&str, &str)>) -> Op {
+pub fn create_collection(
+    name: &str,
+    shards: u32,
+    split_bytes: u64,
+    required: Option<(&str, &str)>,
+) -> Command {
     let splits = SplitPolicyChange { bytes: Some(split_bytes), hot: None, interval_ms: None };
     let require = required.iter().map(|&(label, value)| (label.to_owned(), [value.to_owned()].into()));
-    Op::Collection(CollectionCommand::Create(NewCollection {
+    Command::Collection(CollectionCommand::Create(NewCollection {
         name: name.to_owned(),
         num_shards: Some(shards),
         partition_separator: None,

@@ -37,7 +37,7 @@ use crate::driver::{Coordinator, aside};
 use crate::engine::admission::backups::ReportBudget;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::{
-    Answer, Command, LogEntry, MIN_COMMAND_VERSION, Metadata, Op, Outcome, Rejection, RequestKey,
+    Answer, Command, LogEntry, MIN_COMMAND_VERSION, Metadata, Outcome, Rejection, RequestKey,
 };
 use crate::metrics::Metrics;
 use crate::proposer;
@@ -381,9 +381,9 @@ impl App {
         &self,
         caller: &Caller,
         key: Option<RequestKey>,
-        operation: impl Into<Op>,
+        command: Command,
     ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
-        self.propose_fenced(caller, key, None, operation)
+        self.propose_fenced(caller, key, None, command)
     }
 
     /// Like [`App::propose_for`]. With a `fence`, proposes only while this node leads in that term.
@@ -393,10 +393,10 @@ impl App {
         caller: &Caller,
         key: Option<RequestKey>,
         fence: Option<Leadership>,
-        operation: impl Into<Op>,
+        command: Command,
     ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
         let has_key = key.is_some();
-        let entry = LogEntry::new(caller.actor(), key, operation.into());
+        let entry = LogEntry::new(caller.actor(), key, command);
         async move {
             if !self.has_min_version() {
                 Box::pin(self.wait_for_min_version()).await?;

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 
 use super::*;
 use crate::engine::metadata::{
-    COMMAND_VERSION, Command, LogEntry, Register, Settings, apply_log_entry, view,
+    COMMAND_VERSION, Command, LogEntry, Register, Replayed, Settings, apply_log_entry, view,
 };
 
 fn state() -> Metadata {
@@ -16,7 +16,7 @@ fn state() -> Metadata {
         heartbeat_interval_ms: 1_000,
     };
     let register = |name: &str| {
-        Command::Register(Register {
+        Command::Replayed(Replayed::Register(Register {
             node: NodeId::new(name).unwrap(),
             addr: format!("{name}:1"),
             store_id: format!("s-{name}"),
@@ -28,13 +28,12 @@ fn state() -> Metadata {
             accept_data_loss: false,
             lease_over_of: None,
             if_match: None,
-        })
+        }))
     };
-    let found = Command::Found { cluster_id: "c1".to_owned(), settings };
+    let found = Command::Bootstrap { cluster_id: "c1".to_owned(), settings, first_tokens: None };
     let mut state = Metadata::new();
     for (index, command) in (1..).zip([found, register("d1"), register("d2")]) {
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, command };
         apply_log_entry(&mut state, index, index * 1_000, &entry).outcome.result.unwrap();
     }
     state

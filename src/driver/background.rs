@@ -1,4 +1,4 @@
-//! Schedules the background decisions, and holds their operations until the rounds have proposed them.
+//! Schedules the background decisions, and holds their commands until the rounds have proposed them.
 //!
 //! A *plan* walks the whole state, so the pause after it grows with the time that it took. During that pause, quick decisions
 //! continue its backlog of repairs (`coordinator/moves.rs`).
@@ -16,7 +16,7 @@ use crate::engine::coordinator::decide::Decision;
 use crate::engine::coordinator::moves::Backlog;
 use crate::engine::coordinator::waiting::PlannedTransfers;
 use crate::engine::load::LoadWatch;
-use crate::engine::metadata::{Metadata, Op};
+use crate::engine::metadata::{Command, Metadata};
 
 /// The interval of background decisions when nothing changes.
 pub(super) const BACKGROUND_EVERY: Duration = Duration::from_secs(1);
@@ -52,11 +52,11 @@ pub(super) struct ViewUpdate {
     pub(super) transfers: Option<PlannedTransfers>,
 }
 
-/// The schedule and pending operations of background decisions.
+/// The schedule and pending commands of background decisions.
 pub(super) struct Background {
     pub(super) planning: Option<Planning>,
     /// Operations that were decided at revision `base` and are not proposed yet.
-    pub(super) waiting: VecDeque<Op>,
+    pub(super) waiting: VecDeque<Command>,
     base: Revision,
     /// The revision of the last snapshot.
     pub(super) snapshot_revision: Revision,
@@ -105,7 +105,7 @@ impl Background {
             counts.active == counts.total && metadata.nodes().all(|row| row.maintenance_until_ms.is_none());
     }
 
-    /// Returns when the next decision is due, or `None` while one is in progress or has pending operations.
+    /// Returns when the next decision is due, or `None` while one is in progress or has pending commands.
     pub(super) fn due(&self) -> Option<Instant> {
         if self.planning.is_some() || !self.waiting.is_empty() {
             return None;
@@ -149,7 +149,7 @@ impl Background {
                     self.continue_at = began + BACKGROUND_AFTER.max(took * USUAL_SHARE);
                 }
                 self.base = base;
-                self.waiting = decision.ops.into();
+                self.waiting = decision.commands.into();
                 if let Some(backlog) = decision.backlog {
                     self.backlog = backlog;
                 }
@@ -164,11 +164,11 @@ impl Background {
         }
     }
 
-    /// Returns the next pending operation, with its stale changes removed.
-    pub(super) fn next(&mut self, metadata: &Metadata) -> Option<Op> {
-        while let Some(op) = self.waiting.pop_front() {
-            if let Some(op) = drop_stale_changes(op, self.base, metadata) {
-                return Some(op);
+    /// Returns the next pending command, with its stale changes removed.
+    pub(super) fn next(&mut self, metadata: &Metadata) -> Option<Command> {
+        while let Some(command) = self.waiting.pop_front() {
+            if let Some(command) = drop_stale_changes(command, self.base, metadata) {
+                return Some(command);
             }
         }
         None

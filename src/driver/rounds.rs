@@ -4,7 +4,7 @@
 //!   changes in the order in which it was decided. A mass failover takes several consecutive rounds.
 //! - A **background** decision scans the whole state on another thread, while the rounds continue. Its input is a
 //!   clone of the state and of the leader view, both taken under one lock. Each round proposes its urgent
-//!   operations, and then those of the last background decision until the next round is due. So a failover waits
+//!   commands, and then those of the last background decision until the next round is due. So a failover waits
 //!   for at most one background proposal more than usual, and never for planning.
 //! - **Routine** decisions are made ten times a second. Each visits the nodes at most twice, like an urgent one.
 //!   They are proposed concurrently with the rounds, so no failover waits for their commits.
@@ -34,7 +34,7 @@ use super::{Leading, Planner, Shared, aside};
 use crate::engine::coordinator::decide::{Lane, decide, decide_backlog};
 use crate::engine::leader_view::{LeaderView, Now, Timeliness};
 use crate::engine::metadata::integrity::IntegrityChange;
-use crate::engine::metadata::{Answer, Command, LogEntry, Metadata, Op, Outcome, RecoveryCommand, Rejection};
+use crate::engine::metadata::{Answer, Command, LogEntry, Metadata, Outcome, RecoveryCommand, Rejection};
 
 /// The minimum interval between rounds.
 const ROUND_EVERY: Duration = Duration::from_millis(10);
@@ -68,8 +68,8 @@ struct Snapshot {
 
 /// The result of a round's urgent decision.
 struct Urgent {
-    ops: Vec<Op>,
-    /// Whether more failovers may be due than `ops` has.
+    commands: Vec<Command>,
+    /// Whether more failovers may be due than `commands` has.
     is_partial: bool,
     /// The time until the next lease expires.
     next_expiry: Option<Duration>,
@@ -146,13 +146,15 @@ impl Driver {
         let mut background = Background::new(Instant::now());
         loop {
             let round_began = Instant::now();
-            let Some(Urgent { ops, is_partial, next_expiry, seen }) = self.decide_urgent() else { return };
+            let Some(Urgent { commands, is_partial, next_expiry, seen }) = self.decide_urgent() else {
+                return;
+            };
             let took = round_began.elapsed();
             background.observe(&self.shared.state());
             background.is_overloaded = self.shared.lateness.is_overloaded();
             // Limit deciding to about a tenth of the time, however many nodes there are.
             let rest = (took * 10).min(ROUND_AT_LEAST_EVERY);
-            if !self.propose_round(leadership, ops, &mut background, round_began + rest).await {
+            if !self.propose_round(leadership, commands, &mut background, round_began + rest).await {
                 // Whatever the failure was, decide everything again.
                 background.waiting.clear();
                 background.is_dirty = true;
@@ -237,7 +239,7 @@ impl Driver {
             let seen = metadata.decisive_revision();
             Urgent {
                 is_partial: decision.is_partial(),
-                ops: decision.ops,
+                commands: decision.commands,
                 next_expiry: next_expiry.map(after),
                 seen,
             }
@@ -283,16 +285,16 @@ impl Driver {
         }
     }
 
-    /// Proposes the urgent operations, then one background operation, and further ones until `next_round`.
+    /// Proposes the urgent commands, then one background command, and further ones until `next_round`.
     /// Returns `false` if a proposal failed or a change was rejected.
     async fn propose_round(
         &self,
         leadership: Leadership,
-        urgent: Vec<Op>,
+        urgent: Vec<Command>,
         background: &mut Background,
         next_round: Instant,
     ) -> bool {
-        let succeeds = async |op| match self.propose(leadership, op).await {
+        let succeeds = async |command| match self.propose(leadership, command).await {
             Ok(rejections) => rejections == 0,
             Err(error) => {
                 if let Some(times) = self.failed_proposals.came(self.shared.clock.boot_ms()) {
@@ -301,15 +303,15 @@ impl Driver {
                 false
             }
         };
-        for op in urgent {
-            if !succeeds(op).await {
+        for command in urgent {
+            if !succeeds(command).await {
                 return false;
             }
         }
         // An urgent decision visits every node. One after each batch would make the first assignment of a large
         // cluster quadratic.
-        while let Some(op) = background.next(&self.shared.state()) {
-            if !succeeds(op).await {
+        while let Some(command) = background.next(&self.shared.state()) {
+            if !succeeds(command).await {
                 return false;
             }
             if Instant::now() >= next_round {
@@ -322,10 +324,10 @@ impl Driver {
     /// Makes and proposes the routine decisions. Never returns.
     async fn run_routine(&self, leadership: Leadership) {
         loop {
-            for op in self.decide_routine() {
-                // A rejection concerns only its own operation. After a failure the rest must wait, since a
+            for command in self.decide_routine() {
+                // A rejection concerns only its own command. After a failure the rest must wait, since a
                 // verification may end only after its damage is recorded.
-                if let Err(error) = self.propose(leadership, op).await {
+                if let Err(error) = self.propose(leadership, command).await {
                     debug!(%error, "a routine proposal failed or timed out; the next round decides again");
                     break;
                 }
@@ -334,7 +336,7 @@ impl Driver {
         }
     }
 
-    fn decide_routine(&self) -> Vec<Op> {
+    fn decide_routine(&self) -> Vec<Command> {
         // Reading the facts may advance log time, so they are read before the time.
         let (local, now) = (self.shared.host.local_facts(), self.shared.now());
         let leading = self.shared.leading();
@@ -342,25 +344,25 @@ impl Driver {
         let Some(leading) = leading.as_ref() else { return Vec::new() };
         let mut observed = self.shared.observed();
         (observed.local, observed.round) = (local, observed.round.wrapping_add(1));
-        decide(&self.shared.state(), &leading.leader_view, now, &[Lane::Routine(&observed)]).ops
+        decide(&self.shared.state(), &leading.leader_view, now, &[Lane::Routine(&observed)]).commands
     }
 
-    /// Proposes an operation in the term in which it was decided. Returns the number of rejections.
-    async fn propose(&self, leadership: Leadership, op: Op) -> Result<usize, ProposeError> {
+    /// Proposes a command in the term in which it was decided. Returns the number of rejections.
+    async fn propose(&self, leadership: Leadership, command: Command) -> Result<usize, ProposeError> {
         let host = &self.shared.host;
-        let entry = LogEntry::new(actor(&op, host.name()), None, op);
+        let entry = LogEntry::new(actor(&command, host.name()), None, command);
         let outcome = host.propose(leadership, &entry).await?;
         let now = self.shared.now();
-        self.shared.observed().observe_applied(&entry.op, now);
-        Ok(log_rejections(&entry.op, &outcome))
+        self.shared.observed().observe_applied(&entry.command, now);
+        Ok(log_rejections(&entry.command, &outcome))
     }
 }
 
-/// Returns whom the events of an operation name as their cause.
-fn actor(op: &Op, own_name: &str) -> String {
-    match op {
-        Op::Integrity(IntegrityChange::Record { node, .. }) => format!("node:{node}"),
-        Op::Command(Command::Secure { .. }) | Op::Recovery(RecoveryCommand::Secure(_)) => {
+/// Returns whom the events of a command name as their cause.
+fn actor(command: &Command, own_name: &str) -> String {
+    match command {
+        Command::Integrity(IntegrityChange::Record { node, .. }) => format!("node:{node}"),
+        Command::Secure { .. } | Command::Recovery(RecoveryCommand::Secure(_)) => {
             format!("control:{own_name}")
         }
         _ => "coordinator".to_owned(),
@@ -368,7 +370,7 @@ fn actor(op: &Op, own_name: &str) -> String {
 }
 
 /// Logs and counts the rejections. Either the state changed between deciding and applying, or the two disagree.
-fn log_rejections(op: &Op, outcome: &Outcome) -> usize {
+fn log_rejections(command: &Command, outcome: &Outcome) -> usize {
     let log = |what: &dyn std::fmt::Debug, rejection: &Rejection| {
         debug!(?what, code = rejection.code.as_str(), detail = %rejection.detail, "a coordinator change was rejected");
     };
@@ -377,12 +379,12 @@ fn log_rejections(op: &Op, outcome: &Outcome) -> usize {
             let rejected =
                 results.iter().enumerate().filter_map(|(at, result)| Some((at, result.as_ref().err()?)));
             rejected
-                .inspect(|(at, rejection)| log(&op.changes().and_then(|all| all.get(*at)), rejection))
+                .inspect(|(at, rejection)| log(&command.changes().and_then(|all| all.get(*at)), rejection))
                 .count()
         }
         Ok(_) => 0,
         Err(rejection) => {
-            log(op, rejection);
+            log(command, rejection);
             1
         }
     }

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::Revision;
 
 use super::*;
 use crate::engine::metadata::{
-    Answer, Change, Command, NodeRow, Op, Register, Rejection, Settings, apply_log_entry,
+    Answer, Change, Command, NodeRow, Register, Rejection, Replayed, Settings, apply_log_entry,
 };
 
 /// A timeout that is long enough for a loaded machine. Waits end as soon as their condition holds.
@@ -22,7 +22,7 @@ struct Alone {
     index: Mutex<u64>,
     confirms: watch::Sender<bool>,
     commits_checkpoints: watch::Sender<bool>,
-    proposed: Mutex<Vec<Op>>,
+    proposed: Mutex<Vec<Command>>,
 }
 
 impl Alone {
@@ -54,15 +54,15 @@ impl Alone {
             lease_ms,
             heartbeat_interval_ms: lease_ms / 4,
         };
-        alone.apply(Command::Found { cluster_id: "c".to_owned(), settings }).unwrap();
+        alone.apply(Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None }).unwrap();
         (alone, coordinator, shutdown)
     }
 
-    fn apply(&self, op: impl Into<Op>) -> Result<Answer, Rejection> {
+    fn apply(&self, command: Command) -> Result<Answer, Rejection> {
         let mut index = self.index.lock().unwrap();
         *index += 1;
         let mut metadata = Metadata::clone(&self.published.borrow());
-        let entry = LogEntry::upgrading("test", op);
+        let entry = LogEntry::upgrading("test", command);
         let outcome = apply_log_entry(&mut metadata, *index, SystemClock.wall_ms(), &entry).outcome;
         self.published.send_replace(Arc::new(metadata));
         outcome.result
@@ -88,7 +88,7 @@ impl Alone {
             lease_over_of: None,
             if_match: None,
         };
-        self.apply(Command::Register(register)).unwrap();
+        self.apply(Command::Replayed(Replayed::Register(register))).unwrap();
         node
     }
 
@@ -117,11 +117,11 @@ impl Host for Alone {
         if self.leadership.borrow().mine != Some(leadership) {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        self.proposed.lock().unwrap().push(entry.op.clone());
-        if matches!(entry.op, Op::RaiseCheckpoints(_)) {
+        self.proposed.lock().unwrap().push(entry.command.clone());
+        if matches!(entry.command, Command::RaiseCheckpoints(_)) {
             self.commits_checkpoints.subscribe().wait_for(|commits| *commits).await.unwrap();
         }
-        let result = self.apply(entry.op.clone());
+        let result = self.apply(entry.command.clone());
         Ok(Outcome { revision: self.published.borrow().revision(), result })
     }
 
@@ -148,7 +148,11 @@ async fn until_leading(coordinator: &Coordinator) {
 async fn leader_decides_nothing_below_the_minimum_command_version() {
     let (alone, coordinator, shutdown) = Alone::start(1_000);
     let settings = alone.published.borrow().founded().unwrap().settings.clone();
-    let bootstrap = LogEntry::new("test", None, Command::Found { cluster_id: "c".to_owned(), settings });
+    let bootstrap = LogEntry::new(
+        "test",
+        None,
+        Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None },
+    );
     let mut of_first_version = Metadata::new();
     apply_log_entry(&mut of_first_version, 1, SystemClock.wall_ms(), &bootstrap).outcome.result.unwrap();
     alone.published.send_replace(Arc::new(of_first_version));
@@ -231,7 +235,7 @@ async fn grant_is_no_longer_than_the_timeout_allowed_before_its_confirmation() {
     let mut beat = std::pin::pin!(coordinator.respond_to_heartbeat(&node, request()));
     assert!(futures::poll!(&mut beat).is_pending());
     let raise = serde_json::json!({"set": {"failure_timeout_ms": 500_000}});
-    alone.apply(Op::Settings(serde_json::from_value(raise).unwrap())).unwrap();
+    alone.apply(Command::Settings(serde_json::from_value(raise).unwrap())).unwrap();
     alone.confirms.send_replace(true);
     assert_eq!(beat.await.unwrap().lease_ms, 60_000);
     assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease_ms, 400_000);
@@ -408,7 +412,7 @@ async fn failover_does_not_wait_for_a_routine_proposal() {
     coordinator.respond_to_heartbeat(&a, fenced).await.unwrap();
     beating_b.abort();
     alone.until("a leads all", |state| !state.is_alive(&b) && state.primaries_of(&a) == 8).await;
-    let is_raise = |op: &&Op| matches!(op, Op::RaiseCheckpoints(_));
+    let is_raise = |command: &&Command| matches!(command, Command::RaiseCheckpoints(_));
     assert_eq!(alone.proposed.lock().unwrap().iter().filter(is_raise).count(), 1);
     assert!(!alone.published.borrow().is_fenced_by_copies(&a), "that proposal is still in flight");
     alone.commits_checkpoints.send_replace(true);
@@ -440,12 +444,10 @@ async fn a_plan_that_outlasts_its_leadership_is_dropped() {
     let gate = Arc::new(Gate::default());
     // Only the first plan contains this command.
     let is_first = Mutex::new(true);
-    let wanted = || {
-        Op::from(Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] })
-    };
+    let wanted = || Command::coordinate(vec![Change::Drained { node: NodeId::new("x").unwrap() }]);
     let planner = gate.before(move |_, _, _| {
         let is_first = std::mem::replace(&mut *is_first.lock().unwrap(), false);
-        Decision { ops: is_first.then(wanted).into_iter().collect(), ..Decision::default() }
+        Decision { commands: is_first.then(wanted).into_iter().collect(), ..Decision::default() }
     });
     gate.hold(true);
     let (alone, coordinator, shutdown) = Alone::start_with(60_000, planner);
@@ -465,11 +467,9 @@ async fn a_plan_that_outlasts_its_leadership_is_dropped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plan_is_proposed_when_it_completes() {
     let gate = Arc::new(Gate::default());
-    let wanted = || {
-        Op::from(Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] })
-    };
+    let wanted = || Command::coordinate(vec![Change::Drained { node: NodeId::new("x").unwrap() }]);
     let planner = gate.before(move |_, _, _| Decision {
-        ops: vec![wanted()],
+        commands: vec![wanted()],
         balancing: Some(true),
         ..Decision::default()
     });

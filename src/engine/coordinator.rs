@@ -2,7 +2,7 @@
 //! what the leader observes, such as checkpoints, damage and the control nodes' membership.
 //!
 //! `decide` is a pure function. It takes the replicated state, the leader's soft state and the time, and returns
-//! operations. A single task, the *driver* (`src/driver.rs`), calls `decide` and proposes them. Each proposal is fenced: it is
+//! commands. A single task, the *driver* (`src/driver.rs`), calls `decide` and proposes them. Each proposal is fenced: it is
 //! appended to the Raft log only if this node still leads in the term in which it was decided.
 //!
 //! `handle_heartbeat` is pure too. It records a heartbeat in the soft state, and returns the complete response.

@@ -63,7 +63,7 @@ pub use command::{
     Register, RequestKey, Resume, Step, Wish,
 };
 pub use effects::{Effects, Modified};
-pub(crate) use entry::{LogEntry, Op};
+pub(crate) use entry::LogEntry;
 pub use events::EventRow;
 pub(crate) use events::{ACTOR_FROM, StoredEvent};
 pub(crate) use location::ChangedPlace;
@@ -84,24 +84,24 @@ pub use shard::{RetiringRow, ShardRow};
 pub(crate) use splits::IDS_PER_GENERATION;
 pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
-pub(crate) use stops::CoordinateStops;
 pub(crate) use stored::outdated::outdated_keys;
+pub use stored::replayed::Replayed;
 pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 /// What `crate::unstable` exports.
 pub(crate) mod for_tools {
     pub use crate::engine::metadata::apply::apply_log_entry;
     pub use crate::engine::metadata::effects::{Effects, Modified};
-    pub use crate::engine::metadata::entry::{LogEntry, Op};
+    pub use crate::engine::metadata::entry::LogEntry;
     pub use crate::engine::metadata::rows::RowId;
     pub use crate::engine::metadata::view::assignments::full_assignments;
 
     use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 
     /// Returns the registration of a data node that obeys the minimums of shards.
-    pub fn register_with_minimums(register: super::Register) -> Op {
+    pub fn register_with_minimums(register: super::Register) -> super::Command {
         let profile = NodeProfile::new(&[Feature::ShardMinimums], None, false);
-        Op::RegisterNode(RegisterNode { register, profile })
+        super::Command::RegisterNode(RegisterNode { register, profile })
     }
 
     /// Returns the replication factor of the shard's collection, unless that is `default`.

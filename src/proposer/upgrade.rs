@@ -98,7 +98,7 @@ pub(crate) async fn upgrade(
 
 /// Returns an entry that changes nothing but the version.
 pub(crate) fn entry(actor: impl Into<String>) -> LogEntry {
-    LogEntry::upgrading(actor, Command::Coordinate { changes: Vec::new() })
+    LogEntry::upgrading(actor, Command::coordinate(Vec::new()))
 }
 
 #[cfg(test)]

@@ -41,10 +41,8 @@ pub(super) async fn run(
         }
         let mine = leadership.borrow_and_update().mine;
         if let (Some(mine), Some(cluster_id)) = (mine, node.cluster_id()) {
-            let command = match first.clone() {
-                Some(first) => Command::FoundSecure { cluster_id, settings: settings.clone(), first },
-                None => Command::Found { cluster_id, settings: settings.clone() },
-            };
+            let command =
+                Command::Bootstrap { cluster_id, settings: settings.clone(), first_tokens: first.clone() };
             let deadline = *first_attempt.get_or_insert_with(Instant::now) + VERSION_TIMEOUT;
             let attempted =
                 ending.run_until_cancelled(attempt(&node, mine, &mut state, command, deadline)).await;

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::driver::Host;
 use crate::engine::coordinator::{LocalFacts, SecurityDirectory};
-use crate::engine::metadata::{LogEntry, Op, Outcome};
+use crate::engine::metadata::{Command, LogEntry, Outcome};
 use crate::proposer;
 use crate::security::Security;
 use crate::state_machine::LogClock;
@@ -75,8 +75,8 @@ impl Host for ControlNode {
     async fn propose(&self, leadership: Leadership, entry: &LogEntry) -> Result<Outcome, ProposeError> {
         // Requests for membership changes record the members too. Holding the lock from the check to the commit
         // keeps an older view from following a newer one.
-        let _members = match &entry.op {
-            Op::RecordMembers(command) => {
+        let _members = match &entry.command {
+            Command::RecordMembers(command) => {
                 let held = self.node.hold_members().now_or_never();
                 let is_current =
                     proposer::seen_members(&self.node).is_some_and(|(_, seen)| seen == command.seen);

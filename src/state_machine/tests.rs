@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 
 use super::*;
-use crate::engine::metadata::{Command, DayOffset, LogEntry, Outcome, Register, Settings};
+use crate::engine::metadata::{Command, DayOffset, LogEntry, Outcome, Register, Replayed, Settings};
 
 fn settings() -> Settings {
     Settings {
@@ -17,7 +17,7 @@ fn settings() -> Settings {
 
 fn encoded(command: Command) -> Bytes {
     let actor = "client".to_owned();
-    encode(&LogEntry { version: COMMAND_VERSION, actor, key: None, op: command.into() }).unwrap()
+    encode(&LogEntry { version: COMMAND_VERSION, actor, key: None, command }).unwrap()
 }
 
 fn register(node: &str) -> Bytes {
@@ -25,7 +25,7 @@ fn register(node: &str) -> Bytes {
 }
 
 fn register_labelled(node: &str, labels: BTreeMap<String, String>) -> Bytes {
-    encoded(Command::Register(Register {
+    encoded(Command::Replayed(Replayed::Register(Register {
         node: NodeId::new(node).unwrap(),
         addr: "127.0.0.1:1".into(),
         store_id: format!("s-{node}"),
@@ -37,12 +37,13 @@ fn register_labelled(node: &str, labels: BTreeMap<String, String>) -> Bytes {
         accept_data_loss: false,
         lease_over_of: None,
         if_match: None,
-    }))
+    })))
 }
 
 fn founded() -> (Machine, watch::Receiver<Arc<Metadata>>, Arc<ChangeLog>) {
     let (mut state_machine, state, changes) = Machine::new(None);
-    let found = encoded(Command::Found { cluster_id: "c".into(), settings: settings() });
+    let found =
+        encoded(Command::Bootstrap { cluster_id: "c".into(), settings: settings(), first_tokens: None });
     let outcome = state_machine.apply(1, 10, &found, true).outcome.unwrap().downcast::<Outcome>().unwrap();
     outcome.result.unwrap();
     state_machine.publish(1, 10);
@@ -113,8 +114,7 @@ fn history_before_a_restore_is_compacted() {
 fn an_entry_of_a_newer_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetPaused { paused: true };
-    let newer =
-        LogEntry { version: COMMAND_VERSION + 1, actor: "client".into(), key: None, op: command.into() };
+    let newer = LogEntry { version: COMMAND_VERSION + 1, actor: "client".into(), key: None, command };
     state_machine.apply(2, 20, &encode(&newer).unwrap(), true);
 }
 
@@ -152,7 +152,7 @@ fn entry_with_too_low_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetDay(DayOffset { from_ms: 1, ahead_ms: 1, uncounted: false });
     assert_eq!(LogEntry::new("client", None, command.clone()).version, 3);
-    let entry = LogEntry { version: 1, actor: "client".into(), key: None, op: command.into() };
+    let entry = LogEntry { version: 1, actor: "client".into(), key: None, command };
     state_machine.apply(2, 20, &encode(&entry).unwrap(), true);
 }
 
@@ -215,7 +215,7 @@ fn only_short_commands_on_a_small_bootstrapped_state_are_quick() {
 
     let (mut large, ..) = Machine::new(None);
     let settings = Settings { num_shards: QUICK_SHARDS + 1, ..settings() };
-    let found = encoded(Command::Found { cluster_id: "c".into(), settings });
+    let found = encoded(Command::Bootstrap { cluster_id: "c".into(), settings, first_tokens: None });
     assert!(!large.is_quick(&found));
     large.apply(1, 0, &found, false);
     assert_eq!(large.state.num_shards(), QUICK_SHARDS + 1);

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::{
-    COMMAND_VERSION, Change, Command, MAX_BATCH, Metadata, Register, Settings, Wish,
+    COMMAND_VERSION, Change, Command, MAX_BATCH, Metadata, Register, Replayed, Settings, Wish,
 };
 use ruvector_cluster::placement::Planned;
-use ruvector_cluster::unstable::{LogEntry, Op, apply_log_entry};
+use ruvector_cluster::unstable::{LogEntry, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
@@ -102,23 +102,24 @@ struct Log {
 }
 
 impl Log {
-    fn apply(&mut self, op: impl Into<Op>) {
+    fn apply(&mut self, command: Command) {
         self.index += 1;
-        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: op.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
         let applied = apply_log_entry(&mut self.metadata, self.index, NOW_MS, &entry);
         applied.outcome.result.expect("what describes a cluster is sound");
     }
 
     /// The commands for collections are not public, so they are given as in the log.
     fn apply_to_collections(&mut self, command: &Value) {
-        self.apply(
-            serde_json::from_value::<Op>(json!({"collection": command})).expect("the command is well-formed"),
-        );
+        let entry =
+            json!({"version": COMMAND_VERSION, "actor": "test", "extension": {"collection": command}});
+        let entry: LogEntry = serde_json::from_value(entry).expect("the command is well-formed");
+        self.apply(entry.command);
     }
 
     fn coordinate(&mut self, changes: Vec<Change>) {
         for batch in changes.chunks(MAX_BATCH) {
-            self.apply(Command::Coordinate { changes: batch.to_vec() });
+            self.apply(Command::coordinate(batch.to_vec()));
         }
     }
 }
@@ -181,7 +182,7 @@ impl Cluster {
     /// Builds the replicated state from commands, and the leader view from heartbeats.
     pub(crate) fn state(&self) -> (Metadata, LeaderView) {
         let mut log = Log { metadata: Metadata::new(), index: 0 };
-        log.apply(Command::Found {
+        log.apply(Command::Bootstrap {
             cluster_id: "c".to_owned(),
             settings: Settings {
                 num_shards: if self.collections > 0 { self.first_id() } else { self.shard_id_bound() },
@@ -190,11 +191,12 @@ impl Cluster {
                 lease_ms: 4_000,
                 heartbeat_interval_ms: 1_000,
             },
+            first_tokens: None,
         });
         for place in 0..self.nodes.len() {
             let register = self.registration(place);
             match self.collections {
-                0 => log.apply(Command::Register(register)),
+                0 => log.apply(Command::Replayed(Replayed::Register(register))),
                 _ => {
                     log.apply_to_collections(&json!({"register": {"register": register, "named_only": true}}))
                 }

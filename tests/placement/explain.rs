@@ -32,8 +32,7 @@ impl World {
 
     fn apply(&mut self, command: Command) {
         let index = self.metadata.revision().0 + 1;
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
         apply_log_entry(&mut self.metadata, index, NOW_MS, &entry).outcome.result.unwrap();
     }
 
@@ -54,7 +53,7 @@ impl World {
             if_epoch: None,
             reason: step.reason,
         };
-        self.apply(Command::Coordinate { changes: vec![Change::Migrate(new)] });
+        self.apply(Command::coordinate(vec![Change::Migrate(new)]));
     }
 
     fn at(&self, now_ms: u64, shard: u32) -> Explanation {
@@ -267,7 +266,7 @@ fn throttled_copy_reports_its_estimated_start() {
     let row = world.metadata.active_migrations().next().unwrap();
     let start =
         Change::Step { migration: row.id, if_epoch: row.epoch, if_phase: row.phase, step: Step::Start };
-    world.apply(Command::Coordinate { changes: vec![start] });
+    world.apply(Command::coordinate(vec![start]));
     assert_eq!(world.at(NOW_MS, 1).waits, [], "one waits in the queue");
     world.queue_next(1);
     let explanation = world.at(NOW_MS, 1);
@@ -288,7 +287,7 @@ fn shard_whose_migration_failed_backs_off_until_a_given_time() {
     let row = world.metadata.active_migrations().next().unwrap();
     let step = Step::Abort { error: "no progress for 60000 ms".to_owned() };
     let change = Change::Step { migration: row.id, if_epoch: row.epoch, if_phase: row.phase, step };
-    world.apply(Command::Coordinate { changes: vec![change] });
+    world.apply(Command::coordinate(vec![change]));
     let explanation = world.at(NOW_MS, 0);
     assert_contains(
         wait(&explanation, "failed_lately"),
@@ -446,7 +445,7 @@ fn a_node_that_still_deletes_a_copy_takes_no_other() {
     cluster.set_condition(0, Condition::Draining);
     let mut world = World::of(&cluster);
     let retire = Change::Retire { shard: ShardId(0), node: id("c"), if_epoch: Epoch(1) };
-    world.apply(Command::Coordinate { changes: vec![retire] });
+    world.apply(Command::coordinate(vec![retire]));
     let explanation = world.later(0);
     assert_eq!(
         (of(&explanation, "c").code.as_str(), of(&explanation, "c").may_take),
@@ -548,7 +547,7 @@ fn node_whose_copies_no_other_can_take_is_explained() {
     let mut world = World::of(&Cluster { shards, ..cluster });
     for shard in 0..3 {
         let retire = Change::Retire { shard: ShardId(shard), node: id("b"), if_epoch: Epoch(1) };
-        world.apply(Command::Coordinate { changes: vec![retire] });
+        world.apply(Command::coordinate(vec![retire]));
     }
     let explanation = world.later(0);
     assert_eq!((copy(&explanation, "a").code.as_str(), &explanation.next[..]), ("no_taker", &[][..]));
@@ -586,7 +585,7 @@ fn copy_waits_for_the_space_that_others_free() {
     let mut world = World::of(&cluster);
     // So that no other node takes it.
     let retire = Change::Retire { shard: ShardId(8), node: id("b"), if_epoch: Epoch(1) };
-    world.apply(Command::Coordinate { changes: vec![retire] });
+    world.apply(Command::coordinate(vec![retire]));
     let explanation = world.later(8);
     assert_eq!(explanation.next[0].to, Some(id("a")));
     assert_contains(

@@ -173,9 +173,8 @@ mod tests {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        let command = Command::Found { cluster_id: "c1".to_owned(), settings };
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, op: command.into() };
+        let command = Command::Bootstrap { cluster_id: "c1".to_owned(), settings, first_tokens: None };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, command };
         let mut state = Metadata::new();
         apply_log_entry(&mut state, 1, 1, &entry).outcome.result.unwrap();
         state

@@ -27,7 +27,7 @@ use crate::engine::admission::collections::{
 use crate::engine::health::collections::assessment::{Assessor, has_health};
 use crate::engine::health::collections::describe;
 use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
-use crate::engine::metadata::{Answer, Metadata, Op};
+use crate::engine::metadata::{Answer, Command, Metadata};
 
 /// A long poll depends on heartbeats, which wake no waiter. So it looks again after a pause that doubles within these bounds.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -126,7 +126,7 @@ pub(crate) async fn create(
     write: Write<CreateCollectionRequest>,
 ) -> HandlerResult {
     check_known_fields(&write.ignored).map_err(HttpError::invalid)?;
-    let (name, command) = (write.body.name.clone(), Op::Collection(plan_creation(write.body)?));
+    let (name, command) = (write.body.name.clone(), Command::Collection(plan_creation(write.body)?));
     match app.propose_for(&write.caller, write.key, command).await {
         Ok(outcome) => changed(&app, StatusCode::ACCEPTED, &name, outcome).await,
         Err(mut error) => {
@@ -156,7 +156,7 @@ pub(crate) async fn patch(
     write: Write<PatchCollectionRequest>,
 ) -> HandlerResult {
     check_known_fields(&write.ignored).map_err(HttpError::invalid)?;
-    let command = Op::Collection(plan_update(name.clone(), &write.body, write.if_match)?);
+    let command = Command::Collection(plan_update(name.clone(), &write.body, write.if_match)?);
     changed(&app, StatusCode::OK, &name, app.propose_for(&write.caller, write.key, command).await?).await
 }
 
@@ -174,7 +174,7 @@ pub(crate) async fn delete(
         &app,
         StatusCode::OK,
         &name,
-        app.propose_for(&write.caller, write.key, Op::Collection(command)).await?,
+        app.propose_for(&write.caller, write.key, Command::Collection(command)).await?,
     )
     .await
 }
@@ -191,7 +191,7 @@ pub(crate) async fn undrop(
         ));
     }
     let command =
-        Op::Collection(CollectionCommand::Undrop { collection: name.clone(), name: write.body.name });
+        Command::Collection(CollectionCommand::Undrop { collection: name.clone(), name: write.body.name });
     changed(&app, StatusCode::OK, &name, app.propose_for(&write.caller, write.key, command).await?).await
 }
 
@@ -199,7 +199,7 @@ pub(crate) async fn undrop(
 pub(crate) async fn aliases(State(app): State<Arc<App>>, write: Write<AliasesRequest>) -> HandlerResult {
     let changes = write.body.changes;
     let (revision, _) =
-        app.propose_for(&write.caller, write.key, Op::Collection(plan_aliases(&changes))).await?;
+        app.propose_for(&write.caller, write.key, Command::Collection(plan_aliases(&changes))).await?;
     let state = app.published();
     let names = changes.iter().flat_map(|change| change.from.iter().chain(&change.to));
     let mut rows: Vec<_> = names.filter_map(|name| state.resolve_collection(name)).collect();

@@ -17,7 +17,7 @@ use crate::api::response::{self, HandlerResult};
 use crate::engine::admission::backups::plan_report;
 use crate::engine::admission::collections::data_restore;
 use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
-use crate::engine::metadata::{Op, view};
+use crate::engine::metadata::{Command, view};
 
 /// `POST /v1/collections/{id}/backups`.
 pub(crate) async fn record(
@@ -34,7 +34,7 @@ pub(crate) async fn record(
     };
     if let Some(command) = command {
         // A repetition is harmless, and a reader's idempotency keys must not evict those of operators.
-        app.propose_for(&write.caller, None, Op::Collection(command)).await?;
+        app.propose_for(&write.caller, None, Command::Collection(command)).await?;
     }
     let state = app.published();
     let purged = || HttpError::not_found(format!("collection @{}", row.id));
@@ -53,7 +53,7 @@ pub(crate) async fn begin_restore(
     let row = resolve(&state, &name)?;
     check_scope(&app, &write.caller, &row, Need::Writer)?;
     let command = CollectionCommand::BeginDataRestore { id: row.id, restore: data_restore(write.body) };
-    let outcome = app.propose_for(&write.caller, write.key, Op::Collection(command)).await?;
+    let outcome = app.propose_for(&write.caller, write.key, Command::Collection(command)).await?;
     changed(&app, StatusCode::OK, &format!("@{}", row.id), outcome).await
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn end_restores(
     let row = resolve(&state, &name)?;
     check_scope(&app, &write.caller, &row, Need::Writer)?;
     let command = CollectionCommand::EndDataRestores { id: row.id, backup, partition };
-    let outcome = app.propose_for(&write.caller, write.key, Op::Collection(command)).await?;
+    let outcome = app.propose_for(&write.caller, write.key, Command::Collection(command)).await?;
     changed(&app, StatusCode::OK, &format!("@{}", row.id), outcome).await
 }
 

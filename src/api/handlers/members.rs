@@ -196,7 +196,7 @@ pub(super) async fn record_key(
     if key.is_none() || state.is_suspended() || !state.has_min_version() {
         return Ok(state.revision());
     }
-    Ok(app.propose_for(caller, key, Command::Coordinate { changes: Vec::new() }).await?.0)
+    Ok(app.propose_for(caller, key, Command::coordinate(Vec::new())).await?.0)
 }
 
 /// Like [`record_key`], after the change has been made. Any failure other than a rejection becomes `outcome_unknown`.
@@ -410,7 +410,7 @@ async fn remove_once(
         let is_marked = app.published().earlier_outcome(&marker(0)).is_some();
         return if is_marked { Ok(()) } else { found.map(drop) };
     };
-    match app.propose_for(caller, Some(marker(raft_id)), Command::Coordinate { changes: Vec::new() }).await {
+    match app.propose_for(caller, Some(marker(raft_id)), Command::coordinate(Vec::new())).await {
         Ok(_) => Ok(app.node.remove_member(raft_id).await?),
         Err(error) if error.code == ErrorCode::Rejected(RejectionCode::KeyReused) => Ok(()),
         Err(error) => Err(error),

@@ -35,7 +35,7 @@ use crate::engine::health::collections::RELEASE_WARNING;
 use crate::engine::health::drain_plan::{self, Undrainable};
 use crate::engine::metadata::brought::BroughtCommand;
 use crate::engine::metadata::{
-    Answer, Command, Metadata, NodeRow, Op, Rejection, RejectionCode, RequestKey, Wish,
+    Answer, Command, Metadata, NodeRow, Rejection, RejectionCode, RequestKey, Wish,
 };
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
@@ -184,7 +184,7 @@ pub(crate) async fn delete(
     let mut body = json!({});
     if write.if_match.is_none_or(is_match) {
         for command in release::before_removal(&state, &leader_view, &node) {
-            app.propose_for(&write.caller, None, Op::Collection(command)).await?;
+            app.propose_for(&write.caller, None, Command::Collection(command)).await?;
             body["warnings"] =
                 json!([format!("No data node holds the collection `default`. {}", RELEASE_WARNING)]);
         }
@@ -248,7 +248,7 @@ pub(crate) async fn discard(
             "a copy that is discarded may be the only one of its rows: confirm with \"accept_data_loss\": true",
         ));
     }
-    let command = Op::Brought(BroughtCommand::Discard { node: node.clone(), shard: write.body.shard });
+    let command = Command::Brought(BroughtCommand::Discard { node: node.clone(), shard: write.body.shard });
     let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
     let row = app.published().node(&node).cloned();
     let row = row.ok_or_else(|| HttpError::not_found(format!("data node {node}")))?;

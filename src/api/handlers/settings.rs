@@ -12,7 +12,7 @@ use crate::api::extract::Write;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::admission::settings::plan_change;
-use crate::engine::metadata::{Answer, Op};
+use crate::engine::metadata::{Answer, Command};
 
 /// `GET /v1/settings`.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
@@ -25,7 +25,7 @@ pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerR
 pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSettingsRequest>) -> HandlerResult {
     let command = plan_change(&write.body, write.if_match)?;
     let (revision, Answer::Policy { revision: of_settings }) =
-        app.propose_for(&write.caller, write.key, Op::Settings(command)).await?
+        app.propose_for(&write.caller, write.key, Command::Settings(command)).await?
     else {
         return Err(HttpError::unexpected("a change of settings"));
     };

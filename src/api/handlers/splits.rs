@@ -20,7 +20,7 @@ use crate::engine::admission::shards::{
     check_initialized, check_split, needs_split_check, unreported_partitions,
 };
 use crate::engine::coordinator::splits::NewSplit;
-use crate::engine::metadata::{Answer, Op, RejectionCode, SplitCommand};
+use crate::engine::metadata::{Answer, Command, RejectionCode, SplitCommand};
 
 /// After a cut, a handover or an election, the report arrives with a later heartbeat. This is three default intervals.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ pub(crate) async fn start(
     let is_new =
         needs_split_check(&state, shard) && App::recorded_outcome(&state, write.key.as_ref())?.is_none();
     let command = if is_new { admit(&app, &split).await? } else { split.plain() };
-    let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await;
+    let outcome = app.propose_for(&write.caller, write.key, Command::Split(command)).await;
     // A split conflicts only with a recent cut of its shard, or with the limit on splits in progress. Both pass.
     let outcome = outcome.map_err(|error| match error.code {
         ErrorCode::Rejected(RejectionCode::Conflict) => HttpError { code: ErrorCode::InProgress, ..error },
@@ -73,7 +73,7 @@ pub(crate) async fn cancel(
 ) -> HandlerResult {
     let shard = shard_id(&id)?;
     let command = SplitCommand::Cancel { shard, into: None, reason: "an operator cancelled it".to_owned() };
-    let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await?;
+    let outcome = app.propose_for(&write.caller, write.key, Command::Split(command)).await?;
     accepted(&app, shard, outcome)
 }
 

@@ -16,7 +16,7 @@ use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult, Page};
 use crate::engine::metadata::collections::CollectionCommand;
-use crate::engine::metadata::{Command, Metadata, Op, SecurityChange, TokenRow};
+use crate::engine::metadata::{Command, Metadata, SecurityChange, TokenRow};
 
 /// The maximum lifetime of an expiring token: 100 years.
 const MAX_LIFE_MS: u64 = 36_500 * 86_400_000;
@@ -45,9 +45,9 @@ pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateToken
         TokenRow { name, role, sha256, expires_ms: expires_in_ms.map(|life_ms| security.now_ms() + life_ms) };
     let command = match collections.clone() {
         Some(collections) => {
-            Op::Collection(CollectionCommand::CreateToken { token: token.clone(), collections })
+            Command::Collection(CollectionCommand::CreateToken { token: token.clone(), collections })
         }
-        None => Command::Secure { change: SecurityChange::CreateToken(token.clone()) }.into(),
+        None => Command::Secure { change: SecurityChange::CreateToken(token.clone()) },
     };
     let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
     // A retry under the same key gets the expiry that the first request set.

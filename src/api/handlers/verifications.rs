@@ -16,7 +16,7 @@ use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::verifications;
 use crate::engine::metadata::integrity::{IntegrityChange, Resolution};
-use crate::engine::metadata::{Metadata, Op};
+use crate::engine::metadata::{Command, Metadata};
 
 /// `POST /v1/verifications`.
 pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<VerificationRequest>) -> HandlerResult {
@@ -27,7 +27,7 @@ pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<Verification
         let detail = "field `displaced` writes or deletes data, so it requires the role admin";
         return Err(HttpError::new(ErrorCode::Forbidden, detail));
     }
-    let command = Op::Integrity(match (displaced, compact) {
+    let command = Command::Integrity(match (displaced, compact) {
         (None, false) => IntegrityChange::Verify { shard },
         (None, true) => IntegrityChange::Compact { shard },
         (Some(_), true) => {

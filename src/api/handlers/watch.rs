@@ -321,12 +321,11 @@ mod tests {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        let found = Command::Found { cluster_id: "c".into(), settings };
+        let found = Command::Bootstrap { cluster_id: "c".into(), settings, first_tokens: None };
         let pauses = (0..100).map(|n| Command::SetPaused { paused: n % 2 == 0 });
         let (mut state_machine, _, changes) = Machine::new(None);
         for (index, command) in (1..).zip(std::iter::once(found).chain(pauses)) {
-            let entry =
-                LogEntry { version: COMMAND_VERSION, actor: "client".into(), key: None, op: command.into() };
+            let entry = LogEntry { version: COMMAND_VERSION, actor: "client".into(), key: None, command };
             state_machine.apply(index, index, &encode(&entry).unwrap(), false);
         }
         let (from, published) = (Revision(1), Revision(101));

@@ -10,9 +10,7 @@ use crate::engine::health::must_stop;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
-use crate::engine::metadata::{
-    Command, Metadata, Op, Register, Rejection, RejectionCode, Wish, end_the_drain,
-};
+use crate::engine::metadata::{Command, Metadata, Register, Rejection, RejectionCode, Wish, end_the_drain};
 
 /// The maximum number of registered data nodes: ten times the largest cluster that was measured. Each is a row that every control
 /// node stores, and that planning iterates over.
@@ -102,7 +100,7 @@ pub(crate) fn plan_registration(
     request: FullRegistration,
     lease_over_of: Option<Incarnation>,
     if_match: Option<Revision>,
-) -> Op {
+) -> Command {
     // The kind says what a node stores in named collections, so it has always been ignored without those.
     let has_kind = request.collections || is_attached(&request);
     let register = Register {
@@ -128,7 +126,7 @@ pub(crate) fn plan_registration(
         kind: request.kind.filter(|_| has_kind),
         named_only: request.named_only,
     };
-    Op::RegisterNode(RegisterNode { register, profile })
+    Command::RegisterNode(RegisterNode { register, profile })
 }
 
 /// Returns the command that starts maintenance. A node that is draining or drained is rejected.

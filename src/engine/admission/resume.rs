@@ -19,7 +19,7 @@ use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
 use crate::engine::metadata::view;
 use crate::engine::metadata::{
-    LogEntry, MAX_BATCH, Metadata, Op, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
+    Command, LogEntry, MAX_BATCH, Metadata, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
     apply_log_entry,
 };
 use crate::engine::text::some;
@@ -47,11 +47,11 @@ pub(crate) struct Survey {
     /// Has only the nodes whose reports count.
     leader_view: LeaderView,
     /// Removes the backup's collections that were purged later, if there are any.
-    purges: Option<Op>,
+    purges: Option<Command>,
     /// The records of purged collections, from nodes that missed the purge.
     leftovers: Vec<CollectionRow>,
     /// Merges the data nodes' records of collections, if that changes anything.
-    records: Option<Op>,
+    records: Option<Command>,
     /// The cuts that the backup lacks.
     cuts: Vec<Cut>,
     /// The state with those collections and cuts, which the plan is for.
@@ -94,7 +94,7 @@ impl Survey {
         let (leftovers, records): (Vec<_>, Vec<_>) =
             records.partition(|row| purged.contains(&(row.id, row.created)));
         let (purges, records) =
-            (plan_purges(state, &purged), Op::Collection(CollectionCommand::Restore(records)));
+            (plan_purges(state, &purged), Command::Collection(CollectionCommand::Restore(records)));
         let mut prepared = state.clone();
         purges.iter().for_each(|command| preview(&mut prepared, command.clone()));
         let unmerged = prepared.clone();
@@ -113,7 +113,7 @@ impl Survey {
 
     /// Returns the command that a resume commits even though it is refused, because shards have no copies. The operator can then
     /// purge a collection that only the data nodes knew.
-    pub(crate) fn plan_before_refusal(&self, options: &ResumeOptions) -> Option<Op> {
+    pub(crate) fn plan_before_refusal(&self, options: &ResumeOptions) -> Option<Command> {
         let is_refused =
             self.plan.missing.is_empty() && !self.plan.unheld.is_empty() && !options.accept_data_loss;
         self.records.clone().filter(|_| is_refused)
@@ -162,11 +162,12 @@ impl Survey {
 
     /// Returns the commands that precede the resume. They record the highest reported epoch, and the collections and cuts that
     /// the backup lacks.
-    pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Op> {
+    pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Command> {
         let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
         let epoch = held.map(|held| held.epoch).chain(self.cuts.iter().map(|cut| cut.epoch)).max();
         let epoch = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering());
-        let seen = epoch.map(|epoch| Op::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
+        let seen =
+            epoch.map(|epoch| Command::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
         seen.into_iter()
             .chain(self.purges.clone())
             .chain(self.records.clone())
@@ -188,18 +189,18 @@ pub(crate) fn plan_batches(plan: &ResumePlan, options: &ResumeOptions) -> impl I
     })
 }
 
-fn plan_purges(state: &Metadata, purged: &BTreeSet<(CollectionId, Revision)>) -> Option<Op> {
+fn plan_purges(state: &Metadata, purged: &BTreeSet<(CollectionId, Revision)>) -> Option<Command> {
     let rows = state.named_collections().filter(|row| purged.contains(&(row.id, row.created)));
     let ids: Vec<CollectionId> = rows.map(|row| row.id).collect();
-    (!ids.is_empty()).then_some(Op::Collection(CollectionCommand::RestorePurges(ids)))
+    (!ids.is_empty()).then_some(Command::Collection(CollectionCommand::RestorePurges(ids)))
 }
 
-fn preview(state: &mut Metadata, command: Op) {
+fn preview(state: &mut Metadata, command: Command) {
     apply_log_entry(state, state.revision().0 + 1, 0, &LogEntry::new("coordinator", None, command));
 }
 
-fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Op> {
-    cuts.chunks(MAX_BATCH).map(|cuts| Op::Split(SplitCommand::Restore(cuts.to_vec())))
+fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Command> {
+    cuts.chunks(MAX_BATCH).map(|cuts| Command::Split(SplitCommand::Restore(cuts.to_vec())))
 }
 
 /// Returns why the resume needs the operator's explicit consent, if it does.

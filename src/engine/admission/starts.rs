@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::{StartReport, StartResponse};
 
 use super::Refusal;
 use crate::engine::metadata::restarts::{Attempt, MAX_RECORD_INTERVAL_MS, RecordStart};
-use crate::engine::metadata::{Metadata, Op};
+use crate::engine::metadata::{Command, Metadata};
 
 /// Each registered node lengthens the interval between one node's records by this much. If up to 1,000 nodes start at once,
 /// they then cause at most 100 commits a second.
@@ -13,13 +13,13 @@ const RECORD_INTERVAL_PER_NODE_MS: u64 = 10;
 /// Bounds the work for one report. Heartbeats cover any further collections.
 const MAX_COLLECTIONS: usize = 10_000;
 
-/// Returns the operation that records the report, if one is due.
+/// Returns the command that records the report, if one is due.
 pub(crate) fn plan_record(
     state: &Metadata,
     node: &NodeId,
     report: &StartReport,
     log_ms: u64,
-) -> Result<Option<Op>, Refusal> {
+) -> Result<Option<Command>, Refusal> {
     let StartReport { start_id: id, copies_opened, copies_total, bytes_processed, .. } = *report;
     if copies_opened > copies_total {
         return Err(Refusal::invalid(format!(
@@ -33,7 +33,7 @@ pub(crate) fn plan_record(
         && state.start_reported_ms(node).is_none_or(|at_ms| log_ms.abs_diff(at_ms) >= interval_ms);
     let attempt = Attempt { id, copies_opened, copies_total, bytes_processed };
     Ok(is_due.then(|| {
-        Op::RecordStart(RecordStart { node: node.clone(), store_id: report.store_id.clone(), attempt })
+        Command::RecordStart(RecordStart { node: node.clone(), store_id: report.store_id.clone(), attempt })
     }))
 }
 

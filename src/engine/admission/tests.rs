@@ -22,9 +22,8 @@ fn parse<T: DeserializeOwned>(json: Value) -> T {
     serde_json::from_value(json).unwrap()
 }
 
-fn commit(state: &mut Metadata, command: impl Into<crate::engine::metadata::Op>) {
-    let entry =
-        LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+fn commit(state: &mut Metadata, command: Command) {
+    let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
     apply_log_entry(state, state.revision().0 + 1, 0, &entry).outcome.result.unwrap();
 }
 
@@ -38,7 +37,7 @@ fn cluster() -> Metadata {
         heartbeat_interval_ms: 1_000,
     };
     let mut state = Metadata::new();
-    commit(&mut state, Command::Found { cluster_id: "c".to_owned(), settings });
+    commit(&mut state, Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None });
     for name in ["d1", "d2"] {
         let request = parse(json!({"addr": format!("{name}:1"), "store_id": name}));
         let registration = nodes::plan_registration(&state, id(name), request, None, None);

@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
-use crate::engine::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, Op, SplitCommand, Step};
+use crate::engine::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, SplitCommand, Step};
 
 /// The size limit of the changes in one command (docs/internals/design.md, "Commands and batches").
 pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
@@ -14,20 +14,21 @@ pub(super) const MAX_VERDICT_COPIES: u64 = 12_000;
 /// An upper bound on the JSON size of a change, excluding its node ids and text.
 const CHANGE_BYTES: usize = 240;
 
-/// Removes what is stale from an operation that was decided at revision `base`. A change or a split is stale if
+/// Removes what is stale from a command that was decided at revision `base`. A change or a split is stale if
 /// its shard has changed since. It is also stale if an operator has paused migrations, or changed the settings
 /// that it follows from. Returns `None` if nothing remains.
-pub(crate) fn drop_stale_changes(op: Op, base: Revision, metadata: &Metadata) -> Option<Op> {
+pub(crate) fn drop_stale_changes(command: Command, base: Revision, metadata: &Metadata) -> Option<Command> {
     let is_unchanged = |shard: &ShardId| metadata.shard(*shard).is_some_and(|row| row.revision <= base);
-    let mut changes = match op {
-        Op::Command(Command::Coordinate { changes }) => changes,
-        Op::Split(SplitCommand::Queue { shard, .. } | SplitCommand::QueuePartitioned { shard, .. }) => {
+    let mut changes = match command {
+        // Only the urgent lane declares nodes down, and its batches don't wait.
+        Command::Coordinate { changes, stopped } if stopped.is_empty() => changes,
+        Command::Split(SplitCommand::Queue { shard, .. } | SplitCommand::QueuePartitioned { shard, .. }) => {
             let is_wanted = !metadata.paused()
                 && metadata.settings_revision() <= base
                 && metadata.named_collection_of(shard).is_none_or(|row| row.revision <= base);
-            return (is_wanted && is_unchanged(&shard)).then_some(op);
+            return (is_wanted && is_unchanged(&shard)).then_some(command);
         }
-        _ => return Some(op),
+        _ => return Some(command),
     };
     let may_migrate = !metadata.paused()
         && metadata.policy_revision() <= base
@@ -43,7 +44,7 @@ pub(crate) fn drop_stale_changes(op: Op, base: Revision, metadata: &Metadata) ->
         | Change::MaintenanceOver { .. }
         | Change::Step { .. } => true,
     });
-    (!changes.is_empty()).then_some(Command::Coordinate { changes }.into())
+    (!changes.is_empty()).then_some(Command::coordinate(changes))
 }
 
 /// Splits changes into batches within the limits of one command.

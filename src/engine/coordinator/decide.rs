@@ -1,4 +1,4 @@
-//! Decides which operations the leader should propose now. The decision is a pure function of the replicated
+//! Decides which commands the leader should propose now. The decision is a pure function of the replicated
 //! state, the leader's soft state and the time.
 //!
 //! Decisions are grouped into [`Lane`]s by how soon they are needed and how long they take, so that the driver
@@ -29,7 +29,7 @@ use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::{LoadWatch, SHORT_MS};
 use crate::engine::metadata::attached::TakeOver;
 use crate::engine::metadata::{
-    Change, Command, CoordinateStops, MAX_BATCH, Metadata, NewMigration, NodeRow, Op, SplitCommand, Step,
+    Change, Command, MAX_BATCH, Metadata, NewMigration, NodeRow, SplitCommand, Step,
 };
 use crate::engine::migration;
 use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, planned};
@@ -55,8 +55,8 @@ pub enum Lane<'a> {
 /// The result of one decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// The operations to propose, in order. A batch has at most `MAX_BATCH` changes.
-    pub ops: Vec<Op>,
+    /// The commands to propose, in order. A batch has at most `MAX_BATCH` changes.
+    pub commands: Vec<Command>,
     /// The new value of [`LeaderView::levelling`], or `None` if it was not evaluated.
     pub balancing: Option<bool>,
     /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
@@ -70,12 +70,12 @@ pub struct Decision {
 impl Decision {
     /// Returns whether the decision has reached the limit on failovers, so that more may be due.
     pub(crate) fn is_partial(&self) -> bool {
-        let changes = self.ops.iter().filter_map(Op::changes).flatten();
+        let changes = self.commands.iter().filter_map(Command::changes).flatten();
         changes.filter(|change| matches!(change, Change::Failover { .. })).count() >= MAX_FAILOVERS
     }
 }
 
-/// Computes the operations that are due in `lanes`. The same inputs always give the same operations.
+/// Computes the commands that are due in `lanes`. The same inputs always give the same commands.
 pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[Lane<'_>]) -> Decision {
     let (mut decision, mut changes) = (Decision::default(), Vec::new());
     if metadata.founded().is_none() {
@@ -84,30 +84,39 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
     for lane in lanes {
         match lane {
             Lane::Routine(observed) => {
-                decision.ops.extend(routine::due(metadata, leader_view, observed, now))
+                decision.commands.extend(routine::due(metadata, leader_view, observed, now))
             }
             // After a restore, the map is outdated until the operator resumes.
             Lane::Urgent | Lane::Background if metadata.is_suspended() => {}
             Lane::Urgent => {
                 let takeovers = super::takeovers::due(metadata, leader_view, now);
                 changes.extend(except_taken_over(urgent_changes(metadata, leader_view, now), &takeovers));
-                decision.ops.extend(takeovers.chunks(MAX_BATCH).map(|batch| Op::TakeOver(batch.to_vec())));
+                decision
+                    .commands
+                    .extend(takeovers.chunks(MAX_BATCH).map(|batch| Command::TakeOver(batch.to_vec())));
             }
             Lane::Background => {
                 changes.extend(intents(metadata, leader_view, now.log_ms(metadata)));
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
-                decision.ops.extend(brought::due(metadata, leader_view).into_iter().map(Op::Brought));
-                decision.ops.extend(plan_grants(metadata, leader_view, &changes, now));
-                decision.ops.extend(super::slow_nodes::due(metadata, leader_view, now).map(Op::SlowNode));
-                decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
+                decision
+                    .commands
+                    .extend(brought::due(metadata, leader_view).into_iter().map(Command::Brought));
+                decision.commands.extend(plan_grants(metadata, leader_view, &changes, now));
+                decision
+                    .commands
+                    .extend(super::slow_nodes::due(metadata, leader_view, now).map(Command::SlowNode));
+                decision
+                    .commands
+                    .extend(automatic_splits(metadata, leader_view, now).into_iter().map(Command::Split));
             }
         }
     }
     let batches = batches(changes, metadata).into_iter();
-    let batches = batches.map(|changes| CoordinateStops::batch(changes, leader_view.liveness.stopped()));
+    let batches =
+        batches.map(|changes| Command::coordinate_with_stops(changes, leader_view.liveness.stopped()));
     // Failovers and moves come first. A split that they make stale is dropped or rejected.
-    decision.ops.splice(..0, batches);
+    decision.commands.splice(..0, batches);
     decision
 }
 
@@ -120,8 +129,8 @@ pub(crate) fn decide_backlog(
 ) -> Decision {
     let changes = backlog.take_due(metadata, leader_view, now);
     let batches = batches(changes, metadata).into_iter();
-    let ops = batches.map(|changes| Command::Coordinate { changes }.into()).collect();
-    Decision { ops, backlog: Some(backlog), ..Decision::default() }
+    let commands = batches.map(Command::coordinate).collect();
+    Decision { commands, backlog: Some(backlog), ..Decision::default() }
 }
 
 fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {

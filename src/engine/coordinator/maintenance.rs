@@ -13,15 +13,15 @@ use ruvector_cluster_protocol::wire::{CollectionState, Intent, MigrationKind, Ph
 use super::release::delays_drain;
 use crate::engine::leader_view::{Cause, LeaderView, Need, Now};
 use crate::engine::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
-use crate::engine::metadata::{Change, Metadata, MigrationRow, NodeRow, Op};
+use crate::engine::metadata::{Change, Command, Metadata, MigrationRow, NodeRow};
 use crate::engine::text::counted;
 
 /// Returns the grants that are due, in the order of the requests. A node that can't be granted now is passed over.
 /// `changes` are those that the same decision makes.
-pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, changes: &[Change], now: Now) -> Vec<Op> {
-    let (queue, mut ops) = (state.maintenance_queue(), Vec::new());
+pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, changes: &[Change], now: Now) -> Vec<Command> {
+    let (queue, mut commands) = (state.maintenance_queue(), Vec::new());
     if queue.is_empty() {
-        return ops;
+        return commands;
     }
     let mut copies = WorkingCopies::of(state, view, now);
     let targets = future_targets(state, changes);
@@ -29,14 +29,14 @@ pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, changes: &[Change
         match copies.shortfall_without(node) {
             None => {
                 copies.granted.insert(node);
-                ops.push(Op::GrantMaintenance(GrantMaintenance { node: node.clone() }));
+                commands.push(Command::GrantMaintenance(GrantMaintenance { node: node.clone() }));
             }
             // A heartbeat or a verdict follows within the failure timeout. Their order must not change the queue's.
             Some(shortfall) if shortfall.has(&Absence::Unheard) => break,
             Some(_) => {}
         }
     }
-    ops
+    commands
 }
 
 /// Returns the targets of the transfers that have yet to start. Such a node has no role in the shard yet. If it were granted

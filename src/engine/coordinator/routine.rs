@@ -12,9 +12,9 @@ use super::splits::plan_split_steps;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::integrity::IntegrityChange;
 use crate::engine::metadata::members::{RecordMembers, SeenMembers};
-use crate::engine::metadata::{Command, DayOffset, Metadata, Op};
+use crate::engine::metadata::{Command, DayOffset, Metadata};
 
-/// The most operations of one subject in a decision. They are proposed in turn, so more would delay the next
+/// The most commands of one subject in a decision. They are proposed in turn, so more would delay the next
 /// decision, whose record of fenced nodes a prompt failover needs.
 const MAX_PER_SUBJECT: usize = 16;
 
@@ -46,11 +46,11 @@ impl Observed {
         self.damage = PendingDamage::default();
     }
 
-    /// Records that `op` was applied. A rejection counts too, since proposing it again would not help.
-    pub(crate) fn observe_applied(&mut self, op: &Op, now: Now) {
-        match op {
-            Op::RaiseCheckpoints(batch) => self.checkpoints.observe_applied(batch, now.boot_ms),
-            Op::Integrity(IntegrityChange::Record { node, incarnation, copies }) => {
+    /// Records that `command` was applied. A rejection counts too, since proposing it again would not help.
+    pub(crate) fn observe_applied(&mut self, command: &Command, now: Now) {
+        match command {
+            Command::RaiseCheckpoints(batch) => self.checkpoints.observe_applied(batch, now.boot_ms),
+            Command::Integrity(IntegrityChange::Record { node, incarnation, copies }) => {
                 self.damage.observe_recorded(node, *incarnation, copies);
             }
             _ => {}
@@ -58,8 +58,8 @@ impl Observed {
     }
 }
 
-/// Returns the operations that are due.
-pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now: Now) -> Vec<Op> {
+/// Returns the commands that are due.
+pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now: Now) -> Vec<Command> {
     let Observed {
         checkpoints,
         damage,
@@ -67,16 +67,18 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
         peer_disks: _,
         local: LocalFacts { members, clock_offset, security },
     } = observed;
-    let mut ops = Vec::new();
+    let mut commands = Vec::new();
     // First, since it goes stale if an operator changes the membership meanwhile.
     let members = members.clone().and_then(|seen| RecordMembers::due(state, seen, Vec::new()));
-    ops.extend(members.map(Op::RecordMembers));
-    ops.extend(clock_offset.map(|offset| Op::from(Command::SetDay(offset))));
-    ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
-    ops.extend(view.liveness.plan_settlement(state, now.boot_ms).map(Op::SettleTimeout));
-    ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
-    ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
-    ops.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Op::Integrity));
-    ops.extend(collections::due(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection));
-    ops
+    commands.extend(members.map(Command::RecordMembers));
+    commands.extend(clock_offset.map(Command::SetDay));
+    commands.extend(security.as_ref().and_then(|directory| directory.due(state)));
+    commands.extend(view.liveness.plan_settlement(state, now.boot_ms).map(Command::SettleTimeout));
+    commands.extend(checkpoints.batch(now.boot_ms).map(Command::RaiseCheckpoints));
+    commands.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Command::Split));
+    commands.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Command::Integrity));
+    commands.extend(
+        collections::due(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Command::Collection),
+    );
+    commands
 }

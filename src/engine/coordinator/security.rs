@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::wire::Lineage;
 
-use crate::engine::metadata::{Command, FirstTokens, Metadata, Op, RecoveryCommand, SecurityChange};
+use crate::engine::metadata::{Command, FirstTokens, Metadata, RecoveryCommand, SecurityChange};
 
 /// What a control node's security directory says.
 #[derive(Debug)]
@@ -16,10 +16,10 @@ pub(crate) struct SecurityDirectory {
 }
 
 impl SecurityDirectory {
-    /// Returns the operation that brings the state up to date with the directory, if any.
-    pub(super) fn due(&self, state: &Metadata) -> Option<Op> {
+    /// Returns the command that brings the state up to date with the directory, if any.
+    pub(super) fn due(&self, state: &Metadata) -> Option<Command> {
         if state.awaits_security() {
-            return Some(Op::Recovery(RecoveryCommand::Secure(self.first.clone())));
+            return Some(Command::Recovery(RecoveryCommand::Secure(self.first.clone())));
         }
         let committed = state.security();
         let change = if committed.trust() == Some(&self.first.trust) {
@@ -30,7 +30,7 @@ impl SecurityDirectory {
             // A node with a foreign directory must not take over a cluster that enforces security.
             return None;
         };
-        Some(Command::Secure { change }.into())
+        Some(Command::Secure { change })
     }
 
     /// Omits the admin token if the directory predates a restore, since it may have been revoked.

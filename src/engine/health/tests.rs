@@ -30,7 +30,7 @@ use super::targets::Targets;
 use crate::engine::coordinator::tests::world::deliver;
 use crate::engine::leader_view::{HeardOf, LeaderView};
 use crate::engine::metadata::{
-    COMMAND_VERSION, Change, Command, LogEntry, Metadata, Register, Settings, apply_log_entry,
+    COMMAND_VERSION, Change, Command, LogEntry, Metadata, Register, Replayed, Settings, apply_log_entry,
 };
 
 fn id(name: &str) -> NodeId {
@@ -42,8 +42,7 @@ fn cluster() -> (Metadata, LeaderView) {
     let (mut state, mut index) = (Metadata::new(), 0);
     let mut run = |state: &mut Metadata, command: Command| {
         index += 1;
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
         apply_log_entry(state, index, 0, &entry).outcome.result.unwrap();
     };
     let settings = Settings {
@@ -53,11 +52,11 @@ fn cluster() -> (Metadata, LeaderView) {
         lease_ms: 4_000,
         heartbeat_interval_ms: 1_000,
     };
-    run(&mut state, Command::Found { cluster_id: "c".to_owned(), settings });
+    run(&mut state, Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None });
     for name in ["d1", "d2", "d3"] {
         run(
             &mut state,
-            Command::Register(Register {
+            Command::Replayed(Replayed::Register(Register {
                 node: id(name),
                 addr: format!("{name}:1"),
                 store_id: format!("store-{name}"),
@@ -69,7 +68,7 @@ fn cluster() -> (Metadata, LeaderView) {
                 accept_data_loss: false,
                 lease_over_of: None,
                 if_match: None,
-            }),
+            })),
         );
     }
     let mut leader_view = LeaderView::default();
@@ -168,7 +167,7 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
         let (shard, primary, replicas) = (ShardId(0), id("d1"), vec![id("d2"), id("d3")]);
         let assign = Change::Assign { shard, if_epoch: Default::default(), primary, replicas };
         let changes = vec![assign, Change::Down { node: id("d3"), incarnation: Incarnation(1) }];
-        for (index, command) in (10..).zip([Command::Coordinate { changes }, Command::SetPaused { paused }]) {
+        for (index, command) in (10..).zip([Command::coordinate(changes), Command::SetPaused { paused }]) {
             apply_log_entry(&mut state, index, 0, &LogEntry::new("test".to_owned(), None, command))
                 .outcome
                 .result
@@ -198,7 +197,7 @@ fn a_down_node_that_sends_an_old_revision_is_named() {
             &mut state,
             index,
             0,
-            &LogEntry::new("test".to_owned(), None, Command::Coordinate { changes }),
+            &LogEntry::new("test".to_owned(), None, Command::coordinate(changes)),
         );
     }
     let behind = |log_ms| rendered(data_nodes::behind(&state, &leader_view, log_ms));

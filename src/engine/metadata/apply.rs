@@ -19,6 +19,7 @@ mod brought;
 mod checkpoints;
 mod collections;
 mod commit;
+mod coordinate;
 mod idempotency;
 mod integrity;
 mod labels;
@@ -31,6 +32,7 @@ mod nodes;
 mod profile;
 mod recovery;
 mod registration;
+mod replayed;
 mod reports;
 mod restarts;
 mod resume;
@@ -40,7 +42,6 @@ mod security;
 mod shards;
 mod slow_nodes;
 mod splits;
-mod stops;
 mod timeout;
 mod tx;
 mod wall_clock;
@@ -48,15 +49,16 @@ mod wall_clock;
 use ruvector_cluster_protocol::ids::Revision;
 
 use super::check::check_applied;
-use super::collections::CollectionCommand;
-use super::command::{Change, Command};
+use super::command::Command;
 use super::effects::Effects;
-use super::entry::{LogEntry, Op};
+use super::entry::LogEntry;
 use super::node::NodeRow;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
-use super::profile::NodeProfile;
 use super::rows::RowId;
+use super::security::FirstTokens;
+use super::settings::Settings;
 use super::state::Metadata;
+use super::stored::replayed::Replayed;
 use tx::{About, Tx};
 
 pub(crate) use collections::check_row as check_collection;
@@ -92,7 +94,7 @@ pub(crate) fn apply_for(
     }
     let before = state.clone();
     let applied = apply_unchecked(reader, state, index, time_ms, entry);
-    let violations = check_applied(&before, state, &entry.op, &applied);
+    let violations = check_applied(&before, state, &entry.command, &applied);
     assert!(violations.is_empty(), "{violations:?} after {entry:?}");
     applied
 }
@@ -113,21 +115,13 @@ fn apply_unchecked(
     // With a key, the outcome becomes part of the state.
     tx.is_answer_read = reader == Reader::Proposer || entry.key.is_some();
     tx.adopt(entry.version);
-    let result = tx.run(&entry.op);
+    let result = tx.run(&entry.command);
     let (mut rows, changes) = tx.commit();
-    // Rows get their revisions only at the commit. Other operations return no stored rows.
-    let result = match entry.op {
-        Op::Command(_)
-        | Op::RegisterNode(_)
-        | Op::Collection(
-            CollectionCommand::Register { .. }
-            | CollectionCommand::RegisterKind { .. }
-            | CollectionCommand::RegisterPartitions { .. },
-        ) => result.map(|answer| as_stored(state, answer)),
-        _ => result,
-    };
+    // Rows get their revisions only at the commit.
+    let result =
+        if returns_row(&entry.command) { result.map(|answer| as_stored(state, answer)) } else { result };
     let outcome = Outcome { revision: state.head.revision, result };
-    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.op, &outcome)) {
+    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.command, &outcome)) {
         idempotency::remember(state, Revision(index), key, &outcome, &mut rows);
     }
     rows.push(RowId::Head);
@@ -136,13 +130,30 @@ fn apply_unchecked(
 
 /// Returns whether the outcome is cached for retries with the same idempotency key. Temporary rejections are not: a resume may
 /// succeed once more nodes have reported, and any command may succeed once the cluster is bootstrapped.
-fn is_final(operation: &Op, outcome: &Outcome) -> bool {
+fn is_final(command: &Command, outcome: &Outcome) -> bool {
     match &outcome.result {
         Ok(_) => true,
-        Err(rejection) => {
-            !matches!(operation, Op::Command(Command::Resume(_))) && rejection.code != RejectionCode::Founding
-        }
+        Err(rejection) => !matches!(command, Command::Resume(_)) && rejection.code != RejectionCode::Founding,
     }
+}
+
+/// Returns whether the answer to a command holds a stored row, or the policy's revision. Other commands use the same kinds of answer
+/// for other values, such as the revision of the settings.
+fn returns_row(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::RegisterNode(_)
+            | Command::PatchNode { .. }
+            | Command::SetIntent { .. }
+            | Command::ForcePrimary { .. }
+            | Command::SetPolicy { .. }
+            | Command::Replayed(
+                Replayed::Register(_)
+                    | Replayed::RegisterCollections { .. }
+                    | Replayed::RegisterKind { .. }
+                    | Replayed::RegisterPartitions { .. }
+            )
+    )
 }
 
 /// Replaces the rows in `answer` with the stored ones, which have their new revisions.
@@ -182,65 +193,30 @@ impl Tx<'_> {
         }
     }
 
-    /// Operations other than a `Command` run even while the cluster is suspended, unless they call
-    /// `require_serving`.
-    fn run(&mut self, op: &Op) -> Result<Answer, Rejection> {
-        let is_bootstrap = matches!(op, Op::Command(Command::Found { .. } | Command::FoundSecure { .. }));
-        if self.state.founded.is_none() && !is_bootstrap {
+    /// Dispatches a command.
+    fn run(&mut self, command: &Command) -> Result<Answer, Rejection> {
+        if self.state.founded.is_none() && !matches!(command, Command::Bootstrap { .. }) {
             return Err(reject(RejectionCode::Founding, "the cluster has not been founded yet"));
         }
-        let done = |()| Answer::Done;
-        match op {
-            Op::Command(command) => self.run_command(command),
-            Op::RecordMembers(command) => {
-                self.record_members(command);
-                Ok(Answer::Done)
-            }
-            Op::Recovery(command) => self.recover(command).map(done),
-            Op::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(done),
-            Op::CoordinateStops(command) => self.coordinate_stops(command),
-            Op::Settings(command) => self.change_settings(command),
-            Op::SettleTimeout(command) => self.settle_timeout(command).map(done),
-            Op::GrantMaintenance(command) => self.grant_maintenance(command).map(done),
-            Op::SlowNode(command) => self.change_slow_node(command).map(done),
-            Op::RegisterNode(command) => self.register_store(command),
-            Op::TakeOver(all) => self.take_over_all(all),
-            Op::Brought(command) => self.change_brought(command).map(done),
-            Op::Split(command) => self.run_split(command),
-            Op::RecordStart(command) => {
-                self.record_start(command);
-                Ok(Answer::Done)
-            }
-            Op::Integrity(change) => self.change_integrity(change).map(done),
-            Op::Collection(command) => self.change_collections(command),
-        }
-    }
-
-    fn run_command(&mut self, command: &Command) -> Result<Answer, Rejection> {
         self.check_not_suspended(command)?;
         let done = |()| Answer::Done;
         match command {
-            Command::Found { cluster_id, settings } => self.found(cluster_id, settings).map(done),
-            Command::Register(register) => self.register_node(register, &NodeProfile::default()),
+            Command::Bootstrap { cluster_id, settings, first_tokens } => {
+                self.bootstrap(cluster_id, settings, first_tokens.as_ref()).map(done)
+            }
+            Command::RegisterNode(command) => self.register_store(command),
             Command::PatchNode { node, if_match, patch } => self.patch_node(node, *if_match, patch),
             Command::DeleteNode { node, if_match } => self.delete_node(node, *if_match).map(done),
             Command::SetIntent { node, if_match, wish } => self.set_intent(node, *if_match, *wish),
-            Command::Coordinate { changes } => {
-                bounded(changes.len(), MAX_BATCH, "changes")?;
-                Ok(Answer::Coordinated {
-                    changes: changes.iter().map(|change| self.change(change)).collect(),
-                })
-            }
+            Command::Coordinate { changes, stopped } => self.coordinate(changes, stopped),
             Command::Reports { node, incarnation, reports } => {
                 bounded(reports.len(), MAX_BATCH, "reports")?;
                 self.reports(node, *incarnation, reports)
             }
             Command::Migrate { migrations, plan } => {
                 bounded(migrations.len(), MAX_BATCH, "migrations")?;
-                Ok(Answer::Migrations {
-                    started: migrations.iter().map(|request| self.queue(request, true)).collect(),
-                    plan: plan.clone(),
-                })
+                let started = migrations.iter().map(|request| self.queue(request, true)).collect();
+                Ok(Answer::Migrations { started, plan: plan.clone() })
             }
             Command::CancelMigration { migration, if_match } => self.cancel(*migration, *if_match).map(done),
             Command::ForcePrimary { shard, node } => {
@@ -254,37 +230,46 @@ impl Tx<'_> {
             }
             Command::Resume(request) => self.resume(request).map(done),
             Command::SetDay(offset) => self.set_day(*offset).map(done),
-            Command::FoundSecure { cluster_id, settings, first } => {
-                self.found(cluster_id, settings)?;
-                // A repeated bootstrap succeeds too, and must not bring back the first tokens.
-                if self.founded {
-                    self.begin_security(first)?;
-                    self.enforce(true);
-                }
-                Ok(Answer::Done)
-            }
             Command::Secure { change } => self.secure(change).map(|()| self.note_issued(change)).map(done),
             Command::Refuse { rejection } => Err(rejection.clone()),
+            Command::RecordMembers(command) => {
+                self.record_members(command);
+                Ok(Answer::Done)
+            }
+            Command::Recovery(command) => self.recover(command).map(done),
+            Command::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(done),
+            Command::RecordStart(command) => {
+                self.record_start(command);
+                Ok(Answer::Done)
+            }
+            Command::Settings(command) => self.change_settings(command),
+            Command::SettleTimeout(command) => self.settle_timeout(command).map(done),
+            Command::GrantMaintenance(command) => self.grant_maintenance(command).map(done),
+            Command::SlowNode(command) => self.change_slow_node(command).map(done),
+            Command::TakeOver(all) => self.take_over_all(all),
+            Command::Brought(command) => self.change_brought(command).map(done),
+            Command::Split(command) => self.run_split(command),
+            Command::Integrity(change) => self.change_integrity(change).map(done),
+            Command::Collection(command) => self.change_collections(command),
+            Command::Replayed(command) => self.replay(command),
         }
     }
 
-    /// Applies one of the leader's decisions.
-    fn change(&mut self, change: &Change) -> Result<(), Rejection> {
-        match change {
-            Change::Down { node, incarnation } => self.down(node, *incarnation, None),
-            Change::Alive { node, incarnation } => self.alive(node, *incarnation),
-            Change::Failover { shard, if_epoch, to } => self.failover(*shard, *if_epoch, to),
-            Change::Assign { shard, if_epoch, primary, replicas } => {
-                self.assign(*shard, *if_epoch, primary, replicas)
-            }
-            Change::Migrate(request) => self.queue(request, false).map(|_| ()),
-            Change::Step { migration, if_epoch, if_phase, step } => {
-                self.step(*migration, *if_epoch, *if_phase, step)
-            }
-            Change::Retire { shard, node, if_epoch } => self.retire(*shard, node, *if_epoch),
-            Change::Drained { node } => self.drained(node),
-            Change::MaintenanceOver { node } => self.maintenance_over(node),
+    fn bootstrap(
+        &mut self,
+        cluster_id: &str,
+        settings: &Settings,
+        first_tokens: Option<&FirstTokens>,
+    ) -> Result<(), Rejection> {
+        self.found(cluster_id, settings)?;
+        // A repeated bootstrap succeeds too, and must not bring back the first tokens.
+        if let Some(tokens) = first_tokens
+            && self.founded
+        {
+            self.begin_security(tokens)?;
+            self.enforce(true);
         }
+        Ok(())
     }
 }
 

@@ -115,13 +115,11 @@ use std::fmt;
 
 use ruvector_cluster_protocol::wire::Intent;
 
-#[cfg(test)]
-pub(super) use step::check_operation;
 pub use step::check_step;
 
 use super::brought::KNOWS_BROUGHT;
+use super::command::Command;
 use super::effects::{Effects, Modified};
-use super::entry::Op;
 use super::messages::Unsupported;
 use super::node_index::NodeSet;
 use super::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS};
@@ -239,7 +237,7 @@ fn check_maintenance(state: &Metadata, findings: &mut Findings) {
 pub(super) fn check_applied(
     before: &Metadata,
     after: &Metadata,
-    operation: &Op,
+    command: &Command,
     applied: &Effects,
 ) -> Vec<Violation> {
     let mut findings = Findings::default();
@@ -251,7 +249,7 @@ pub(super) fn check_applied(
                 let (Some(was), Some(now)) = (before.shard(*id), after.shard(*id)) else { continue };
                 shard::check_shard(after, now, &mut findings);
                 after.retiring_in(*id).for_each(|row| shard::check_retiring(after, row, &mut findings));
-                step::check_shard_step((before, was), (after, now), operation, &mut findings);
+                step::check_shard_step((before, was), (after, now), command, &mut findings);
             }
             Modified::Migration(id) => {
                 let row = after.migration(*id).filter(|row| !row.phase.is_ended());

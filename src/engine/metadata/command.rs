@@ -3,8 +3,10 @@
 //! Only [`super::apply`] validates and executes a command, identically on each control node. `apply` therefore can't use a clock,
 //! the leader view or randomness. The proposer must make every decision that needs such an input, and put the result into the
 //! command. Outcomes are deterministic: a [`Rejection`] is a regular response of the state machine, not a failure.
+//!
+//! [`Command`] has no encoding of its own. `stored/entry.rs` maps it to the forms in the log, and back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{
     Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths,
@@ -14,11 +16,26 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::attached::TakeOver;
+use super::brought::BroughtCommand;
+use super::checkpoints::RaiseCheckpoints;
+use super::collections::CollectionCommand;
+use super::integrity::IntegrityChange;
+use super::maintenance::GrantMaintenance;
+use super::members::RecordMembers;
 pub use super::migration::Step;
 use super::outcome::Rejection;
+use super::profile::RegisterNode;
+use super::recovery::RecoveryCommand;
+use super::restarts::RecordStart;
+use super::runtime_settings::SettingsCommand;
 use super::security::{FirstTokens, SecurityChange};
 use super::settings::Settings;
-use super::stored::logged::{self, List, Maybe};
+use super::slow_nodes::SlowNodeCommand;
+use super::splits::SplitCommand;
+use super::stored::logged;
+use super::stored::replayed::Replayed;
+use super::timeout::SettleTimeout;
 use super::wall_clock::DayOffset;
 
 /// The command version that every build supports.
@@ -63,19 +80,23 @@ pub struct RequestKey {
     pub fingerprint: String,
 }
 
-/// A command of the state machine.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "type", deny_unknown_fields)]
+/// A command of the state machine. A subject with several commands defines them in its own module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a box would add an allocation to each entry")]
+#[allow(private_interfaces, reason = "tools pass commands on, and needn't see inside each")]
 pub enum Command {
     /// Bootstraps the cluster. Rejected if it is already bootstrapped with another id or other settings.
-    Found {
+    Bootstrap {
         /// Random and immutable.
         cluster_id: String,
         /// The settings agreed at bootstrap.
         settings: Settings,
+        /// The initial tokens, from the security directory of the bootstrapping node. With them, the cluster enforces security from
+        /// the start.
+        first_tokens: Option<FirstTokens>,
     },
     /// Registers a new data node, or a new incarnation of a known one.
-    Register(Register),
+    RegisterNode(RegisterNode),
     /// Edits a node.
     PatchNode {
         /// The node.
@@ -83,7 +104,6 @@ pub enum Command {
         /// Rejected if the row is at another revision.
         if_match: Option<Revision>,
         /// Absent fields keep their values.
-        #[serde(with = "logged::Patch")]
         patch: PatchNodeRequest,
     },
     /// Deletes a node that holds no copies.
@@ -98,7 +118,6 @@ pub enum Command {
         /// The node.
         node: NodeId,
         /// Rejected if the row is at another revision.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         if_match: Option<Revision>,
         /// The requested change of intent.
         wish: Wish,
@@ -107,6 +126,8 @@ pub enum Command {
     Coordinate {
         /// Applied in order.
         changes: Vec<Change>,
+        /// The nodes that `changes` declares down after they have announced their shutdown. Their events name that cause.
+        stopped: BTreeSet<NodeId>,
     },
     /// The reports of one request from a data node. Each is validated and rejected individually.
     Reports {
@@ -115,7 +136,6 @@ pub enum Command {
         /// Its incarnation.
         incarnation: Incarnation,
         /// Applied in order.
-        #[serde(with = "List::<logged::Report>")]
         reports: Vec<Report>,
     },
     /// Queues migrations that an operator requested, directly or by a rebalance. Each is validated and rejected individually.
@@ -123,7 +143,6 @@ pub enum Command {
         /// Applied in order.
         migrations: Vec<NewMigration>,
         /// The plan that the migrations execute, so that a retry of the request can return it. Has no effect on apply.
-        #[serde(default, skip_serializing_if = "Option::is_none", with = "Maybe::<logged::Plan>")]
         plan: Option<Plan>,
     },
     /// Cancels a migration.
@@ -143,7 +162,6 @@ pub enum Command {
     /// Sets the rebalance policy.
     SetPolicy {
         /// The complete new policy.
-        #[serde(with = "logged::Policy")]
         policy: RebalancePolicy,
         /// Rejected if the policy is at another revision.
         if_match: Option<Revision>,
@@ -155,18 +173,9 @@ pub enum Command {
     },
     /// Resumes a restored cluster once its data nodes are back. Each shard's most advanced copy becomes its primary.
     Resume(Resume),
-    /// Records the offset between log time and the leader's wall clock. Since version 3.
+    /// Records the offset between log time and the leader's wall clock.
     SetDay(DayOffset),
-    /// Bootstraps a cluster that enforces security from the start. Since version 3.
-    FoundSecure {
-        /// Random and immutable.
-        cluster_id: String,
-        /// The settings agreed at bootstrap.
-        settings: Settings,
-        /// The initial tokens, from the security directory of the bootstrapping node.
-        first: FirstTokens,
-    },
-    /// Changes tokens, keys or enforcement. Since version 3.
+    /// Changes tokens, keys or enforcement.
     Secure {
         /// The change to apply.
         change: SecurityChange,
@@ -176,6 +185,46 @@ pub enum Command {
         /// The rejection to return.
         rejection: Rejection,
     },
+    /// Records the control nodes and their leader.
+    RecordMembers(RecordMembers),
+    /// Records what a restored cluster learns about the time after its backup.
+    Recovery(RecoveryCommand),
+    /// Records what the data nodes are known to have on disk.
+    RaiseCheckpoints(RaiseCheckpoints),
+    /// Records the progress of a data node that opens its copies.
+    RecordStart(RecordStart),
+    /// Changes the run-time settings.
+    Settings(SettingsCommand),
+    /// Shortens the wait for data nodes after the failure timeout was lowered.
+    SettleTimeout(SettleTimeout),
+    /// Gives a data node that has requested maintenance its turn.
+    GrantMaintenance(GrantMaintenance),
+    /// Sets a slow data node aside, or readmits it.
+    SlowNode(SlowNodeCommand),
+    /// Gives shards in shared storage a new primary, after all their holders have failed.
+    TakeOver(Vec<TakeOver>),
+    /// Records the copies that data nodes have brought along, or ends such records.
+    Brought(BroughtCommand),
+    /// Splits a shard.
+    Split(SplitCommand),
+    /// Records damaged data, or starts or ends a verification.
+    Integrity(IntegrityChange),
+    /// Changes collections, or records which data nodes support them.
+    Collection(CollectionCommand),
+    /// A superseded command. It is decoded from an older log and applied, but never proposed.
+    Replayed(Replayed),
+}
+
+impl Command {
+    /// Returns a batch of the leader's decisions, in which no node has stopped gracefully.
+    pub fn coordinate(changes: Vec<Change>) -> Self {
+        Self::Coordinate { changes, stopped: BTreeSet::new() }
+    }
+
+    /// Returns the changes, if this is a batch of the leader's decisions.
+    pub fn changes(&self) -> Option<&[Change]> {
+        if let Self::Coordinate { changes, .. } = self { Some(changes) } else { None }
+    }
 }
 
 /// A data node's registration (docs/reference/data-node-contract.md).

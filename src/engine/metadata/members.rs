@@ -284,7 +284,7 @@ mod tests {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        let command = Command::Found { cluster_id: "c".to_owned(), settings };
+        let command = Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None };
         apply_log_entry(&mut state, 1, 0, &LogEntry::new("coordinator", None, command));
         assert!(
             apply_log_entry(&mut state, 2, 0, &entry).rows.contains(&RowId::Table("members", Vec::new()))

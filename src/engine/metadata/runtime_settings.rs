@@ -40,14 +40,8 @@ const DEFAULT_MEMORY_WATERMARK: Thousandths = Thousandths(900);
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum SettingsCommand {
-    /// Sets `without_quorum`. The answer is [`Answer::Policy`](super::Answer::Policy), with the revision of the settings.
-    SetWithoutQuorum {
-        /// The new value.
-        value: WithoutQuorum,
-        /// The revision that the settings must still have.
-        if_match: Option<Revision>,
-    },
-    /// Changes all of the given settings, or none. The answer is the same as for `SetWithoutQuorum`.
+    /// Changes all of the given settings, or none. The answer is [`Answer::Policy`](super::Answer::Policy), with the revision of the
+    /// settings.
     #[non_exhaustive]
     Set {
         /// The new value, if any.

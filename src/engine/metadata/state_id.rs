@@ -66,8 +66,7 @@ mod tests {
     use crate::engine::metadata::{COMMAND_VERSION, Command, LogEntry, Settings, apply_log_entry};
 
     fn after(state: &Metadata, time_ms: u64, command: Command) -> Metadata {
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
         let mut next = state.clone();
         apply_log_entry(&mut next, state.revision().0 + 1, time_ms, &entry).outcome.result.unwrap();
         next
@@ -84,7 +83,11 @@ mod tests {
         };
         let changed =
             |state: &Metadata, time_ms| after(state, time_ms, Command::SetPaused { paused: !state.paused() });
-        let old = after(&Metadata::new(), 1, Command::Found { cluster_id: "c".to_owned(), settings });
+        let old = after(
+            &Metadata::new(),
+            1,
+            Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None },
+        );
         let (seen, diverged) = (changed(&old, 2), changed(&changed(&old, 3), 4));
         let id = seen.state_id().unwrap();
         assert_eq!(seen.lost_revision(&id), None);

@@ -5,9 +5,12 @@
 
 pub(super) mod combined;
 mod entry;
+mod extension;
 pub(super) mod logged;
 pub(super) mod node;
 pub(super) mod outdated;
 pub(super) mod part;
+pub(super) mod replayed;
 pub(super) mod settings;
 mod since;
+mod tagged;

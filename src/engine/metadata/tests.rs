@@ -28,3 +28,10 @@ mod timeout;
 mod wall_clock;
 
 pub(crate) use properties::states_of;
+
+/// Decodes a command from its form in the log.
+pub(crate) fn decode_command(json: &serde_json::Value) -> super::Command {
+    let field = if json.get("type").is_some() { "command" } else { "extension" };
+    let entry = serde_json::json!({"version": super::COMMAND_VERSION, "actor": "test", field: json});
+    serde_json::from_value::<super::LogEntry>(entry).unwrap().command
+}

@@ -69,7 +69,7 @@ impl Cluster {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        self.commit(leader, Command::Found { cluster_id: "c".to_owned(), settings });
+        self.commit(leader, Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None });
         leader.clock.note_caught_up();
     }
 

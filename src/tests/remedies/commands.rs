@@ -16,7 +16,7 @@ use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::health::drain_plan;
 use crate::engine::metadata::brought::BroughtCommand;
 use crate::engine::metadata::integrity::IntegrityChange;
-use crate::engine::metadata::{Command, Op, Wish};
+use crate::engine::metadata::{Command, Wish};
 
 fn shard(word: &str) -> ShardId {
     ShardId(word.parse().unwrap())
@@ -84,7 +84,7 @@ impl Scene {
             }
             ["discard", name, "--shard", number, "--accept-data-loss"] => {
                 let discard = BroughtCommand::Discard { node: id(name), shard: Some(shard(number)) };
-                self.world.apply(Op::Brought(discard));
+                self.world.apply(Command::Brought(discard));
             }
             ["show", name] => assert!(self.world.metadata.node(&id(name)).is_some()),
             ["list", ..] => {}
@@ -103,10 +103,10 @@ impl Scene {
                 let reason = "an operator requested it".to_owned();
                 let split = NewSplit { shard: shard(number), if_epoch: None, reason, is_automatic: false };
                 let command = split.plan(metadata, leader_view).unwrap();
-                self.world.apply(Op::Split(command));
+                self.world.apply(Command::Split(command));
             }
             ["verify", number, "--wait"] => {
-                self.world.apply(Op::Integrity(IntegrityChange::Verify { shard: Some(shard(number)) }));
+                self.world.apply(Command::Integrity(IntegrityChange::Verify { shard: Some(shard(number)) }));
             }
             ["force-primary", number, "--node", name, "--accept-data-loss"] => {
                 self.world.apply(Command::ForcePrimary { shard: shard(number), node: id(name) });
@@ -121,7 +121,7 @@ impl Scene {
         let value: Value = value.parse().unwrap_or_else(|_| json!(value));
         let request = serde_json::from_value(json!({ key: value })).unwrap();
         let Ok(command) = plan_change(&request, None) else { panic!("{setting} is refused") };
-        self.world.apply(Op::Settings(command));
+        self.world.apply(Command::Settings(command));
     }
 
     fn survey(&self) -> Survey {
@@ -134,8 +134,8 @@ impl Scene {
         let options = ResumeOptions::default();
         let survey = self.survey();
         assert_eq!(rejection(&self.world.metadata, &survey.plan, &options), None);
-        for op in survey.plan_preparation(&self.world.metadata) {
-            self.world.apply(op);
+        for command in survey.plan_preparation(&self.world.metadata) {
+            self.world.apply(command);
         }
         for batch in plan_batches(&survey.plan, &options) {
             self.world.apply(Command::Resume(batch));

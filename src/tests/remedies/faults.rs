@@ -11,7 +11,7 @@ use super::scene::{NODES, SHARD, Scene};
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::metadata::collections::{CollectionCommand, SettingsChange};
 use crate::engine::metadata::restarts::{Attempt, RecordStart};
-use crate::engine::metadata::{Command, Op, Register, SplitCommand, Wish};
+use crate::engine::metadata::{Command, Register, SplitCommand, Wish};
 
 const GIB: u64 = 1 << 30;
 
@@ -76,7 +76,7 @@ impl Scene {
     fn record_start(&mut self, id: u64) {
         let attempt = Attempt { id, copies_opened: 0, copies_total: 2, bytes_processed: 1 };
         let store_id = format!("store-{}", self.node);
-        self.world.apply(Op::RecordStart(RecordStart { node: self.node.clone(), store_id, attempt }));
+        self.world.apply(Command::RecordStart(RecordStart { node: self.node.clone(), store_id, attempt }));
     }
 
     pub(super) fn start_slowly(&mut self) {
@@ -349,7 +349,7 @@ impl Scene {
             self.run("shards split 0");
             self.world.actor = "coordinator".to_owned();
             let cancel = SplitCommand::Cancel { shard: SHARD, into: None, reason: "no space".to_owned() };
-            self.world.apply(Op::Split(cancel));
+            self.world.apply(Command::Split(cancel));
             self.world.actor = "test".to_owned();
         }
     }
@@ -378,7 +378,7 @@ impl Scene {
         let placement = serde_json::from_value(json!({"require": require, "exclude": exclude})).unwrap();
         let settings = SettingsChange::default();
         let collection = "docs".to_owned();
-        self.world.apply(Op::Collection(CollectionCommand::Update {
+        self.world.apply(Command::Collection(CollectionCommand::Update {
             collection,
             settings,
             placement,

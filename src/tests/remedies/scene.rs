@@ -18,7 +18,7 @@ use crate::engine::health::returns::Returns;
 use crate::engine::health::time_left::Outlook;
 use crate::engine::health::{drains, restore};
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
-use crate::engine::metadata::{Command, Op, Register};
+use crate::engine::metadata::{Command, Register, Replayed};
 
 pub(super) const NODES: [&str; 3] = ["d1", "d2", "d3"];
 pub(super) const SHARD: ShardId = ShardId(0);
@@ -87,11 +87,11 @@ impl Scene {
         self.world.register(node.as_str(), "", |register| {
             let register = edit(Register { lease_over_of, ..register });
             let profile = match kind {
-                Kind::Basic => return Command::Register(register).into(),
+                Kind::Basic => return Command::Replayed(Replayed::Register(register)),
                 Kind::Replicating => NodeProfile::new(&[Feature::Collections], None, false),
                 Kind::Attached(storage) => NodeProfile::new(&[], Some(storage.kind()), false),
             };
-            Op::RegisterNode(RegisterNode { register, profile })
+            Command::RegisterNode(RegisterNode { register, profile })
         });
         self.world.actor = "test".to_owned();
         match kind {
@@ -124,9 +124,11 @@ impl Scene {
         (self.each_second)(self);
         self.world.tick();
         let lanes = [Lane::Background, Lane::Routine(&self.observed)];
-        for op in decide(&self.world.metadata, &self.world.leader_view, self.world.now(), &lanes).ops {
-            if matches!(op, Op::GrantMaintenance(_) | Op::SlowNode(_) | Op::Split(_)) {
-                self.world.apply(op);
+        for command in
+            decide(&self.world.metadata, &self.world.leader_view, self.world.now(), &lanes).commands
+        {
+            if matches!(command, Command::GrantMaintenance(_) | Command::SlowNode(_) | Command::Split(_)) {
+                self.world.apply(command);
             }
         }
     }

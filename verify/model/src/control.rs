@@ -9,10 +9,11 @@ use std::collections::VecDeque;
 use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::metadata::check::check;
 use ruvector_cluster::metadata::{
-    Change, Command, Metadata, Outcome, RaiseCheckpoints, Settings, ShardRow, SplitCommand, SplitStep,
+    Change, Command, Metadata, Outcome, RaiseCheckpoints, Replayed, Settings, ShardRow, SplitCommand,
+    SplitStep,
 };
 use ruvector_cluster::unstable::{
-    Decision, Heartbeat, Lane, LogEntry, Observed, Op, apply_log_entry, decide, handle_heartbeat,
+    Decision, Heartbeat, Lane, LogEntry, Observed, apply_log_entry, decide, handle_heartbeat,
 };
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{
@@ -34,7 +35,7 @@ pub(crate) struct Control {
     /// The current leader's soft state.
     pub(crate) leader_view: LeaderView,
     /// What the leader decided and has not committed yet, in order.
-    pub(crate) proposals: VecDeque<Op>,
+    pub(crate) proposals: VecDeque<Command>,
 }
 
 /// Returns the leader's clock readings. Its clock runs 5 % faster than the data nodes', the most that the lease rules allow.
@@ -65,7 +66,11 @@ impl Control {
             ..RebalancePolicy::default()
         };
         let mut ghost = Ghost::default();
-        control.commit(now_ms, Command::Found { cluster_id: "model".to_owned(), settings }, &mut ghost);
+        control.commit(
+            now_ms,
+            Command::Bootstrap { cluster_id: "model".to_owned(), settings, first_tokens: None },
+            &mut ghost,
+        );
         control.commit(now_ms, Command::SetPolicy { policy, if_match: None }, &mut ghost);
         if min_in_sync != MinInSync::Auto {
             control.set_min_in_sync(now_ms, min_in_sync);
@@ -79,17 +84,18 @@ impl Control {
         let command = serde_json::from_value(serde_json::json!({"set": {"min_in_sync": copies}}));
         self.index += 1;
         let is_set = command.is_ok_and(|command| {
-            let entry = LogEntry::new("model", None, Op::Settings(command));
+            let entry = LogEntry::new("model", None, Command::Settings(command));
             apply_log_entry(&mut self.metadata, self.index, now_ms, &entry).outcome.result.is_ok()
         });
         assert!(is_set, "the scenario's min_in_sync is invalid");
     }
 
     /// Applies the command, and checks that applying it a second time would change nothing.
-    pub(crate) fn commit(&mut self, now_ms: u64, op: impl Into<Op>, ghost: &mut Ghost) -> Outcome {
-        let entry = LogEntry::upgrading("model", op);
+    pub(crate) fn commit(&mut self, now_ms: u64, command: Command, ghost: &mut Ghost) -> Outcome {
+        let entry = LogEntry::upgrading("model", command);
         // Each registration starts a new incarnation.
-        let is_repeatable = !matches!(entry.op, Op::Command(Command::Register(_)) | Op::RegisterNode { .. });
+        let is_repeatable =
+            !matches!(entry.command, Command::Replayed(Replayed::Register(_)) | Command::RegisterNode { .. });
         self.index += 1;
         let before = self.metadata.clone();
         let outcome = apply_log_entry(&mut self.metadata, self.index, now_ms, &entry).outcome;
@@ -99,16 +105,16 @@ impl Control {
             if !is_same(&self.metadata, &again) {
                 ghost.violate(
                     Rule::RepeatsChangeNothing,
-                    format!("applying {:?} a second time has an effect", entry.op),
+                    format!("applying {:?} a second time has an effect", entry.command),
                 );
             }
         }
         for (was, now) in before.shards().zip(self.metadata.shards()) {
             // The copy that a primary yields to enters the in-sync set with its promotion, and is then checked as a member.
-            if !is_yield(&entry.op) {
+            if !is_yield(&entry.command) {
                 check_promotion(was, now, ghost);
             }
-            check_failover((&before, &self.metadata), was.id, &entry.op, ghost);
+            check_failover((&before, &self.metadata), was.id, &entry.command, ghost);
         }
         self.check_state(ghost);
         outcome
@@ -141,7 +147,7 @@ impl Control {
 
     fn commit_split(&mut self, now_ms: u64, command: SplitCommand, ghost: &mut Ghost) {
         self.index += 1;
-        let entry = LogEntry::new("model", None, Op::Split(command));
+        let entry = LogEntry::new("model", None, Command::Split(command));
         apply_log_entry(&mut self.metadata, self.index, now_ms, &entry);
         let mut again = self.metadata.clone();
         apply_log_entry(&mut again, self.index + 1, now_ms, &entry);
@@ -170,7 +176,7 @@ impl Control {
 
     fn raise(&mut self, now_ms: u64, raise: RaiseCheckpoints) {
         self.index += 1;
-        let entry = LogEntry::new("model", None, Op::RaiseCheckpoints(raise));
+        let entry = LogEntry::new("model", None, Command::RaiseCheckpoints(raise));
         apply_log_entry(&mut self.metadata, self.index, now_ms, &entry);
     }
 
@@ -213,13 +219,13 @@ impl Control {
         leader_view.observe_state(&self.metadata, now.boot_ms);
         leader_view.liveness.stop_granting(now.boot_ms);
         let decision = decide(&self.metadata, &leader_view, now, lanes);
-        let has_effect = !decision.ops.is_empty() || leader_view.liveness != self.leader_view.liveness;
+        let has_effect = !decision.commands.is_empty() || leader_view.liveness != self.leader_view.liveness;
         has_effect.then_some((leader_view, decision))
     }
 }
 
-fn is_yield(op: &Op) -> bool {
-    let Op::Command(Command::Reports { reports, .. }) = op else { return false };
+fn is_yield(command: &Command) -> bool {
+    let Command::Reports { reports, .. } = command else { return false };
     reports.iter().any(|report| report.error.as_deref() == Some(PEER_AHEAD))
 }
 
@@ -232,8 +238,13 @@ fn check_promotion(was: &ShardRow, now: &ShardRow, ghost: &mut Ghost) {
 }
 
 /// Checks that a failover replaces only a primary whose node is down or fenced by copies, or whose copy is lost.
-fn check_failover((before, after): (&Metadata, &Metadata), id: ShardId, op: &Op, ghost: &mut Ghost) {
-    let Some(changes) = op.changes() else { return };
+fn check_failover(
+    (before, after): (&Metadata, &Metadata),
+    id: ShardId,
+    command: &Command,
+    ghost: &mut Ghost,
+) {
+    let Some(changes) = command.changes() else { return };
     let fails_over =
         changes.iter().any(|change| matches!(change, Change::Failover { shard, .. } if *shard == id));
     let (Some(was), Some(now)) = (before.shard(id), after.shard(id)) else { return };
@@ -242,7 +253,7 @@ fn check_failover((before, after): (&Metadata, &Metadata), id: ShardId, op: &Op,
     let is_fenced = |primary: &NodeId| is_in_sync && before.is_fenced_by_copies(primary);
     let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !is_fenced(primary) && !was.lost;
     if fails_over && was.primary.as_ref().is_some_and(may_hold_lease) && was.primary != now.primary {
-        let how = format!("{:?} is alive and not fenced by copies, but {op:?} replaced it", was.primary);
+        let how = format!("{:?} is alive and not fenced by copies, but {command:?} replaced it", was.primary);
         ghost.violate(Rule::FailedOverWhenDownOrFenced, how);
     }
 }

@@ -18,7 +18,7 @@ use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::load::SHORT_MS;
 use ruvector_cluster::metadata::{Answer, Change, Command, Metadata, Register, Rejection, Settings, Wish};
 use ruvector_cluster::unstable::plan_split_steps;
-use ruvector_cluster::unstable::{self, Lane, LogEntry, Op, PlannedTransfers, apply_log_entry, decide};
+use ruvector_cluster::unstable::{self, Lane, LogEntry, PlannedTransfers, apply_log_entry, decide};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId, Thousandths};
 
 use crate::workload::{COPIES, Collection, Machine, Shard, Workload};
@@ -110,7 +110,9 @@ impl Simulation {
             lease_ms: LEASE_MS,
             heartbeat_interval_ms: HEARTBEAT_MS,
         };
-        simulation.apply(Command::Found { cluster_id: "simulated".to_owned(), settings }).unwrap();
+        simulation
+            .apply(Command::Bootstrap { cluster_id: "simulated".to_owned(), settings, first_tokens: None })
+            .unwrap();
         simulation.change_leader();
         for (number, machine) in workload.machines.iter().enumerate() {
             simulation.join(NodeId::new(&format!("d{number:02}")).unwrap(), *machine);
@@ -245,11 +247,11 @@ impl Simulation {
         if let Some(planned) = decision.transfers {
             self.planned = planned;
         }
-        for op in decision.ops {
+        for command in decision.commands {
             let is_move = |change: &Change| matches!(change, Change::Migrate(_));
-            let are_moves: Vec<bool> = op.changes().unwrap_or_default().iter().map(is_move).collect();
+            let are_moves: Vec<bool> = command.changes().unwrap_or_default().iter().map(is_move).collect();
             // As on a real leader, an operation may be stale by the time it is applied.
-            if let Ok(Answer::Coordinated { changes }) = self.apply(op) {
+            if let Ok(Answer::Coordinated { changes }) = self.apply(command) {
                 let started =
                     are_moves.into_iter().zip(changes).filter(|(is_move, result)| *is_move && result.is_ok());
                 self.tally.moves += started.count() as u64;
@@ -262,7 +264,7 @@ impl Simulation {
     fn step_splits(&mut self) {
         let splits: Vec<_> = self.metadata.active_splits().map(|(id, split)| (id, split.into)).collect();
         for step in plan_split_steps(&self.metadata, &self.view, self.now()) {
-            self.apply(Op::Split(step)).unwrap();
+            self.apply(Command::Split(step)).unwrap();
         }
         for (parent, child) in splits.into_iter().filter(|(_, child)| self.metadata.shard(*child).is_some()) {
             let whole = self.shards[&parent];
@@ -287,9 +289,9 @@ impl Simulation {
     }
 
     /// Applies an entry of this build's command version.
-    fn apply(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
+    fn apply(&mut self, command: Command) -> Result<Answer, Rejection> {
         (self.log_index, self.active_ms) = (self.log_index + 1, self.now_ms);
-        let entry = LogEntry::upgrading("coordinator", op);
+        let entry = LogEntry::upgrading("coordinator", command);
         apply_log_entry(&mut self.metadata, self.log_index, self.now_ms, &entry).outcome.result
     }
 }

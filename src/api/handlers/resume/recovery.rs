@@ -23,7 +23,7 @@ use crate::engine::admission::recovery;
 use crate::engine::health::issue::Issue;
 use crate::engine::health::restore;
 use crate::engine::health::returns::{Returns, RosterProgress};
-use crate::engine::metadata::{Metadata, Op, RecoveryCommand, RequestKey};
+use crate::engine::metadata::{Command, Metadata, RecoveryCommand, RequestKey};
 use crate::security::no_key;
 
 /// `POST /v1/cluster/adopt`.
@@ -40,7 +40,7 @@ async fn propose(
     key: Option<RequestKey>,
     command: RecoveryCommand,
 ) -> Result<(), HttpError> {
-    app.propose_for(caller, key, Op::Recovery(command)).await.map(drop)
+    app.propose_for(caller, key, Command::Recovery(command)).await.map(drop)
 }
 
 fn current_generation(app: &App) -> HandlerResult {

@@ -8,7 +8,7 @@ use ruvector_cluster_raft::StateMachine;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::engine::metadata::{Command, LogEntry, Register, Settings};
+use crate::engine::metadata::{Command, LogEntry, Register, Replayed, Settings};
 use crate::state_machine::{Machine, encode};
 
 struct Cluster {
@@ -28,7 +28,7 @@ impl Cluster {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        cluster.apply(Command::Found { cluster_id: "c".into(), settings });
+        cluster.apply(Command::Bootstrap { cluster_id: "c".into(), settings, first_tokens: None });
         cluster
     }
 
@@ -43,7 +43,7 @@ impl Cluster {
     fn join(&mut self, count: usize) {
         for _ in 0..count {
             let name = format!("d{}", self.index + 1);
-            self.apply(Command::Register(Register {
+            self.apply(Command::Replayed(Replayed::Register(Register {
                 node: NodeId::new(&name).unwrap(),
                 addr: format!("{name}:1"),
                 store_id: name,
@@ -55,7 +55,7 @@ impl Cluster {
                 accept_data_loss: false,
                 lease_over_of: None,
                 if_match: None,
-            }));
+            })));
         }
     }
 

@@ -15,8 +15,9 @@ use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::attached::TakeOver;
 use crate::engine::metadata::integrity::IntegrityChange;
 use crate::engine::metadata::profile::{NodeProfile, RegisterNode};
+use crate::engine::metadata::tests::decode_command;
 use crate::engine::metadata::{
-    Answer, Command, LogEntry, Op, Register, Resume, Wish, apply_log_entry, check,
+    Answer, Command, LogEntry, Register, Replayed, Resume, Wish, apply_log_entry, check,
 };
 
 impl World {
@@ -27,14 +28,14 @@ impl World {
     pub(crate) fn attach_at(&mut self, name: &str, addr: &str, storage: AttachedStorage) {
         let (profile, addr) = (NodeProfile::new(&[], Some(storage.kind()), false), addr.to_owned());
         self.register(name, "", |register| {
-            Op::RegisterNode(RegisterNode { register: Register { addr, ..register }, profile })
+            Command::RegisterNode(RegisterNode { register: Register { addr, ..register }, profile })
         });
         self.nodes.get_mut(&id(name)).unwrap().can_split = false;
     }
 
-    /// Returns the reason for which the operation would be rejected, if any.
-    fn objection(&self, op: impl Into<Op>) -> Option<String> {
-        let (mut state, entry) = (self.metadata.clone(), LogEntry::upgrading("test", op));
+    /// Returns the reason for which the command would be rejected, if any.
+    fn objection(&self, command: Command) -> Option<String> {
+        let (mut state, entry) = (self.metadata.clone(), LogEntry::upgrading("test", command));
         let index = state.revision().0 + 1;
         let rejection = match apply_log_entry(&mut state, index, self.now_ms, &entry).outcome.result {
             Ok(Answer::Coordinated { changes }) => changes.into_iter().find_map(Result::err),
@@ -48,12 +49,12 @@ impl World {
     fn decide_takeovers(&mut self) -> usize {
         self.tick_in(&[]);
         let mut count = 0;
-        for op in decide(&self.metadata, &self.leader_view, self.now(), &[Lane::Urgent]).ops {
-            if let Op::TakeOver(all) = &op {
+        for command in decide(&self.metadata, &self.leader_view, self.now(), &[Lane::Urgent]).commands {
+            if let Command::TakeOver(all) = &command {
                 count += all.len();
             }
-            assert_eq!(self.objection(op.clone()), None);
-            self.apply(op);
+            assert_eq!(self.objection(command.clone()), None);
+            self.apply(command);
         }
         count
     }
@@ -81,7 +82,7 @@ fn shared(shards: u32, factor: u32, names: &[&str]) -> World {
     world
 }
 
-fn registration(name: &str, kind: Option<&str>) -> Op {
+fn registration(name: &str, kind: Option<&str>) -> Command {
     let register = Register {
         node: id(name),
         addr: format!("{name}:1"),
@@ -96,16 +97,17 @@ fn registration(name: &str, kind: Option<&str>) -> Op {
         if_match: None,
     };
     match kind {
-        Some(kind) => {
-            Op::RegisterNode(RegisterNode { register, profile: NodeProfile::new(&[], Some(kind), false) })
-        }
-        None => Command::Register(register).into(),
+        Some(kind) => Command::RegisterNode(RegisterNode {
+            register,
+            profile: NodeProfile::new(&[], Some(kind), false),
+        }),
+        None => Command::Replayed(Replayed::Register(register)),
     }
 }
 
-fn settings(change: Value) -> Op {
+fn settings(change: Value) -> Command {
     let request = serde_json::from_value(change).unwrap();
-    Op::Settings(plan_change(&request, None).unwrap())
+    Command::Settings(plan_change(&request, None).unwrap())
 }
 
 #[test]
@@ -141,17 +143,17 @@ fn local_storage_keeps_a_replication_factor_of_one() {
 fn attached_cluster_refuses_what_its_servers_cannot_do() {
     let world = shared(2, 2, &["a", "b"]);
     let create = serde_json::from_value(json!({"name": "docs"})).unwrap();
-    let create = Op::Collection(plan_creation(create).unwrap());
+    let create = Command::Collection(plan_creation(create).unwrap());
     let split =
         json!({"split": {"queue": {"shard": 0, "if_epoch": null, "reason": "", "is_automatic": false}}});
-    for (op, words) in [
+    for (command, words) in [
         (create, "no named collections"),
-        (serde_json::from_value(split).unwrap(), "can't split"),
+        (decode_command(&split), "can't split"),
         (settings(json!({"split_hot": true})), "can't split"),
-        (Op::Integrity(IntegrityChange::Verify { shard: None }), "can't verify"),
+        (Command::Integrity(IntegrityChange::Verify { shard: None }), "can't verify"),
         (settings(json!({"min_in_sync": 2})), "min_in_sync must be 1"),
     ] {
-        let detail = world.objection(op).unwrap();
+        let detail = world.objection(command).unwrap();
         assert!(detail.contains(words), "{detail}");
     }
 }
@@ -190,7 +192,7 @@ fn standby_that_is_out_of_sync_is_preferred_to_an_empty_node() {
 fn takeover_needs_shared_storage_and_no_live_holder() {
     let take_over = |world: &World| {
         let if_epoch = world.metadata.shard(ShardId(0)).unwrap().epoch;
-        world.objection(Op::TakeOver(vec![TakeOver { shard: ShardId(0), if_epoch, to: id("z") }]))
+        world.objection(Command::TakeOver(vec![TakeOver { shard: ShardId(0), if_epoch, to: id("z") }]))
     };
     let mut world = shared(1, 1, &["a"]);
     world.attach("z", Shared);

@@ -15,7 +15,7 @@ fn rebuilding() -> (World, Backlog) {
         world.tick_in(&[Lane::Urgent]);
     }
     let decision = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]);
-    decision.ops.into_iter().for_each(|op| _ = world.apply(op));
+    decision.commands.into_iter().for_each(|command| _ = world.apply(command));
     assert_eq!(world.metadata.live_migrations().count(), 2);
     (world, decision.backlog.unwrap())
 }
@@ -26,8 +26,8 @@ fn work_off(world: &mut World, mut backlog: Backlog) -> usize {
     for _ in 0..1_000 {
         let decision = decide_backlog(&world.metadata, &world.leader_view, world.now(), backlog);
         backlog = decision.backlog.unwrap();
-        for op in decision.ops {
-            let Answer::Coordinated { changes } = world.apply(op) else { panic!("it answers so") };
+        for command in decision.commands {
+            let Answer::Coordinated { changes } = world.apply(command) else { panic!("it answers so") };
             assert!(changes.iter().all(Result::is_ok), "{changes:?}");
             started += changes.len();
         }

@@ -10,8 +10,8 @@ use super::world::{World, id};
 use crate::engine::metadata::brought::BroughtCommand;
 use crate::engine::metadata::profile::{NodeProfile, RegisterNode};
 use crate::engine::metadata::{
-    Answer, Change, Choice, Command, LogEntry, MAX_BATCH, Metadata, NewMigration, Op, Register,
-    RejectionCode, ShardRow, SplitCommand, Wish, apply_log_entry, check,
+    Answer, Change, Choice, Command, LogEntry, MAX_BATCH, Metadata, NewMigration, Register, RejectionCode,
+    Replayed, ShardRow, SplitCommand, Wish, apply_log_entry, check,
 };
 
 impl World {
@@ -24,7 +24,7 @@ impl World {
         let lease_over_of = self.metadata.node(&id(name)).map(|row| row.incarnation);
         self.register(name, "", |register| {
             let register = Register { store_id: store.to_owned(), lease_over_of, ..register };
-            Op::RegisterNode(RegisterNode { register, profile: NodeProfile::default() })
+            Command::RegisterNode(RegisterNode { register, profile: NodeProfile::default() })
         });
         self.store(name, shards);
     }
@@ -160,13 +160,13 @@ fn new_leader_completes_a_long_list_that_was_recorded_in_part() {
     world.bring("a", []);
     world.bring("b", 0..2_500);
     world.tick_in(&[]);
-    let ops = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).ops;
-    let size = |op: &Op| match op {
-        Op::Brought(BroughtCommand::Record { copies, .. }) => Some(copies.len()),
+    let commands = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).commands;
+    let size = |command: &Command| match command {
+        Command::Brought(BroughtCommand::Record { copies, .. }) => Some(copies.len()),
         _ => None,
     };
-    assert_eq!(ops.iter().filter_map(size).collect::<Vec<_>>(), [MAX_BATCH, MAX_BATCH, 500]);
-    world.apply(ops.into_iter().find(|op| size(op).is_some()).unwrap());
+    assert_eq!(commands.iter().filter_map(size).collect::<Vec<_>>(), [MAX_BATCH, MAX_BATCH, 500]);
+    world.apply(commands.into_iter().find(|command| size(command).is_some()).unwrap());
     world.now_ms += 20_000;
     world.lead();
     world.kill("b");
@@ -199,10 +199,14 @@ fn stores_are_new_after_an_upgrade_that_precedes_the_first_assignment() {
         let settings = World::founded(1, 1).metadata.founded().unwrap().settings.clone();
         let assign =
             Change::Assign { shard: ShardId(0), if_epoch: Epoch(0), primary: id("a"), replicas: Vec::new() };
-        let coordinate = |changes| Command::Coordinate { changes };
+        let coordinate = Command::coordinate;
         let entries = [
-            LogEntry::new("test", None, Command::Found { cluster_id: "c".to_owned(), settings }),
-            LogEntry::new("test", None, Command::Register(registration("a", "store-a"))),
+            LogEntry::new(
+                "test",
+                None,
+                Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None },
+            ),
+            LogEntry::new("test", None, Command::Replayed(Replayed::Register(registration("a", "store-a")))),
             LogEntry::new("test", None, coordinate(Vec::from_iter(is_assigned.then_some(assign)))),
             LogEntry::upgrading("test", coordinate(Vec::new())),
         ];
@@ -245,7 +249,10 @@ fn store_that_a_shard_waits_for_is_replaced_only_with_consent() {
     world.settle();
     world.kill("a");
     world.tick_until(|world| !world.metadata.is_alive(&id("a")));
-    assert_eq!(world.refuses(Command::Register(registration("a", "empty"))).code, RejectionCode::LastCopy);
+    assert_eq!(
+        world.refuses(Command::Replayed(Replayed::Register(registration("a", "empty")))).code,
+        RejectionCode::LastCopy
+    );
 }
 
 #[test]
@@ -305,7 +312,7 @@ fn shard_is_not_reassigned_when_its_holder_dies_while_it_initializes() {
     assert!(world.explanation(0).contains("initializes on no other node"));
     let (if_epoch, replicas) = (world.row(0).epoch, Vec::new());
     let assign = Change::Assign { shard: ShardId(0), if_epoch, primary: id("b"), replicas };
-    let answer = world.apply(Command::Coordinate { changes: vec![assign] });
+    let answer = world.apply(Command::coordinate(vec![assign]));
     assert!(matches!(answer, Answer::Coordinated { changes } if changes[0].is_err()));
     world.bring("a", [0]);
     world.settle();
@@ -320,7 +327,11 @@ fn shard_starts_above_the_epoch_of_its_copy() {
     let copies = [(0, 7), (1, u64::MAX)]
         .map(|(shard, epoch)| (ShardId(shard), Position { epoch: Epoch(epoch), n: 1 }));
     let incarnation = world.nodes[&id("a")].incarnation;
-    world.apply(Op::Brought(BroughtCommand::Record { node: id("a"), incarnation, copies: copies.to_vec() }));
+    world.apply(Command::Brought(BroughtCommand::Record {
+        node: id("a"),
+        incarnation,
+        copies: copies.to_vec(),
+    }));
     world.settle();
     assert_eq!([0, 1].map(|shard| world.row(shard).epoch.0), [8, (1 << 52) + 1]);
 }
@@ -335,7 +346,7 @@ fn late_copy_is_spared_by_balancing_moves_drains_and_rebuilds_until_it_is_discar
     world.wish("a", Wish::Drain);
     world.settle();
     assert!((0..3).all(|shard| world.keeps("b", shard)));
-    world.apply(Op::Brought(BroughtCommand::Discard { node: id("b"), shard: Some(ShardId(1)) }));
+    world.apply(Command::Brought(BroughtCommand::Discard { node: id("b"), shard: Some(ShardId(1)) }));
     world.settle();
     assert_eq!(world.owners(), "abab");
 
@@ -345,7 +356,7 @@ fn late_copy_is_spared_by_balancing_moves_drains_and_rebuilds_until_it_is_discar
     world.kill("b");
     world.run_ms(20_000);
     assert!(world.keeps("c", 0));
-    world.apply(Op::Brought(BroughtCommand::Discard { node: id("c"), shard: None }));
+    world.apply(Command::Brought(BroughtCommand::Discard { node: id("c"), shard: None }));
     world.tick_until(|world| world.row(0).in_sync.contains(&id("c")));
 }
 
@@ -418,12 +429,12 @@ fn store_that_replaces_an_initializing_replica_keeps_its_own_copy() {
 fn split_is_cancelled_if_a_node_brings_the_id_of_its_new_shard() {
     let mut world = serving(1, 1, &["a"]);
     let (shard, reason) = (ShardId(0), String::new());
-    world.apply(Op::Split(SplitCommand::Queue { shard, if_epoch: None, reason, is_automatic: false }));
+    world.apply(Command::Split(SplitCommand::Queue { shard, if_epoch: None, reason, is_automatic: false }));
     assert_eq!(world.metadata.split_of(shard).unwrap().into, ShardId(1));
     world.bring("b", []);
     let (node, copies) = (id("b"), vec![(ShardId(1), Position { epoch: Epoch(1), n: 1 })]);
     let incarnation = world.metadata.node(&node).unwrap().incarnation;
-    world.apply(Op::Brought(BroughtCommand::Record { node, incarnation, copies }));
+    world.apply(Command::Brought(BroughtCommand::Record { node, incarnation, copies }));
     assert!(world.metadata.split_of(shard).is_none());
     assert_eq!(world.metadata.next_shard_id(), Some(ShardId(2)));
 }

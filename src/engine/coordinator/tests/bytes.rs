@@ -141,9 +141,10 @@ fn byte_balancing_waits_for_all_primary_sizes() {
     assert!(planned_moves(&world) > 0);
     let incarnation = world.metadata.node(&id("d3")).unwrap().incarnation;
     world.leader_view = heard;
-    world.apply(crate::engine::metadata::Command::Coordinate {
-        changes: vec![Change::Down { node: id("d3"), incarnation }],
-    });
+    world.apply(crate::engine::metadata::Command::coordinate(vec![Change::Down {
+        node: id("d3"),
+        incarnation,
+    }]));
     let options = plan_options(&world.metadata, &world.leader_view, world.now());
     let planned = planned(&world.metadata, &world.leader_view, world.metadata.policy(), &options);
     assert_eq!(planned.for_load, 0, "a node that is down says nothing");

@@ -14,7 +14,7 @@ use super::*;
 use crate::engine::coordinator::explain;
 use crate::engine::metadata::check::check;
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
-use crate::engine::metadata::{Answer, Op};
+use crate::engine::metadata::{Answer, Command};
 use crate::engine::placement::{PlanOptions, Planned, planned};
 
 /// Builds a cluster whose nodes `d1`, `d2` and so on hold only named collections.
@@ -46,7 +46,7 @@ impl World {
             placement,
             restore: None,
         };
-        let Answer::Shard { shard } = self.apply(Op::Collection(CollectionCommand::Create(new))) else {
+        let Answer::Shard { shard } = self.apply(Command::Collection(CollectionCommand::Create(new))) else {
             panic!("a creation answers with the first shard")
         };
         CollectionId(shard.id.0)
@@ -58,7 +58,7 @@ impl World {
 
     fn update(&mut self, name: &str, settings: SettingsChange, placement: Option<Rules>) {
         let collection = name.to_owned();
-        self.apply(Op::Collection(CollectionCommand::Update {
+        self.apply(Command::Collection(CollectionCommand::Update {
             collection,
             settings,
             placement,
@@ -67,7 +67,7 @@ impl World {
     }
 
     pub(crate) fn drop_collection(&mut self, name: &str, grace_ms: u64) {
-        self.apply(Op::Collection(CollectionCommand::Drop {
+        self.apply(Command::Collection(CollectionCommand::Drop {
             collection: name.to_owned(),
             grace_ms,
             if_match: None,

@@ -20,7 +20,7 @@ use super::world::{World, id};
 #[cfg(test)]
 use crate::engine::health::collections::describe;
 use crate::engine::leader_view::Cause;
-use crate::engine::metadata::{Change, Command, NewMigration, Op, SplitCommand, Wish};
+use crate::engine::metadata::{Change, Command, NewMigration, SplitCommand, Wish};
 use crate::engine::migration::removal::{Hold, hold};
 
 fn suspected(node: &NodeId, symptom: Symptom) -> SuspectedNode {
@@ -181,7 +181,7 @@ impl Scene {
             if let Some(command) = slow_nodes::due(&world.metadata, &world.leader_view, world.now())
                 .filter(|_| cause == Cause::SetAside)
             {
-                world.apply(Op::SlowNode(command));
+                world.apply(Command::SlowNode(command));
             }
         }
         self.world.tick();
@@ -512,7 +512,7 @@ fn split_waits_for_an_impaired_node() {
         let mut scene = Scene::new(3, 1, 3);
         let (shard, replica) = (scene.first_shard(), scene.holders().swap_remove(1));
         let queue = SplitCommand::Queue { shard, if_epoch: None, reason: String::new(), is_automatic: false };
-        scene.world.apply(Op::Split(queue));
+        scene.world.apply(Command::Split(queue));
         let steps = |world: &World| plan_split_steps(&world.metadata, &world.leader_view, world.now()).len();
         assert_eq!(steps(&scene.world), 1);
         scene.impair(&replica, cause);

@@ -13,7 +13,7 @@ use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::collections::CollectionCommand;
 use crate::engine::metadata::integrity::IntegrityChange;
-use crate::engine::metadata::{Change, Command, NewMigration, Op, SettingsCommand, SplitCommand, view};
+use crate::engine::metadata::{Change, Command, NewMigration, Replayed, SplitCommand, view};
 
 const SHARD: ShardId = ShardId(0);
 /// How long a quorum takes to confirm each heartbeat.
@@ -60,13 +60,13 @@ impl Leader {
         json!(self.send(name, fields).unwrap().response)
     }
 
-    fn due(&self) -> Vec<Op> {
+    fn due(&self) -> Vec<Command> {
         routine::due(&self.world.metadata, &self.world.leader_view, &self.observed, self.world.now())
     }
 
     fn declare_down(&mut self) {
         let changes = vec![Change::Down { node: id("d1"), incarnation: Incarnation(1) }];
-        self.world.apply(Command::Coordinate { changes });
+        self.world.apply(Command::coordinate(changes));
     }
 
     fn restart(&mut self) {
@@ -177,7 +177,7 @@ fn refused_heartbeat_changes_nothing() {
     let mut leader = Leader::new();
     let split =
         SplitCommand::Queue { shard: SHARD, if_epoch: None, reason: String::new(), is_automatic: false };
-    leader.world.apply(Op::Split(split));
+    leader.world.apply(Command::Split(split));
     let before = format!("{:?}", (&leader.world.leader_view, &leader.observed));
     for (node, fields, expected) in [
         ("d9", json!({}), HeartbeatRefusal::NotFound),
@@ -194,15 +194,12 @@ fn refused_heartbeat_changes_nothing() {
 fn response_has_only_the_instructions_for_its_node() {
     let mut leader = Leader::new();
     let world = &mut leader.world;
-    world.apply(Op::Settings(SettingsCommand::SetWithoutQuorum {
-        value: WithoutQuorum::Stop,
-        if_match: None,
-    }));
-    world.apply(Op::Integrity(IntegrityChange::Verify { shard: Some(SHARD) }));
+    world.apply(Command::Replayed(Replayed::SetWithoutQuorum { value: WithoutQuorum::Stop, if_match: None }));
+    world.apply(Command::Integrity(IntegrityChange::Verify { shard: Some(SHARD) }));
     let verify = json!([{"id": world.revision(), "shard": 0}]);
     let (docs, created) = (world.create("docs", 1, 1), world.revision().0);
     world.drop_collection("docs", 0);
-    world.apply(Op::Collection(CollectionCommand::Purge { id: docs, if_revision: world.revision() }));
+    world.apply(Command::Collection(CollectionCommand::Purge { id: docs, if_revision: world.revision() }));
     let assignments = world.metadata.node(&id("d2")).unwrap().assignments_revision;
     // Only a node that is fenced by copies can be suspected.
     world.fence("d1");
@@ -342,11 +339,11 @@ fn driver_wakes_only_if_a_decision_may_change() {
 #[test]
 fn accepted_heartbeat_makes_commits_due() {
     let epoch = Leader::new().world.metadata.shard(SHARD).unwrap().epoch;
-    let subject = |op: &Op| match op {
-        Op::RaiseCheckpoints(raise) if !raise.shards.is_empty() => "position",
-        Op::RaiseCheckpoints(raise) if !raise.stores.is_empty() => "stored",
-        Op::RaiseCheckpoints(_) => "fenced",
-        Op::Integrity(IntegrityChange::Record { .. }) => "damage",
+    let subject = |command: &Command| match command {
+        Command::RaiseCheckpoints(raise) if !raise.shards.is_empty() => "position",
+        Command::RaiseCheckpoints(raise) if !raise.stores.is_empty() => "stored",
+        Command::RaiseCheckpoints(_) => "fenced",
+        Command::Integrity(IntegrityChange::Record { .. }) => "damage",
         other => panic!("unexpected {other:?}"),
     };
     for (fields, expected) in [

@@ -5,11 +5,11 @@ use ruvector_cluster_protocol::wire::{CollectionMemory, MemoryReport};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::engine::metadata::{NewMigration, Op};
+use crate::engine::metadata::{Command, NewMigration};
 use crate::engine::placement::{PlanOptions, planned};
 
 fn set(world: &mut World, settings: &Value) {
-    world.apply(Op::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
+    world.apply(Command::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
 }
 
 /// Builds a cluster with two copies of each shard, of 100 bytes each, on d1 and d2.

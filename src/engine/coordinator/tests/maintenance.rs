@@ -12,7 +12,7 @@ use super::settled;
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::maintenance::stop_safety;
-use crate::engine::metadata::{Change, Command, NewMigration, Op, Wish};
+use crate::engine::metadata::{Change, Command, NewMigration, Wish};
 use crate::engine::placement::{Extent, PlanOptions, plan};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -24,8 +24,11 @@ impl World {
 
     /// Applies the grants that are due, none of which may be rejected.
     fn grant(&mut self) {
-        let ops = decide(&self.metadata, &self.leader_view, self.now(), &[Lane::Background]).ops;
-        ops.into_iter().filter(|op| matches!(op, Op::GrantMaintenance(_))).for_each(|op| _ = self.apply(op));
+        let commands = decide(&self.metadata, &self.leader_view, self.now(), &[Lane::Background]).commands;
+        commands
+            .into_iter()
+            .filter(|command| matches!(command, Command::GrantMaintenance(_)))
+            .for_each(|command| _ = self.apply(command));
     }
 
     fn run_queue(&mut self, ticks: usize) {

@@ -7,7 +7,7 @@ use super::world::{World, id};
 use crate::engine::coordinator::batches::MAX_VERDICT_COPIES;
 use crate::engine::coordinator::decide::{Decision, Lane, decide};
 use crate::engine::coordinator::verdicts::MAX_FAILOVERS;
-use crate::engine::metadata::{Answer, Change, Command, MAX_BATCH, Op};
+use crate::engine::metadata::{Answer, Change, Command, MAX_BATCH};
 
 /// Assigns each shard to the nodes that `copies` names, primary first. Then `a` and `b` stop, and `c` survives.
 fn after_failure(shards: usize, copies: impl Fn(usize) -> [&'static str; 2]) -> World {
@@ -20,7 +20,7 @@ fn after_failure(shards: usize, copies: impl Fn(usize) -> [&'static str; 2]) -> 
         Change::Assign { shard: ShardId(shard as u32), if_epoch: Epoch(0), primary, replicas: vec![replica] }
     };
     for changes in (0..shards).map(assign).collect::<Vec<_>>().chunks(MAX_BATCH) {
-        world.apply(Command::Coordinate { changes: changes.to_vec() });
+        world.apply(Command::coordinate(changes.to_vec()));
     }
     world.lead();
     for name in ["a", "b"] {
@@ -38,8 +38,10 @@ fn alternating(shard: usize) -> [&'static str; 2] {
 /// Makes and applies one urgent decision.
 fn round(world: &mut World) -> Decision {
     let decision = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Urgent]);
-    for op in &decision.ops {
-        let Answer::Coordinated { changes } = world.apply(op.clone()) else { panic!("{op:?} is no batch") };
+    for command in &decision.commands {
+        let Answer::Coordinated { changes } = world.apply(command.clone()) else {
+            panic!("{command:?} is no batch")
+        };
         assert_eq!(changes.into_iter().find_map(Result::err), None);
     }
     decision
@@ -48,13 +50,13 @@ fn round(world: &mut World) -> Decision {
 fn failed_over(decision: &Decision) -> Vec<ShardId> {
     let shard_of =
         |change: &Change| if let Change::Failover { shard, .. } = change { Some(*shard) } else { None };
-    decision.ops.iter().filter_map(Op::changes).flatten().filter_map(shard_of).collect()
+    decision.commands.iter().filter_map(Command::changes).flatten().filter_map(shard_of).collect()
 }
 
 fn verdicts_per_command(decision: &Decision) -> Vec<usize> {
     let count =
         |changes: &[Change]| changes.iter().filter(|change| matches!(change, Change::Down { .. })).count();
-    decision.ops.iter().filter_map(Op::changes).map(count).collect()
+    decision.commands.iter().filter_map(Command::changes).map(count).collect()
 }
 
 #[test]

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use super::*;
 use crate::engine::metadata::for_tools::register_with_minimums;
 use crate::engine::metadata::{
-    Answer, LogEntry, NewMigration, Op, RaiseCheckpoints, Register, RejectionCode, ShardRow, SplitCommand,
-    SplitStep, apply_log_entry,
+    Answer, Command, LogEntry, NewMigration, RaiseCheckpoints, Register, RejectionCode, ShardRow,
+    SplitCommand, SplitStep, apply_log_entry,
 };
 
 const SHARD: ShardId = ShardId(0);
 
 fn set(world: &mut World, settings: &Value) {
-    world.apply(Op::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
+    world.apply(Command::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
 }
 
 fn start(world: &mut World, name: &str) {
@@ -117,13 +117,13 @@ fn created_alone() -> World {
     for node in ["d2", "d3"] {
         world.kill(node);
         let down = Change::Down { node: id(node), incarnation: world.nodes[&id(node)].incarnation };
-        world.apply(Command::Coordinate { changes: vec![down] });
+        world.apply(Command::coordinate(vec![down]));
     }
     world.tick_until(|world| row(world).was_opened());
     world
 }
 
-fn with_new_store(register: Register) -> Op {
+fn with_new_store(register: Register) -> Command {
     register_with_minimums(Register { store_id: "new".to_owned(), ..register })
 }
 
@@ -159,10 +159,10 @@ fn minimum_stays_in_both_halves_until_an_operator_lowers_it_or_the_factor() {
     let Alone { mut world, .. } = alone();
     let queue =
         SplitCommand::Queue { shard: SHARD, if_epoch: None, reason: String::new(), is_automatic: false };
-    world.apply(Op::Split(queue));
+    world.apply(Command::Split(queue));
     let into = world.metadata.split_of(SHARD).unwrap().into;
     for step in [SplitStep::Start, SplitStep::Cut] {
-        world.apply(Op::Split(SplitCommand::Step { shard: SHARD, into, step }));
+        world.apply(Command::Split(SplitCommand::Step { shard: SHARD, into, step }));
     }
     let half = world.metadata.shard(into).unwrap();
     assert_eq!((half.min_in_sync, &half.complete), (Some(2), &row(&world).complete));
@@ -187,7 +187,8 @@ fn stored_one_becomes_auto_and_a_later_one_stays() {
     // The nodes registered before the cluster could record that they obey minimums.
     world.upgrades = true;
     let shard_minimums = world.metadata.nodes().map(|row| (row.id.clone(), row.incarnation)).collect();
-    world.apply(Op::RaiseCheckpoints(RaiseCheckpoints { shard_minimums, ..RaiseCheckpoints::default() }));
+    world
+        .apply(Command::RaiseCheckpoints(RaiseCheckpoints { shard_minimums, ..RaiseCheckpoints::default() }));
     assert_eq!((world.metadata.min_in_sync_setting(), minimum(&world)), (MinInSync::Auto, 2));
     set(&mut world, &json!({"min_in_sync": 1}));
     set(&mut world, &json!({"memory_watermark": 0.5}));
@@ -234,7 +235,7 @@ fn complete_copy_does_not_replace_a_live_primary() {
     world.tick_until(|world| world.metadata.is_alive(&complete));
     let failover = Change::Failover { shard: SHARD, if_epoch: row(&world).epoch, to: complete };
     let mut state = world.metadata.clone();
-    let entry = LogEntry::new("test", None, Command::Coordinate { changes: vec![failover] });
+    let entry = LogEntry::new("test", None, Command::coordinate(vec![failover]));
     apply_log_entry(&mut state, world.revision().0 + 1, world.now_ms, &entry);
     assert_eq!(state.shard(SHARD), Some(row(&world)));
 }

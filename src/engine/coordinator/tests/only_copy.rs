@@ -8,7 +8,7 @@ use super::super::decide::{Lane, decide};
 use super::world::World;
 use super::world::deliver;
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::{Change, Command, NewMigration, Op, ShardRow};
+use crate::engine::metadata::{Change, Command, NewMigration, ShardRow};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -156,7 +156,7 @@ fn goes(world: &World, node: &NodeId, installed_revision: Revision, epoch: Epoch
     leader_view.record_heartbeat(node, &request, 1, 0);
     let decision = decide(&world.metadata, &leader_view, world.now(), &[Lane::Background]);
     let goes = |change: &Change| matches!(change, Change::Retire { node: of, .. } if *of == *node);
-    decision.ops.iter().filter_map(Op::changes).flatten().any(goes)
+    decision.commands.iter().filter_map(Command::changes).flatten().any(goes)
 }
 
 /// A heartbeat that was in flight during a deletion must not trigger a second one, which would abort a new move to that node.

@@ -121,10 +121,10 @@ fn repair_that_was_queued_without_a_slot_gets_one() {
     world.set_policy(|policy| policy.max_migrations = 1);
     world.begin_join("new");
     world.wish(&world.bystander(), Wish::Drain);
-    let ops = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).ops;
-    let mut changes = ops[0].changes().unwrap().to_vec();
+    let commands = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).commands;
+    let mut changes = commands[0].changes().unwrap().to_vec();
     assert!(matches!(changes.remove(0), Change::Step { .. }), "this cancellation is lost");
-    world.apply(Command::Coordinate { changes });
+    world.apply(Command::coordinate(changes));
     world.run_ms(1_000);
     assert!(
         matches!(&world.transfers()[..], [row] if row.has_begun() && is_repair(row)),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::super::explain;
 use super::world::{World, id};
 use crate::engine::metadata::restarts::{Attempt, RecordStart, StuckStart};
-use crate::engine::metadata::{Op, Wish};
+use crate::engine::metadata::{Command, Wish};
 
 const MINUTE_MS: u64 = 60_000;
 const REPORT_MS: u64 = 5_000;
@@ -25,7 +25,7 @@ fn cluster() -> World {
 }
 
 fn set(world: &mut World, settings: Value) {
-    world.apply(Op::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
+    world.apply(Command::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
 }
 
 fn stop(world: &mut World, name: &str) {
@@ -37,7 +37,7 @@ fn stop(world: &mut World, name: &str) {
 
 fn report(world: &mut World, store_id: &str, start: u64, bytes_processed: u64) {
     let attempt = Attempt { id: start, copies_opened: 0, copies_total: 7, bytes_processed };
-    world.apply(Op::RecordStart(RecordStart { node: id("d1"), store_id: store_id.to_owned(), attempt }));
+    world.apply(Command::RecordStart(RecordStart { node: id("d1"), store_id: store_id.to_owned(), attempt }));
 }
 
 /// Lets d1 load its first copy for `ms`.

@@ -174,7 +174,7 @@ fn removing_an_alias_while_suspended_hides_no_later_record() {
     let (mut restored, removal) = (Cluster::restored(&cluster), aliases(&[("current", Some("docs"), None)]));
     [removal.clone(), drop_of("docs", 1_000), undrop_of(old, Some("old"))]
         .into_iter()
-        .for_each(|op| cluster.ok(op));
+        .for_each(|command| cluster.ok(command));
     let new = cluster.create("docs");
     restored.ok(removal);
     restored.merge(&cluster, &[old, new]);

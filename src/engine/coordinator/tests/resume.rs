@@ -11,7 +11,7 @@ use super::settled;
 use super::world::{World, id};
 use crate::engine::leader_view::{LastHeartbeat, LeaderView};
 use crate::engine::metadata::{
-    COMMAND_VERSION, Choice, Command, HeardNode, LogEntry, Metadata, Op, RESTORE_STEP, RaiseCheckpoints,
+    COMMAND_VERSION, Choice, Command, HeardNode, LogEntry, Metadata, RESTORE_STEP, RaiseCheckpoints,
     RejectionCode, RequestKey, Resume, Wish, apply_log_entry,
 };
 
@@ -124,8 +124,7 @@ fn resume_command_is_at_most_256_kib() {
         let command =
             Command::Resume(Resume { heard, without, accept_data_loss: false, choices, last: false });
         let key = Some(RequestKey { key: "k".repeat(256), fingerprint: "f".repeat(16) });
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key, command };
         serde_json::to_vec(&entry).unwrap().len()
     };
     let batches = plan.batches();
@@ -252,7 +251,7 @@ fn copies_behind_the_backups_checkpoint_do_not_count() {
     let mut backup = world.metadata.clone();
     let (shard, index) = (ShardId(0), backup.revision().0 + 1);
     let shards = vec![(shard, backup.shard(shard).unwrap().epoch, u64::MAX)];
-    let raise = Op::RaiseCheckpoints(RaiseCheckpoints { shards, ..RaiseCheckpoints::default() });
+    let raise = Command::RaiseCheckpoints(RaiseCheckpoints { shards, ..RaiseCheckpoints::default() });
     apply_log_entry(&mut backup, index, 0, &LogEntry::new("test", None, raise)).outcome.result.unwrap();
     world.restore(&backup);
     world.run_ms(2_000);

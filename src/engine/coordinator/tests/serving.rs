@@ -12,7 +12,7 @@ use super::super::maintenance::stop_safety;
 use super::world::{World, deliver, id};
 use crate::engine::leader_view::{Cause, Need};
 use crate::engine::metadata::profile::{NodeProfile, RegisterNode};
-use crate::engine::metadata::{Change, Command, NewMigration, Op, Register, Wish};
+use crate::engine::metadata::{Change, Command, NewMigration, Register, Wish};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -238,7 +238,7 @@ fn shard_is_not_taken_from_a_server_that_has_registered_since_it_gave_up() {
             let store_id = if has_new_store { "new".to_owned() } else { register.store_id.clone() };
             let register = Register { store_id, accept_data_loss: true, lease_over_of, ..register };
             let profile = NodeProfile::new(&[], Some(Shared.kind()), false);
-            Op::RegisterNode(RegisterNode { register, profile })
+            Command::RegisterNode(RegisterNode { register, profile })
         });
         let shard = world.metadata.shard(SHARD).unwrap();
         assert!(!world.metadata.may_take_over(shard, &standby, |_| true), "{has_new_store}: {shard:?}");

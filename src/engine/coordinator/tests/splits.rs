@@ -14,7 +14,7 @@ use crate::engine::coordinator::routine::Observed;
 use crate::engine::coordinator::splits::{plan_automatic_splits, wanted_splits};
 use crate::engine::load::LONG_MS;
 use crate::engine::metadata::check::check;
-use crate::engine::metadata::{Command, Metadata, Op, SettingsCommand, SplitCommand, SplitPolicyChange};
+use crate::engine::metadata::{Command, Metadata, SettingsCommand, SplitCommand, SplitPolicyChange};
 
 const NODES: [&str; 3] = ["d1", "d2", "d3"];
 
@@ -27,7 +27,7 @@ fn world() -> World {
 }
 
 fn queue(world: &mut World, shard: u32) {
-    world.apply(Op::Split(SplitCommand::Queue {
+    world.apply(Command::Split(SplitCommand::Queue {
         shard: ShardId(shard),
         if_epoch: None,
         reason: "test".to_owned(),
@@ -38,10 +38,11 @@ fn queue(world: &mut World, shard: u32) {
 /// Lets the nodes report, and applies the leader's steps. Returns the phases of the splits that remain.
 fn step(world: &mut World) -> Vec<SplitPhase> {
     world.run_ms(1_000);
-    for op in
-        decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Routine(&Observed::default())]).ops
+    for command in
+        decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Routine(&Observed::default())])
+            .commands
     {
-        world.apply(op);
+        world.apply(command);
     }
     let loaded = Metadata::from_rows(world.metadata.to_rows()).unwrap();
     assert!(check(&loaded).is_empty() && loaded.to_rows().eq(world.metadata.to_rows()));
@@ -63,7 +64,7 @@ fn split_first(world: &mut World) {
 }
 
 fn set(world: &mut World, splits: SplitPolicyChange) {
-    world.apply(Op::Settings(SettingsCommand::Set {
+    world.apply(Command::Settings(SettingsCommand::Set {
         failure_timeout_ms: None,
         set_aside_slow_nodes: None,
         restarts: Default::default(),
@@ -132,13 +133,14 @@ fn the_largest_shard_splits_unless_it_just_did_or_migrations_are_paused() {
 #[test]
 fn automatic_split_is_a_background_decision_that_goes_stale_with_its_settings() {
     let mut world = world();
-    let due =
-        |world: &World| decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).ops;
+    let due = |world: &World| {
+        decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).commands
+    };
     let limit = |bytes| SplitPolicyChange { bytes: Some(bytes), hot: None, interval_ms: None };
     world.sizes = [(ShardId(0), 300), (ShardId(2), 200)].into();
     world.run_ms(1_000);
     set(&mut world, limit(100));
-    let (base, [queue]) = (world.metadata.revision(), <[Op; 1]>::try_from(due(&world)).unwrap());
+    let (base, [queue]) = (world.metadata.revision(), <[Command; 1]>::try_from(due(&world)).unwrap());
     assert_eq!(drop_stale_changes(queue.clone(), base, &world.metadata).as_ref(), Some(&queue));
     set(&mut world, limit(150));
     assert_eq!(drop_stale_changes(queue.clone(), base, &world.metadata), None);
@@ -181,7 +183,7 @@ fn a_reported_cut_cannot_use_up_the_ids_of_a_restored_cluster() {
     let cuts = (0..)
         .zip([next.0 - 1, next.0, u32::MAX])
         .map(|(from, into)| Cut::new(ShardId(from), ShardId(into), Epoch(5)));
-    world.apply(Op::Split(SplitCommand::Restore(cuts.collect())));
+    world.apply(Command::Split(SplitCommand::Restore(cuts.collect())));
     assert_eq!((world.metadata.shard_counts().total, world.metadata.next_shard_id()), (4, Some(next)));
 }
 
@@ -192,7 +194,9 @@ fn a_higher_limit_cancels_only_automatic_splits() {
     world.sizes = [(ShardId(0), 300)].into();
     world.run_ms(1_000);
     set(&mut world, limit(100));
-    world.apply(Op::Split(plan_automatic_splits(&world.metadata, &world.leader_view, world.now()).remove(0)));
+    world.apply(Command::Split(
+        plan_automatic_splits(&world.metadata, &world.leader_view, world.now()).remove(0),
+    ));
     queue(&mut world, 1);
     for (bytes, remaining) in [(50, 2), (1_000, 1)] {
         set(&mut world, limit(bytes));

@@ -10,27 +10,27 @@ use super::super::brought;
 use super::super::decide::{Lane, decide};
 use super::settled;
 use super::world::{World, id};
-use crate::engine::metadata::{Answer, Change, Command, NewMigration, Op};
+use crate::engine::metadata::{Answer, Change, Command, NewMigration};
 
 /// Adds d7, which reports its free space and that it brings no copies. Plans nothing.
 fn join(world: &mut World) {
     world.join("d7", "r1");
     world.tick_in(&[]);
     for command in brought::due(&world.metadata, &world.leader_view) {
-        world.apply(Op::Brought(command));
+        world.apply(Command::Brought(command));
     }
 }
 
 /// Makes a background decision now.
-fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Op) {
+fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Command) {
     world.leader_view.observe_state(&world.metadata, world.now_ms);
     let now = world.now();
     let mut decision = decide(&world.metadata, &world.leader_view, now, &[Lane::Background]);
-    assert_eq!(decision.ops.len(), 1);
-    (world.metadata.revision(), decision.ops.remove(0))
+    assert_eq!(decision.commands.len(), 1);
+    (world.metadata.revision(), decision.commands.remove(0))
 }
 
-fn shards(command: &Op) -> BTreeSet<ShardId> {
+fn shards(command: &Command) -> BTreeSet<ShardId> {
     let changes = command.changes().unwrap();
     let shard = |change: &Change| match change {
         Change::Migrate(request) => request.shard,

@@ -8,7 +8,7 @@ use super::super::explain;
 use super::super::splits::plan_split_steps;
 use super::settled;
 use super::world::{TICK_MS, World, id};
-use crate::engine::metadata::{Change, Command, NewMigration, Op, SplitCommand};
+use crate::engine::metadata::{Change, Command, NewMigration, SplitCommand};
 use crate::engine::migration::Slots;
 
 const SHARD: ShardId = ShardId(0);
@@ -170,7 +170,7 @@ fn move_does_not_wait_for_a_new_primary_that_stalls_before_it_serves() {
     assert_eq!(row.kind, MigrationKind::Move);
     let step = crate::engine::metadata::Step::CutOver;
     let changes = vec![Change::Step { migration: row.id, if_epoch: row.epoch, if_phase: row.phase, step }];
-    world.apply(Command::Coordinate { changes });
+    world.apply(Command::coordinate(changes));
     assert_eq!(primary(&world), "spare");
     world.tick();
     assert_ne!(primary(&world), "spare");
@@ -200,12 +200,17 @@ fn split_gives_way_during_a_stall_and_starts_again_once_the_copy_is_rebuilt() {
     let mut world = with_spare(3);
     let step = |world: &mut World| {
         for command in plan_split_steps(&world.metadata, &world.leader_view, world.now()) {
-            world.apply(Op::Split(command));
+            world.apply(Command::Split(command));
         }
         world.metadata.split_of(SHARD).unwrap().phase
     };
     let reason = String::new();
-    world.apply(Op::Split(SplitCommand::Queue { shard: SHARD, if_epoch: None, reason, is_automatic: false }));
+    world.apply(Command::Split(SplitCommand::Queue {
+        shard: SHARD,
+        if_epoch: None,
+        reason,
+        is_automatic: false,
+    }));
     assert_eq!(step(&mut world), SplitPhase::Dividing);
     let replica = world.metadata.shard(SHARD).unwrap().replicas[0].clone();
     world.stall(replica.as_str());

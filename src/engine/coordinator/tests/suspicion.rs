@@ -111,7 +111,7 @@ fn node_that_is_not_fenced_by_copies_keeps_its_primaries_until_its_lease_expires
     world.settle();
     let shard = world.metadata.shards().find(|row| row.primary == Some(id("d1"))).unwrap();
     let failover = Change::Failover { shard: shard.id, if_epoch: shard.epoch, to: shard.replicas[0].clone() };
-    let answer = world.apply(Command::Coordinate { changes: vec![failover] });
+    let answer = world.apply(Command::coordinate(vec![failover]));
     assert!(matches!(&answer, Answer::Coordinated { changes } if changes[0].is_err()), "{answer:?}");
     report(&mut world, &NODES[1..], &["d1"], Symptom::Refused);
     assert_eq!(failover_ms(&mut world), 4_250);

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::wire::HeartbeatRequest;
 use serde_json::json;
 
 use super::world::{TICK_MS, World, deliver, id};
-use crate::engine::metadata::Op;
+use crate::engine::metadata::Command;
 
 /// Returns a cluster with a failure timeout of 20 s. Only the node `fenced` is fenced by copies.
 fn cluster() -> World {
@@ -19,13 +19,13 @@ fn cluster() -> World {
 
 fn set(world: &mut World, timeout_ms: u64) {
     let command = json!({"set": {"failure_timeout_ms": timeout_ms}});
-    world.apply(Op::Settings(serde_json::from_value(command).unwrap()));
+    world.apply(Command::Settings(serde_json::from_value(command).unwrap()));
 }
 
 fn tick(world: &mut World) {
     world.tick();
     if let Some(command) = world.leader_view.liveness.plan_settlement(&world.metadata, world.now_ms) {
-        world.apply(Op::SettleTimeout(command));
+        world.apply(Command::SettleTimeout(command));
     }
 }
 

@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::wire::{Forecast, MemoryReport, PatchNodeRequest, 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::engine::metadata::Op;
+use crate::engine::metadata::Command;
 use crate::engine::placement::what_if;
 
 const SHARD_BYTES: u64 = 1_000;
@@ -144,7 +144,7 @@ fn rebuilds_stop_at_the_predicted_watermark() {
 #[test]
 fn down_nodes_and_unfinished_copies_do_not_count_as_survivors() {
     let mut world = cluster(3);
-    world.apply(Op::Settings(serde_json::from_value(json!({"set": {"min_in_sync": 2}})).unwrap()));
+    world.apply(Command::Settings(serde_json::from_value(json!({"set": {"min_in_sync": 2}})).unwrap()));
     world.nodes.values_mut().for_each(|node| node.idles = true);
     world.kill("d1");
     world.tick_until(|world| {
@@ -187,7 +187,9 @@ fn fit_is_unknown_without_sizes_or_time() {
 fn bad_requests_name_their_cause() {
     let mut world = cluster(3);
     world.vectors = 5_000;
-    world.apply(Op::Settings(serde_json::from_value(json!({"set": {"splits": {"bytes": 2_000}}})).unwrap()));
+    world.apply(Command::Settings(
+        serde_json::from_value(json!({"set": {"splits": {"bytes": 2_000}}})).unwrap(),
+    ));
     world.tick();
     for (request, cause) in [
         (json!({"lose_nodes": ["d9"]}), "no data node d9"),

@@ -14,10 +14,9 @@ use super::super::heartbeat::{Heartbeat, HeartbeatOutcome, handle_heartbeat};
 use super::super::routine::Observed;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::liveness::Grant;
-use crate::engine::metadata::collections::CollectionCommand;
 use crate::engine::metadata::{
-    Answer, Change, Command, LogEntry, Metadata, MigrationRow, Op, RaiseCheckpoints, Register, Rejection,
-    Settings, SettingsCommand, ShardRow, Wish, apply_log_entry, view,
+    Answer, Change, Command, LogEntry, Metadata, MigrationRow, RaiseCheckpoints, Register, Rejection,
+    Replayed, Settings, SettingsCommand, ShardRow, Wish, apply_log_entry, view,
 };
 
 pub(crate) const TICK_MS: u64 = 250;
@@ -134,7 +133,7 @@ impl World {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        world.apply(Command::Found { cluster_id: "c".to_owned(), settings });
+        world.apply(Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None });
         world.lead();
         world
     }
@@ -146,26 +145,29 @@ impl World {
         self.leader_view.liveness.begin_leading(self.now_ms, 4_000, 1_000, nodes);
     }
 
-    pub(crate) fn apply(&mut self, op: impl Into<Op>) -> Answer {
-        self.outcome(op).expect("the command as a whole is sound")
+    pub(crate) fn apply(&mut self, command: Command) -> Answer {
+        self.outcome(command).expect("the command as a whole is sound")
     }
 
     pub(crate) fn refuses(&mut self, command: Command) -> Rejection {
         self.outcome(command).expect_err("the command as a whole is refused")
     }
 
-    fn outcome(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
+    fn outcome(&mut self, command: Command) -> Result<Answer, Rejection> {
         self.index += 1;
         let actor = self.actor.as_str();
-        let entry =
-            if self.upgrades { LogEntry::upgrading(actor, op) } else { LogEntry::new(actor, None, op) };
+        let entry = if self.upgrades {
+            LogEntry::upgrading(actor, command)
+        } else {
+            LogEntry::new(actor, None, command)
+        };
         apply_log_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result
     }
 
     /// Commits that the node's current incarnation is fenced by copies.
     pub(crate) fn fence(&mut self, name: &str) {
         let fenced = vec![(id(name), self.nodes[&id(name)].incarnation)];
-        let raise = Op::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
+        let raise = Command::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
         self.index += 1;
         apply_log_entry(&mut self.metadata, self.index, self.now_ms, &LogEntry::new("test", None, raise));
     }
@@ -182,30 +184,30 @@ impl World {
             splits: Default::default(),
             if_match: None,
         };
-        self.apply(Op::Settings(set));
+        self.apply(Command::Settings(set));
     }
 
     /// Registers a node that doesn't support collections.
     pub(crate) fn join(&mut self, name: &str, rack: &str) {
-        self.register(name, rack, |register| Command::Register(register).into());
+        self.register(name, rack, |register| Command::Replayed(Replayed::Register(register)));
     }
 
     /// Registers a node that supports collections, and holds `default` too.
     pub(crate) fn join_capable(&mut self, name: &str) {
         self.register(name, "", |register| {
-            Op::Collection(CollectionCommand::Register { register, named_only: false })
+            Command::Replayed(Replayed::RegisterCollections { register, named_only: false })
         });
     }
 
     pub(crate) fn join_named_only(&mut self, name: &str) {
         self.register(name, "", |register| {
-            Op::Collection(CollectionCommand::Register { register, named_only: true })
+            Command::Replayed(Replayed::RegisterCollections { register, named_only: true })
         });
     }
 
-    pub(crate) fn register(&mut self, name: &str, rack: &str, op: impl FnOnce(Register) -> Op) {
+    pub(crate) fn register(&mut self, name: &str, rack: &str, command: impl FnOnce(Register) -> Command) {
         let node = id(name);
-        let answer = self.apply(op(Register {
+        let answer = self.apply(command(Register {
             node: node.clone(),
             addr: format!("{name}:1"),
             store_id: format!("store-{name}"),
@@ -331,19 +333,21 @@ impl World {
         let decision = decide(&self.metadata, &self.leader_view, now, lanes);
         self.leader_view.observe_decision(decision.balancing, decision.load_watch);
         let mut decided = 0;
-        for op in decision.ops {
+        for command in decision.commands {
             // The tests of the maintenance queue apply its grants by hand.
             let is_grant =
-                matches!(op, Op::GrantMaintenance(_)) && self.metadata.attached_storage().is_some();
-            if is_grant || matches!(op, Op::Brought(_) | Op::TakeOver(_)) {
-                self.apply(op);
+                matches!(command, Command::GrantMaintenance(_)) && self.metadata.attached_storage().is_some();
+            if is_grant || matches!(command, Command::Brought(_) | Command::TakeOver(_)) {
+                self.apply(command);
                 decided += 1;
                 continue;
             }
             // The tests of splits queue and step them by hand.
-            let Some(changes) = op.changes().map(<[Change]>::to_vec) else { continue };
+            let Some(changes) = command.changes().map(<[Change]>::to_vec) else { continue };
             decided += changes.len();
-            let Answer::Coordinated { changes: results } = self.apply(op) else { panic!("it answers so") };
+            let Answer::Coordinated { changes: results } = self.apply(command) else {
+                panic!("it answers so")
+            };
             for (change, result) in changes.iter().zip(results) {
                 if let Err(rejection) = result {
                     self.refused.push(format!("{change:?}: {rejection}"));

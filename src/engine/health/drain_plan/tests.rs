@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::wire::{
 
 use super::*;
 use crate::engine::metadata::{
-    Answer, COMMAND_VERSION, Change, Command, LogEntry, Register, Settings, Wish, apply_log_entry,
+    Answer, COMMAND_VERSION, Change, Command, LogEntry, Register, Replayed, Settings, Wish, apply_log_entry,
 };
 
 const NOW_MS: u64 = 1_000_000;
@@ -37,9 +37,9 @@ impl Cluster {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        cluster.apply(Command::Found { cluster_id: "c".to_owned(), settings });
+        cluster.apply(Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None });
         for (name, rack, capacity_bytes) in nodes {
-            cluster.apply(Command::Register(Register {
+            cluster.apply(Command::Replayed(Replayed::Register(Register {
                 node: id(name),
                 addr: format!("{name}:1"),
                 store_id: format!("store-{name}"),
@@ -51,14 +51,14 @@ impl Cluster {
                 accept_data_loss: false,
                 lease_over_of: None,
                 if_match: None,
-            }));
+            })));
         }
         for (shard, held) in (0..).map(ShardId).zip(copies) {
             let if_epoch = cluster.state.shard(shard).unwrap().epoch;
             let (primary, replicas) = held.split_first().unwrap();
             let replicas = replicas.iter().map(|name| id(name)).collect();
             let assign = Change::Assign { shard, if_epoch, primary: id(primary), replicas };
-            cluster.apply(Command::Coordinate { changes: vec![assign] });
+            cluster.apply(Command::coordinate(vec![assign]));
             let row = cluster.state.shard(shard).unwrap();
             let member = |name: &&str| InSyncMember { node: id(name), incarnation: Incarnation(1) };
             let members = held.iter().map(member).collect();
@@ -81,8 +81,7 @@ impl Cluster {
 
     fn apply(&mut self, command: Command) -> Answer {
         self.index += 1;
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
         apply_log_entry(&mut self.state, self.index, NOW_MS, &entry).outcome.result.unwrap()
     }
 
@@ -175,7 +174,7 @@ fn ineligible_nodes_are_named_with_remedies() {
     let away = Wish::Maintain { duration_ms: 60_000 };
     cluster.apply(Command::SetIntent { node: id("d"), if_match: None, wish: away });
     let down = Change::Down { node: id("e"), incarnation: Incarnation(1) };
-    cluster.apply(Command::Coordinate { changes: vec![down] });
+    cluster.apply(Command::coordinate(vec![down]));
     let patch = PatchNodeRequest { capacity: Some(Thousandths(0)), ..PatchNodeRequest::default() };
     cluster.apply(Command::PatchNode { node: id("f"), if_match: None, patch });
     let detail = cluster.refusal("a");
@@ -244,10 +243,10 @@ fn shards_without_a_source_are_listed_separately() {
     let nodes = [("a", "r", None), ("b", "r", None), ("c", "r", None)];
     let mut cluster = Cluster::of(&nodes, &[&["a", "b"], &["b", "a"]]);
     let down = |name: &str| Change::Down { node: id(name), incarnation: Incarnation(1) };
-    cluster.apply(Command::Coordinate { changes: vec![down("b")] });
+    cluster.apply(Command::coordinate(vec![down("b")]));
     // Shard 1 needs a failover. Shard 0 can be copied.
     assert_says(&cluster.refusal("a"), &["1 of its 2 copies", "Shard 1 is initializing or failing over"]);
-    cluster.apply(Command::Coordinate { changes: vec![down("a")] });
+    cluster.apply(Command::coordinate(vec![down("a")]));
     assert_says(&cluster.refusal("a"), &["Shard 0, 1 has no live in-sync copy to copy from"]);
 }
 
@@ -257,7 +256,7 @@ fn drain_is_retryable_only_if_a_failover_is_its_only_obstacle() {
     for (nodes, is_transient) in [(&nodes[..], true), (&nodes[..2], false)] {
         let mut cluster = Cluster::of(nodes, &[&["a", "b"], &["b", "a"]]);
         let down = Change::Down { node: id("b"), incarnation: Incarnation(1) };
-        cluster.apply(Command::Coordinate { changes: vec![down] });
+        cluster.apply(Command::coordinate(vec![down]));
         assert_says(&cluster.refusal("a"), &["Shard 1 is initializing or failing over"]);
         assert_eq!(cluster.drain("a").unwrap_err().is_transient, is_transient);
     }
@@ -268,7 +267,7 @@ fn drain_is_accepted_while_its_only_target_deletes_an_older_copy() {
     let mut cluster = Cluster::of(&[("a", "r1", None), ("b", "r2", None)], &[&["a"]]);
     let (shard, node) = (ShardId(0), id("b"));
     let if_epoch = cluster.state.shard(shard).unwrap().epoch;
-    cluster.apply(Command::Coordinate { changes: vec![Change::Retire { shard, node, if_epoch }] });
+    cluster.apply(Command::coordinate(vec![Change::Retire { shard, node, if_epoch }]));
     assert!(cluster.state.retiring_row(shard, &id("b")).is_some());
     let targets: Vec<_> = cluster.drain("a").unwrap().moves.into_iter().map(|step| step.to).collect();
     assert_eq!(targets, [Some(id("b"))]);

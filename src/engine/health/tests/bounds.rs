@@ -10,7 +10,7 @@ fn health(world: &World, findings: Vec<Issue>) -> HealthReport {
 
 fn declare_down(world: &mut World, names: &[String]) {
     let down = |name: &String| Change::Down { node: id(name), incarnation: Incarnation(1) };
-    world.apply(Command::Coordinate { changes: names.iter().map(down).collect() });
+    world.apply(Command::coordinate(names.iter().map(down).collect()));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::engine::health::returns::Returns;
 use crate::engine::health::{drain_plan, vectors};
 use crate::engine::leader_view::Now;
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection, Rules, SettingsChange};
-use crate::engine::metadata::{IDS_PER_GENERATION, Op};
+use crate::engine::metadata::{Command, IDS_PER_GENERATION, Replayed};
 
 const NOW: Now = Now { boot_ms: 1_000, wall_ms: 1_000 };
 
@@ -39,7 +39,7 @@ impl Cluster {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        cluster.run(Command::Found { cluster_id: "c".to_owned(), settings });
+        cluster.run(Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None });
         cluster.view.liveness.begin_leading(NOW.boot_ms, 4_000, 1_000, std::iter::empty());
         for (name, disk) in [("d1", "ssd"), ("d2", "ssd"), ("d3", "hdd")] {
             let register = Register {
@@ -55,14 +55,14 @@ impl Cluster {
                 lease_over_of: None,
                 if_match: None,
             };
-            cluster.run(Op::Collection(CollectionCommand::Register { register, named_only: true }));
+            cluster.run(Command::Replayed(Replayed::RegisterCollections { register, named_only: true }));
         }
         cluster
     }
 
-    fn run(&mut self, op: impl Into<Op>) {
+    fn run(&mut self, command: Command) {
         let index = self.state.revision().0 + 1;
-        apply_log_entry(&mut self.state, index, NOW.wall_ms, &LogEntry::upgrading("test", op))
+        apply_log_entry(&mut self.state, index, NOW.wall_ms, &LogEntry::upgrading("test", command))
             .outcome
             .result
             .unwrap();
@@ -81,7 +81,7 @@ impl Cluster {
             placement,
             restore: None,
         };
-        self.run(Op::Collection(CollectionCommand::Create(new)));
+        self.run(Command::Collection(CollectionCommand::Create(new)));
         ShardId(self.state.resolve_collection(name).unwrap().id.0)
     }
 
@@ -90,7 +90,7 @@ impl Cluster {
         let shard = self.create(name, nodes.len(), Rules::default());
         let (primary, replicas) = (id(nodes[0]), nodes[1..].iter().copied().map(id).collect());
         let assign = Change::Assign { shard, if_epoch: Default::default(), primary, replicas };
-        self.run(Command::Coordinate { changes: vec![assign] });
+        self.run(Command::coordinate(vec![assign]));
         let members: Vec<_> = nodes.iter().map(|name| json!({"node": name, "incarnation": 1})).collect();
         let report =
             json!({"shard": shard, "epoch": 1, "in_sync_set": {"if_version": 1, "members": members}});
@@ -102,7 +102,7 @@ impl Cluster {
 
     fn update(&mut self, name: &str, settings: SettingsChange, placement: Option<Rules>) {
         let collection = name.to_owned();
-        self.run(Op::Collection(CollectionCommand::Update {
+        self.run(Command::Collection(CollectionCommand::Update {
             collection,
             settings,
             placement,
@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     fn drop_collection(&mut self, name: &str) {
-        self.run(Op::Collection(CollectionCommand::Drop {
+        self.run(Command::Collection(CollectionCommand::Drop {
             collection: name.to_owned(),
             grace_ms: 60_000,
             if_match: None,
@@ -119,9 +119,7 @@ impl Cluster {
     }
 
     fn fail(&mut self, node: &str) {
-        self.run(Command::Coordinate {
-            changes: vec![Change::Down { node: id(node), incarnation: Incarnation(1) }],
-        });
+        self.run(Command::coordinate(vec![Change::Down { node: id(node), incarnation: Incarnation(1) }]));
     }
 
     /// Sends a heartbeat in which each copy has 10 vectors of 1 GiB each.

@@ -7,7 +7,8 @@ use super::*;
 use crate::engine::coordinator::explain;
 use crate::engine::health::{control_nodes, must_stop};
 use crate::engine::leader_view::Now;
-use crate::engine::metadata::{LogEntry, Op, apply_log_entry};
+use crate::engine::metadata::tests::decode_command;
+use crate::engine::metadata::{Command, LogEntry, apply_log_entry};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -16,11 +17,11 @@ fn run(state: &mut Metadata, now_ms: u64, entry: LogEntry) {
 }
 
 fn extend(state: &mut Metadata, extension: Value) {
-    run(state, 0, LogEntry::new("test", None, serde_json::from_value::<Op>(extension).unwrap()));
+    run(state, 0, LogEntry::new("test", None, decode_command(&extension)));
 }
 
 fn change(state: &mut Metadata, now_ms: u64, change: Change) {
-    run(state, now_ms, LogEntry::new("test", None, Command::Coordinate { changes: vec![change] }));
+    run(state, now_ms, LogEntry::new("test", None, Command::coordinate(vec![change])));
 }
 
 fn fence(state: &mut Metadata, name: &str) {

@@ -7,7 +7,8 @@ use serde_json::json;
 use crate::engine::coordinator::slow_nodes::due;
 use crate::engine::coordinator::tests::world::{TICK_MS, World, id};
 use crate::engine::health::slow_nodes;
-use crate::engine::metadata::{Op, Wish};
+use crate::engine::metadata::tests::decode_command;
+use crate::engine::metadata::{Command, Wish};
 
 /// Builds a cluster of four nodes that time their peers.
 fn cluster(factor: u32) -> World {
@@ -36,7 +37,7 @@ impl World {
         for _ in 0..ms.div_ceil(TICK_MS) {
             self.tick();
             if let Some(command) = due(&self.metadata, &self.leader_view, self.now()) {
-                self.apply(Op::SlowNode(command));
+                self.apply(Command::SlowNode(command));
             }
         }
         self.metadata.set_aside().map(|(node, _)| node.to_string())
@@ -144,7 +145,7 @@ fn node_stays_aside_under_a_new_leader() {
 fn node_is_readmitted_as_soon_as_it_is_needed() {
     let turn_off = |world: &mut World| {
         let command = json!({"settings": {"set": {"set_aside_slow_nodes": false}}});
-        world.apply(serde_json::from_value::<Op>(command).unwrap());
+        world.apply(decode_command(&command));
     };
     let cases: [(Incident, &str); 5] = [
         (|world| world.kill("d3"), "d3 is down"),

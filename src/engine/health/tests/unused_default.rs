@@ -7,7 +7,7 @@ use crate::engine::coordinator::release;
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::health::{drain_plan, drains};
 use crate::engine::metadata::check::check;
-use crate::engine::metadata::{Op, RaiseCheckpoints, Wish};
+use crate::engine::metadata::{Command, RaiseCheckpoints, Wish};
 
 /// Builds a cluster of named collections in which `strays` hold an empty `default`.
 fn with_strays(strays: &[&str]) -> World {
@@ -26,7 +26,7 @@ fn with_strays(strays: &[&str]) -> World {
 /// Applies the release if it is due, and returns whether it was.
 fn try_release(world: &mut World) -> bool {
     let Some(command) = release::due(&world.metadata, &world.leader_view).pop() else { return false };
-    world.apply(Op::Collection(command));
+    world.apply(Command::Collection(command));
     true
 }
 
@@ -97,7 +97,7 @@ fn removal_releases_default_only_if_its_node_is_down_and_no_write_is_known() {
     world.run_ms(10_000);
     assert!(releases(&world) && !try_release(&mut world));
     let shards = vec![(ShardId(7), world.metadata.shard(ShardId(7)).unwrap().epoch, 1)];
-    world.apply(Op::RaiseCheckpoints(RaiseCheckpoints { shards, ..RaiseCheckpoints::default() }));
+    world.apply(Command::RaiseCheckpoints(RaiseCheckpoints { shards, ..RaiseCheckpoints::default() }));
     assert!(!releases(&world));
     world.lead();
     assert!(!releases(&world));

@@ -5,14 +5,15 @@ use serde_json::json;
 
 use super::*;
 use crate::engine::health::vectors;
-use crate::engine::metadata::{LogEntry, Op, apply_log_entry};
+use crate::engine::metadata::tests::decode_command;
+use crate::engine::metadata::{Command, LogEntry, apply_log_entry};
 
 fn run(state: &mut Metadata, entry: LogEntry) {
     apply_log_entry(state, state.revision().0 + 1, 0, &entry).outcome.result.unwrap();
 }
 
 fn change(state: &mut Metadata, change: Change) {
-    run(state, LogEntry::new("test", None, Command::Coordinate { changes: vec![change] }));
+    run(state, LogEntry::new("test", None, Command::coordinate(vec![change])));
 }
 
 fn send_report(state: &mut Metadata, name: &str, report: serde_json::Value) {
@@ -113,6 +114,6 @@ fn zero_is_a_count_only_for_an_empty_copy_on_a_node_that_counts() {
     assert_eq!(seen(&state, &[without_count, copy(1, 7)]), ((0, 0), None));
 
     let fence = json!({"raise_checkpoints": {"shards": [], "stores": [], "fenced": [["d1", 1]]}});
-    run(&mut state, LogEntry::new("test", None, serde_json::from_value::<Op>(fence).unwrap()));
+    run(&mut state, LogEntry::new("test", None, decode_command(&fence)));
     assert_eq!(seen(&state, &empty), ((0, 1), Some(0)));
 }

@@ -5,7 +5,6 @@ mod backups;
 mod purge;
 mod release;
 mod restore;
-mod support;
 mod tokens;
 mod validate;
 
@@ -23,7 +22,6 @@ use crate::engine::metadata::collections::{
 };
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::messages::{CollectionMessage, CollectionReason, Unsupported};
-use crate::engine::metadata::profile::{Feature, NodeProfile};
 use crate::engine::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
 pub(super) use validate::check_range;
 pub(crate) use validate::check_row;
@@ -73,21 +71,6 @@ impl Tx<'_> {
             CollectionCommand::PurgeOrphan { id } => self.purge_orphan(*id).map(done),
             CollectionCommand::Restore(records) => self.restore_collections(records).map(done),
             CollectionCommand::RestorePurges(ids) => self.restore_purges(ids).map(done),
-            CollectionCommand::RegisterKind { register, named_only, kind } => self
-                .register_node(register, &NodeProfile::new(&[Feature::Collections], Some(kind), *named_only)),
-            CollectionCommand::Register { register, named_only } => {
-                self.register_node(register, &NodeProfile::new(&[Feature::Collections], None, *named_only))
-            }
-            CollectionCommand::RegisterPartitions { register, named_only, kind } => {
-                let features = [Feature::Collections, Feature::Partitions];
-                self.register_node(register, &NodeProfile::new(&features, kind.as_deref(), *named_only))
-            }
-            CollectionCommand::EnablePartitions { node, incarnation } => {
-                self.enable_partitions(node, *incarnation).map(done)
-            }
-            CollectionCommand::Enable { node, incarnation } => {
-                self.enable_collections(node, *incarnation).map(done)
-            }
         }
     }
 

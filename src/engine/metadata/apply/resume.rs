@@ -30,20 +30,35 @@ const NAMED: usize = 10;
 const MAX_NODES: usize = 10_000;
 
 impl Tx<'_> {
-    /// While the cluster is suspended, allows only the commands by which data nodes register and operators prepare the resume.
+    /// While the cluster is suspended, rejects the commands that must wait for the resume. Data nodes may register, and operators
+    /// may prepare the resume.
     pub(super) fn check_not_suspended(&self, command: &Command) -> Result<(), Rejection> {
         let waits = match command {
-            Command::Found { .. }
-            | Command::Register(_)
+            Command::Bootstrap { .. }
+            | Command::RegisterNode(_)
             | Command::PatchNode { .. }
             | Command::SetIntent { .. }
             | Command::SetPolicy { .. }
             | Command::SetPaused { .. }
             | Command::Resume(_)
             | Command::SetDay(_)
-            | Command::FoundSecure { .. }
             | Command::Secure { .. }
-            | Command::Refuse { .. } => false,
+            | Command::Refuse { .. }
+            | Command::Replayed(_) => false,
+            // These call `require_serving` themselves where they need it, since the order of their checks is frozen.
+            Command::RecordMembers(_)
+            | Command::Recovery(_)
+            | Command::RaiseCheckpoints(_)
+            | Command::RecordStart(_)
+            | Command::Settings(_)
+            | Command::SettleTimeout(_)
+            | Command::GrantMaintenance(_)
+            | Command::SlowNode(_)
+            | Command::TakeOver(_)
+            | Command::Brought(_)
+            | Command::Split(_)
+            | Command::Integrity(_)
+            | Command::Collection(_) => false,
             Command::DeleteNode { .. }
             | Command::Coordinate { .. }
             | Command::Reports { .. }

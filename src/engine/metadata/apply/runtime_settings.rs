@@ -19,54 +19,47 @@ use crate::engine::metadata::shard::ShardRow;
 
 impl Tx<'_> {
     pub(super) fn change_settings(&mut self, command: &SettingsCommand) -> Result<Answer, Rejection> {
-        match *command {
-            SettingsCommand::SetWithoutQuorum { value, if_match } => {
-                check_match(if_match, self.state.settings_revision())?;
-                self.set_without_quorum(value);
-            }
-            SettingsCommand::Set {
-                without_quorum,
-                failure_timeout_ms,
-                set_aside_slow_nodes,
-                restarts,
-                replication_factor,
-                min_in_sync,
-                memory_watermark,
-                splits,
-                if_match,
-            } => {
-                check_match(if_match, self.state.settings_revision())?;
-                check_restart_settings(restarts)?;
-                self.check_attached_settings(replication_factor, min_in_sync, splits)?;
-                failure_timeout_ms.map_or(Ok(()), |timeout_ms| self.check_timeout(timeout_ms))?;
-                let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
-                let min_in_sync = min_in_sync.unwrap_or(self.state.min_in_sync_setting());
-                let limits = LimitsRow {
-                    min_in_sync: min_in_sync.lowest(),
-                    is_fixed_at_one: self.state.fixes_at_one(min_in_sync),
-                    memory_watermark: memory_watermark.unwrap_or(self.state.memory_watermark()),
-                    revision: self.revision,
-                };
-                factor.map_or(Ok(()), |factor| self.check_replication_factor(factor))?;
-                check_limits(limits, factor.unwrap_or(self.state.replication_setting()))?;
-                if let Some(factor) = factor {
-                    self.set_replication_factor(factor);
-                }
-                if let Some(value) = without_quorum {
-                    self.set_without_quorum(value);
-                }
-                if let Some(timeout_ms) = failure_timeout_ms {
-                    self.set_timeout(timeout_ms);
-                }
-                if let Some(is_on) = set_aside_slow_nodes {
-                    self.allow_setting_aside(is_on);
-                }
-                self.set_split_policy(splits);
-                self.set_limits(limits);
-                self.set_restart_settings(restarts);
-                self.mirror_default_settings();
-            }
+        let SettingsCommand::Set {
+            without_quorum,
+            failure_timeout_ms,
+            set_aside_slow_nodes,
+            restarts,
+            replication_factor,
+            min_in_sync,
+            memory_watermark,
+            splits,
+            if_match,
+        } = *command;
+        check_match(if_match, self.state.settings_revision())?;
+        check_restart_settings(restarts)?;
+        self.check_attached_settings(replication_factor, min_in_sync, splits)?;
+        failure_timeout_ms.map_or(Ok(()), |timeout_ms| self.check_timeout(timeout_ms))?;
+        let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
+        let min_in_sync = min_in_sync.unwrap_or(self.state.min_in_sync_setting());
+        let limits = LimitsRow {
+            min_in_sync: min_in_sync.lowest(),
+            is_fixed_at_one: self.state.fixes_at_one(min_in_sync),
+            memory_watermark: memory_watermark.unwrap_or(self.state.memory_watermark()),
+            revision: self.revision,
+        };
+        factor.map_or(Ok(()), |factor| self.check_replication_factor(factor))?;
+        check_limits(limits, factor.unwrap_or(self.state.replication_setting()))?;
+        if let Some(factor) = factor {
+            self.set_replication_factor(factor);
         }
+        if let Some(value) = without_quorum {
+            self.set_without_quorum(value);
+        }
+        if let Some(timeout_ms) = failure_timeout_ms {
+            self.set_timeout(timeout_ms);
+        }
+        if let Some(is_on) = set_aside_slow_nodes {
+            self.allow_setting_aside(is_on);
+        }
+        self.set_split_policy(splits);
+        self.set_limits(limits);
+        self.set_restart_settings(restarts);
+        self.mirror_default_settings();
         Ok(Answer::Policy { revision: self.state.settings_revision() })
     }
 
@@ -154,7 +147,7 @@ impl Tx<'_> {
             && shard.full_copies().count() <= self.state.replication_factor_of(shard.id)
     }
 
-    fn set_without_quorum(&mut self, value: WithoutQuorum) {
+    pub(super) fn set_without_quorum(&mut self, value: WithoutQuorum) {
         let old = self.state.without_quorum();
         if value != old || !self.state.is_without_quorum_set() {
             self.store_without_quorum(value);

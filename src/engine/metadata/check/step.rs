@@ -6,7 +6,6 @@ use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::collections::CollectionCommand;
 use super::super::command::{Change, Command};
-use super::super::entry::Op;
 use super::super::migration::AWAITS_PRIMARY_REPORT;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
@@ -15,21 +14,12 @@ use super::{Findings, Violation};
 
 /// Returns the violations in the transition that one command caused. Scans all shards and nodes.
 pub fn check_step(before: &Metadata, after: &Metadata, command: &Command) -> Vec<Violation> {
-    check_operation(before, after, &command.clone().into())
-}
-
-/// Like [`check_step`], for any operation.
-pub(in crate::engine::metadata) fn check_operation(
-    before: &Metadata,
-    after: &Metadata,
-    operation: &Op,
-) -> Vec<Violation> {
     let mut findings = Findings::default();
     check_heads(before, after, false, &mut findings);
     super::collections::check_backups_step(before, after, &mut findings);
     for was in before.shards() {
         if let Some(now) = after.shard(was.id) {
-            check_shard_step((before, was), (after, now), operation, &mut findings);
+            check_shard_step((before, was), (after, now), command, &mut findings);
         }
     }
     for was in before.nodes() {
@@ -69,10 +59,10 @@ pub(super) fn check_node_step(was: &NodeRow, now: &NodeRow, findings: &mut Findi
 pub(super) fn check_shard_step(
     (before, was): (&Metadata, &ShardRow),
     (after, now): (&Metadata, &ShardRow),
-    operation: &Op,
+    command: &Command,
     findings: &mut Findings,
 ) {
-    let (id, command) = (now.id, operation.as_command());
+    let id = now.id;
     let other_primary = was.primary != now.primary;
     let taken = was.primary.as_ref().is_none_or(|old| match (before.node(old), after.node(old)) {
         (Some(was), Some(now)) => now.assigned_revision > was.assigned_revision,
@@ -86,31 +76,24 @@ pub(super) fn check_shard_step(
     let is_orphaned = was.lost || was.primary.iter().all(|old| !before.is_alive(old));
     let has_no_heir =
         was.in_sync.iter().all(|member| !before.is_alive(member) || now.primary.as_ref() == Some(member));
-    let is_taken_over = matches!(operation, Op::TakeOver(_))
+    let is_taken_over = matches!(command, Command::TakeOver(_))
         && before.attached_storage() == Some(AttachedStorage::Shared)
         && if before.follows_service() { is_orphaned } else { has_no_heir };
-    let forced = now.founding
-        || is_taken_over
-        || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));
+    let forced =
+        now.founding || is_taken_over || matches!(command, Command::ForcePrimary { .. } | Command::Resume(_));
     let unchecked = mutants::is_on(mutants::Mutant::PromoteUnchecked);
-    let was_member = |node: &NodeId| {
-        was.has_every_write(node) || command.is_some_and(|command| admits_first(command, was, node))
-    };
+    let was_member = |node: &NodeId| was.has_every_write(node) || admits_first(command, was, node);
     let was_in_sync = now.primary.as_ref().is_none_or(was_member);
-    let kept = !other_primary
-        || forced
-        || was_in_sync
-        || unchecked
-        || command.is_some_and(|command| yields(command, id));
+    let kept = !other_primary || forced || was_in_sync || unchecked || yields(command, id);
     findings.require(kept, 13, || format!("shard {id}: {was:?} became {now:?}"));
-    let is_release = matches!(operation, Op::Collection(CollectionCommand::ReleaseDefault(_)));
+    let is_release = matches!(command, Command::Collection(CollectionCommand::ReleaseDefault(_)));
     findings.require(is_release || !other_primary || now.primary.is_some(), 1, || {
         format!("shard {id} lost its primary")
     });
     let stays = forced || is_release || was.in_sync.is_empty() || now.in_sync.iter().any(was_member);
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
     let spares = before.command_version() < AWAITS_PRIMARY_REPORT
-        || !is_verdict(operation)
+        || !is_verdict(command)
         || now.in_sync == was.in_sync
         || (was.complete.is_some() && now.epoch > was.epoch);
     findings.require(spares, 14, || {
@@ -136,8 +119,8 @@ fn yields(command: &Command, shard: ShardId) -> bool {
     reports.iter().any(|report| report.shard == shard && report.error.as_deref() == Some(PEER_AHEAD))
 }
 
-/// Returns whether the operation consists only of `Down` and `Failover` changes.
-fn is_verdict(operation: &Op) -> bool {
+/// Returns whether the command consists only of `Down` and `Failover` changes.
+fn is_verdict(command: &Command) -> bool {
     let is_one = |change: &Change| matches!(change, Change::Down { .. } | Change::Failover { .. });
-    operation.changes().is_some_and(|changes| changes.iter().all(is_one))
+    command.changes().is_some_and(|changes| changes.iter().all(is_one))
 }

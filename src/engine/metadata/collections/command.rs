@@ -2,13 +2,12 @@
 //! applied, so that no other command can come between.
 
 use ruvector_cluster_protocol::hashing::{PartitionHash, Separator};
-use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Revision, ShardId};
 use ruvector_cluster_protocol::wire::MinInSync;
 use serde::{Deserialize, Serialize};
 
 use super::row::{CollectionRow, DataRestore};
 use super::rules::Rules;
-use crate::engine::metadata::command::Register;
 use crate::engine::metadata::security::TokenRow;
 use crate::engine::metadata::splits::SplitPolicyChange;
 
@@ -49,33 +48,6 @@ pub(crate) enum CollectionCommand {
     Restore(Vec<CollectionRow>),
     /// Removes from a suspended cluster the collections that data nodes remember as purged. It deletes no files.
     RestorePurges(Vec<CollectionId>),
-    /// Registers a data node that supports collections. With `named_only`, it holds no copies of `default`.
-    Register {
-        register: Register,
-        named_only: bool,
-    },
-    /// Like `Register`, but refuses a node whose `kind` differs from that of the other nodes.
-    RegisterKind {
-        register: Register,
-        named_only: bool,
-        kind: String,
-    },
-    /// Like `Register` or `RegisterKind`, for a node that also supports partitions.
-    RegisterPartitions {
-        register: Register,
-        named_only: bool,
-        kind: Option<String>,
-    },
-    /// Like `Enable`, for a node that also supports partitions.
-    EnablePartitions {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
-    /// Records that a data node supports collections. It registered before the cluster did.
-    Enable {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
     /// Makes these empty shards of `default` unassigned, if they still have these epochs. Deletes no copy.
     ReleaseDefault(Vec<(ShardId, Epoch)>),
     /// Records a complete backup of a collection's data, unless a later one is known. `started_ms` is log time.

@@ -8,6 +8,7 @@
 
 use ruvector_cluster_protocol::wire::MinInSync;
 
+use super::replayed::Replayed;
 use crate::engine::metadata::attached::KNOWS_ATTACHED;
 use crate::engine::metadata::brought::KNOWS_BROUGHT;
 use crate::engine::metadata::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
@@ -18,7 +19,6 @@ use crate::engine::metadata::collections::{
 use crate::engine::metadata::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
-use crate::engine::metadata::entry::Op;
 use crate::engine::metadata::integrity::{
     COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_DISPLACED, KNOWS_INTEGRITY,
 };
@@ -35,84 +35,9 @@ use crate::engine::metadata::runtime_settings::{
 use crate::engine::metadata::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use crate::engine::metadata::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
 use crate::engine::metadata::splits::{KNOWS_SPLITS, SplitCommand, SplitPolicyChange};
-use crate::engine::metadata::stops::{CoordinateStops, RECORDS_STOPS};
+use crate::engine::metadata::stops::RECORDS_STOPS;
 use crate::engine::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
 use crate::engine::metadata::wall_clock::{DayOffset, KNOWS_DAYTIME};
-
-impl Op {
-    /// Returns the first version that supports the whole operation.
-    pub fn since(&self) -> u32 {
-        match self {
-            Self::Command(command) => command.since(),
-            Self::RecordMembers(_) => RECORDS_MEMBERS,
-            Self::Recovery(RecoveryCommand::Labels { node: _, values: _ }) => OWNS_LABELS,
-            Self::Recovery(_) => KNOWS_RECOVERY,
-            Self::RaiseCheckpoints(raise) => of_checkpoints(raise),
-            Self::Settings(SettingsCommand::Set { min_in_sync: Some(MinInSync::Auto), .. }) => {
-                KNOWS_SHARD_MINIMUMS
-            }
-            Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
-            Self::GrantMaintenance(GrantMaintenance { node: _ }) => QUEUES_MAINTENANCE,
-            Self::SlowNode(
-                SlowNodeCommand::SetAside { node: _, incarnation: _ }
-                | SlowNodeCommand::Readmit { node: _, obstacle: _ },
-            )
-            | Self::Settings(SettingsCommand::Set { set_aside_slow_nodes: Some(_), .. }) => SETS_ASIDE,
-            Self::SettleTimeout(SettleTimeout { set_at: _, following: _ })
-            | Self::Settings(SettingsCommand::Set { failure_timeout_ms: Some(_), .. }) => CHANGES_TIMEOUT,
-            Self::Settings(SettingsCommand::Set { restarts, .. }) if !restarts.is_empty() => KNOWS_RESTARTS,
-            Self::Settings(SettingsCommand::SetWithoutQuorum { value: _, if_match: _ }) => KNOWS_SETTINGS,
-            Self::Settings(SettingsCommand::Set {
-                without_quorum: _,
-                failure_timeout_ms: None,
-                set_aside_slow_nodes: None,
-                restarts: RestartSettings { stop_grace_ms: _, start_limit_ms: _, start_stall_ms: _ },
-                replication_factor: _,
-                min_in_sync,
-                memory_watermark,
-                splits: SplitPolicyChange { bytes: _, hot: _, interval_ms: _ },
-                if_match: _,
-            }) => {
-                if min_in_sync.is_some() || memory_watermark.is_some() {
-                    KNOWS_LIMITS
-                } else {
-                    CHANGES_REPLICATION
-                }
-            }
-            Self::CoordinateStops(CoordinateStops { changes: _, stopped: _ }) => RECORDS_STOPS,
-            Self::Split(SplitCommand::QueuePartitioned {
-                shard: _,
-                if_epoch: _,
-                reason: _,
-                is_automatic: _,
-                cut_count: _,
-                spread: _,
-            }) => KNOWS_PARTITIONS,
-            Self::Split(SplitCommand::Restore(cuts))
-                if cuts.iter().any(|cut| cut.separator.is_some() || cut.spread.is_some()) =>
-            {
-                KNOWS_PARTITIONS
-            }
-            Self::Split(
-                SplitCommand::Queue { shard: _, if_epoch: _, reason: _, is_automatic: _ }
-                | SplitCommand::Step { shard: _, into: _, step: _ }
-                | SplitCommand::Cancel { shard: _, into: _, reason: _ }
-                | SplitCommand::Restore(_),
-            ) => KNOWS_SPLITS,
-            Self::Integrity(
-                IntegrityChange::Verify { shard: _ }
-                | IntegrityChange::Finish { id: _, result: _ }
-                | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
-            ) => KNOWS_INTEGRITY,
-            Self::Integrity(IntegrityChange::Compact { shard: _ }) => COMPACTS_ON_REQUEST,
-            Self::Integrity(IntegrityChange::Resolve { shard: _, displaced: _ }) => KNOWS_DISPLACED,
-            Self::Collection(command) => of_collection(command),
-            Self::RegisterNode(RegisterNode { register: _, profile }) => of_profile(profile),
-            Self::TakeOver(_) => KNOWS_ATTACHED,
-            Self::Brought(_) => KNOWS_BROUGHT,
-        }
-    }
-}
 
 impl Command {
     /// Returns the first version that supports the whole command.
@@ -121,7 +46,7 @@ impl Command {
             Self::Reports { reports, .. } if reports.iter().any(|report| report.seal.is_some()) => {
                 KNOWS_SHARD_MINIMUMS
             }
-            Self::Found { cluster_id: _, settings: _ }
+            Self::Bootstrap { cluster_id: _, settings: _, first_tokens: None }
             | Self::PatchNode { node: _, if_match: _, patch: _ }
             | Self::DeleteNode { node: _, if_match: _ }
             | Self::Reports { node: _, incarnation: _, reports: _ }
@@ -130,14 +55,37 @@ impl Command {
             | Self::SetPolicy { policy: _, if_match: _ }
             | Self::SetPaused { paused: _ }
             | Self::Refuse { rejection: _ } => FIRST_VERSION,
-            Self::Register(register) => of_register(register),
+            Self::Bootstrap { cluster_id: _, settings: _, first_tokens: Some(_) } => KNOWS_SECURITY,
+            Self::RegisterNode(RegisterNode { register, profile }) => {
+                of_register(register).max(of_profile(profile))
+            }
             Self::SetIntent { node: _, if_match: _, wish } => of_wish(wish),
-            Self::Coordinate { changes } => newest(changes.iter().map(Change::since)),
+            Self::Coordinate { changes, stopped } => {
+                let version = newest(changes.iter().map(Change::since));
+                if stopped.is_empty() { version } else { version.max(RECORDS_STOPS) }
+            }
             Self::Migrate { migrations, plan: _ } => newest(migrations.iter().map(of_migration)),
             Self::Resume(resume) => of_resume(resume),
             Self::SetDay(DayOffset { from_ms: _, ahead_ms: _, uncounted: _ }) => KNOWS_DAYTIME,
-            Self::FoundSecure { cluster_id: _, settings: _, first: _ } => KNOWS_SECURITY,
             Self::Secure { change } => of_security(change),
+            Self::RecordMembers(_) => RECORDS_MEMBERS,
+            Self::Recovery(RecoveryCommand::Labels { node: _, values: _ }) => OWNS_LABELS,
+            Self::Recovery(_) => KNOWS_RECOVERY,
+            Self::RaiseCheckpoints(raise) => of_checkpoints(raise),
+            Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
+            Self::Settings(command) => of_settings(command),
+            Self::SettleTimeout(SettleTimeout { set_at: _, following: _ }) => CHANGES_TIMEOUT,
+            Self::GrantMaintenance(GrantMaintenance { node: _ }) => QUEUES_MAINTENANCE,
+            Self::SlowNode(
+                SlowNodeCommand::SetAside { node: _, incarnation: _ }
+                | SlowNodeCommand::Readmit { node: _, obstacle: _ },
+            ) => SETS_ASIDE,
+            Self::TakeOver(_) => KNOWS_ATTACHED,
+            Self::Brought(_) => KNOWS_BROUGHT,
+            Self::Split(command) => of_split(command),
+            Self::Integrity(change) => of_integrity(change),
+            Self::Collection(command) => of_collection(command),
+            Self::Replayed(command) => of_replayed(command),
         }
     }
 }
@@ -161,6 +109,76 @@ impl Change {
 
 fn newest(versions: impl Iterator<Item = u32>) -> u32 {
     versions.max().unwrap_or(FIRST_VERSION)
+}
+
+fn of_replayed(command: &Replayed) -> u32 {
+    match command {
+        Replayed::Register(register) => of_register(register),
+        Replayed::SetWithoutQuorum { .. } => KNOWS_SETTINGS,
+        Replayed::RegisterCollections { .. } | Replayed::EnableCollections { .. } => KNOWS_COLLECTIONS,
+        Replayed::RegisterKind { .. } => KNOWS_KINDS,
+        Replayed::RegisterPartitions { .. } | Replayed::EnablePartitions { .. } => KNOWS_PARTITIONS,
+    }
+}
+
+fn of_settings(command: &SettingsCommand) -> u32 {
+    let SettingsCommand::Set {
+        without_quorum: _,
+        failure_timeout_ms,
+        set_aside_slow_nodes,
+        restarts: restarts @ RestartSettings { stop_grace_ms: _, start_limit_ms: _, start_stall_ms: _ },
+        replication_factor: _,
+        min_in_sync,
+        memory_watermark,
+        splits: SplitPolicyChange { bytes: _, hot: _, interval_ms: _ },
+        if_match: _,
+    } = command;
+    // The newest field comes first.
+    if *min_in_sync == Some(MinInSync::Auto) {
+        KNOWS_SHARD_MINIMUMS
+    } else if set_aside_slow_nodes.is_some() {
+        SETS_ASIDE
+    } else if failure_timeout_ms.is_some() {
+        CHANGES_TIMEOUT
+    } else if !restarts.is_empty() {
+        KNOWS_RESTARTS
+    } else if min_in_sync.is_some() || memory_watermark.is_some() {
+        KNOWS_LIMITS
+    } else {
+        CHANGES_REPLICATION
+    }
+}
+
+fn of_split(command: &SplitCommand) -> u32 {
+    match command {
+        SplitCommand::QueuePartitioned {
+            shard: _,
+            if_epoch: _,
+            reason: _,
+            is_automatic: _,
+            cut_count: _,
+            spread: _,
+        } => KNOWS_PARTITIONS,
+        SplitCommand::Restore(cuts)
+            if cuts.iter().any(|cut| cut.separator.is_some() || cut.spread.is_some()) =>
+        {
+            KNOWS_PARTITIONS
+        }
+        SplitCommand::Queue { shard: _, if_epoch: _, reason: _, is_automatic: _ }
+        | SplitCommand::Step { shard: _, into: _, step: _ }
+        | SplitCommand::Cancel { shard: _, into: _, reason: _ }
+        | SplitCommand::Restore(_) => KNOWS_SPLITS,
+    }
+}
+
+fn of_integrity(change: &IntegrityChange) -> u32 {
+    match change {
+        IntegrityChange::Verify { shard: _ }
+        | IntegrityChange::Finish { id: _, result: _ }
+        | IntegrityChange::Record { node: _, incarnation: _, copies: _ } => KNOWS_INTEGRITY,
+        IntegrityChange::Compact { shard: _ } => COMPACTS_ON_REQUEST,
+        IntegrityChange::Resolve { shard: _, displaced: _ } => KNOWS_DISPLACED,
+    }
 }
 
 fn of_checkpoints(raise: &RaiseCheckpoints) -> u32 {
@@ -188,11 +206,8 @@ fn of_collection(command: &CollectionCommand) -> u32 {
         CollectionCommand::Create(NewCollection { restore: Some(_), .. })
         | CollectionCommand::BeginDataRestore { id: _, restore: _ }
         | CollectionCommand::EndDataRestores { id: _, backup: _, partition: _ } => RECORDS_RESTORES,
-        CollectionCommand::RegisterPartitions { register: _, named_only: _, kind: _ }
-        | CollectionCommand::EnablePartitions { node: _, incarnation: _ }
-        | CollectionCommand::Create(NewCollection { partition_separator: Some(_), .. }) => KNOWS_PARTITIONS,
+        CollectionCommand::Create(NewCollection { partition_separator: Some(_), .. }) => KNOWS_PARTITIONS,
         CollectionCommand::Restore(rows) if rows.iter().any(|row| row.is_partitioned()) => KNOWS_PARTITIONS,
-        CollectionCommand::RegisterKind { register: _, named_only: _, kind: _ } => KNOWS_KINDS,
         CollectionCommand::RestorePurges(_) => RESTORES_PURGES,
         CollectionCommand::Create(NewCollection { settings, .. })
         | CollectionCommand::Update { settings, .. }
@@ -211,8 +226,6 @@ fn of_collection(command: &CollectionCommand) -> u32 {
         | CollectionCommand::Purge { id: _, if_revision: _ }
         | CollectionCommand::PurgeOrphan { id: _ }
         | CollectionCommand::Restore(_)
-        | CollectionCommand::Register { register: _, named_only: _ }
-        | CollectionCommand::Enable { node: _, incarnation: _ }
         | CollectionCommand::CreateToken { token: _, collections: _ } => KNOWS_COLLECTIONS,
         CollectionCommand::ReleaseDefault(_) => RELEASES_DEFAULT,
         CollectionCommand::RecordBackup { id: _, started_ms: _ } => RECORDS_BACKUPS,

@@ -9,7 +9,7 @@ use crate::engine::metadata::collections::CollectionCommand::{
 };
 use crate::engine::metadata::collections::{DataRestore, MAX_RESTORES, NewCollection, SettingsChange};
 use crate::engine::metadata::wall_clock::DayOffset;
-use crate::engine::metadata::{Command, Op, view};
+use crate::engine::metadata::{Command, view};
 
 #[test]
 fn restore_keeps_the_last_backup_unless_the_collection_was_purged_since() {
@@ -17,7 +17,7 @@ fn restore_keeps_the_last_backup_unless_the_collection_was_purged_since() {
     let id = cluster.create_active("docs");
     cluster.ok(RecordBackup { id, started_ms: 500 });
     let mut restored = Cluster::restored(&cluster);
-    let report = Op::Collection(RecordBackup { id, started_ms: 600 });
+    let report = Command::Collection(RecordBackup { id, started_ms: 600 });
     assert_eq!(report.since(), 10);
     assert!(restored.apply(report).is_err(), "a suspended cluster serves no backup");
     assert_eq!(view::collections::last_backup_at(&restored.state, id), Some(view::time(500)));
@@ -96,7 +96,7 @@ fn restore_creates_a_collection_with_more_copies_than_nodes_but_never_an_unwrita
     let restore = data_restore("a", None);
     cluster.refuses(create(None, None), Invalid, "needs 3 data nodes");
     cluster.refuses(create(Some(3.into()), Some(restore.clone())), Invalid, "would refuse all writes");
-    assert_eq!(Op::Collection(create(None, Some(restore.clone()))).since(), 13);
+    assert_eq!(Command::Collection(create(None, Some(restore.clone()))).since(), 13);
     cluster.ok(create(None, Some(restore.clone())));
     let row = cluster.state.resolve_collection("docs").unwrap();
     assert_eq!(row.settings.replication_factor, 3);

@@ -9,7 +9,7 @@ use super::super::*;
 
 fn entry_of(command: Command, key: Option<&str>) -> LogEntry {
     let key = key.map(|key| RequestKey { key: key.to_owned(), fingerprint: "f".to_owned() });
-    LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key, op: command.into() }
+    LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key, command }
 }
 
 fn founded(num_shards: u32) -> Metadata {
@@ -21,7 +21,7 @@ fn founded(num_shards: u32) -> Metadata {
         heartbeat_interval_ms: 1_000,
     };
     let mut state = Metadata::new();
-    let found = Command::Found { cluster_id: "c1".to_owned(), settings };
+    let found = Command::Bootstrap { cluster_id: "c1".to_owned(), settings, first_tokens: None };
     apply_log_entry(&mut state, 1, 1, &entry_of(found, None));
     state
 }
@@ -43,7 +43,12 @@ fn registration(node: &str) -> Register {
 }
 
 fn register(state: &mut Metadata, index: u64, node: &str) {
-    apply_log_entry(state, index, index, &entry_of(Command::Register(registration(node)), None));
+    apply_log_entry(
+        state,
+        index,
+        index,
+        &entry_of(Command::Replayed(Replayed::Register(registration(node))), None),
+    );
 }
 
 fn assign(shard: u32, epoch: u64, node: &str) -> Change {
@@ -55,7 +60,8 @@ fn assign(shard: u32, epoch: u64, node: &str) -> Change {
 fn stale_registration_is_rejected_and_retry_gets_cached_outcome() {
     let mut state = founded(1);
     register(&mut state, 2, "a");
-    let seen = Command::Register(Register { if_match: Some(Revision(2)), ..registration("a") });
+    let seen =
+        Command::Replayed(Replayed::Register(Register { if_match: Some(Revision(2)), ..registration("a") }));
     let first = apply_log_entry(&mut state, 3, 3, &entry_of(seen.clone(), Some("k")));
     assert!(first.outcome.result.is_ok());
     assert_eq!(apply_log_entry(&mut state, 4, 4, &entry_of(seen.clone(), Some("k"))).outcome, first.outcome);
@@ -68,11 +74,11 @@ fn stale_registration_is_rejected_and_retry_gets_cached_outcome() {
 #[test]
 fn rejection_before_bootstrap_is_not_cached() {
     let mut state = Metadata::new();
-    let early = entry_of(Command::Register(registration("a")), Some("k"));
+    let early = entry_of(Command::Replayed(Replayed::Register(registration("a"))), Some("k"));
     let refused = apply_log_entry(&mut state, 1, 1, &early).outcome.result.unwrap_err();
     assert_eq!(refused.code, RejectionCode::Founding);
     let settings = founded(1).founded().unwrap().settings.clone();
-    let found = Command::Found { cluster_id: "c1".to_owned(), settings };
+    let found = Command::Bootstrap { cluster_id: "c1".to_owned(), settings, first_tokens: None };
     apply_log_entry(&mut state, 2, 2, &entry_of(found, None));
     assert!(apply_log_entry(&mut state, 3, 3, &early).outcome.result.is_ok());
 }
@@ -81,8 +87,7 @@ fn rejection_before_bootstrap_is_not_cached() {
 fn a_command_has_at_most_a_thousand_changes() {
     let mut state = founded(2_000);
     register(&mut state, 2, "a");
-    let all =
-        |count| Command::Coordinate { changes: (0..count).map(|shard| assign(shard, 0, "a")).collect() };
+    let all = |count| Command::coordinate((0..count).map(|shard| assign(shard, 0, "a")).collect());
     let refused = apply_log_entry(&mut state, 3, 3, &entry_of(all(1_001), None));
     assert_eq!(refused.outcome.result.unwrap_err().code, RejectionCode::Invalid);
     assert_eq!((refused.outcome.revision, refused.changes), (Revision(2), Vec::new()));
@@ -154,14 +159,9 @@ fn events_beyond_the_limit_are_compacted() {
 fn delta_from_before_restart_requires_full_assignments() {
     let mut state = founded(3);
     register(&mut state, 2, "a");
-    let both = Command::Coordinate { changes: vec![assign(0, 0, "a"), assign(1, 0, "a")] };
+    let both = Command::coordinate(vec![assign(0, 0, "a"), assign(1, 0, "a")]);
     apply_log_entry(&mut state, 3, 3, &entry_of(both, None));
-    apply_log_entry(
-        &mut state,
-        4,
-        4,
-        &entry_of(Command::Coordinate { changes: vec![assign(2, 0, "a")] }, None),
-    );
+    apply_log_entry(&mut state, 4, 4, &entry_of(Command::coordinate(vec![assign(2, 0, "a")]), None));
     let a = NodeId::new("a").unwrap();
     let delta = view::changed_assignments(&state, &a, Revision(3)).unwrap().unwrap();
     assert_eq!(delta.assignments.iter().map(|a| a.shard).collect::<Vec<_>>(), [ShardId(2)]);
@@ -195,7 +195,7 @@ fn malformed_rows_are_rejected_by_name() {
 
 #[test]
 fn entries_without_if_match_or_plan_are_decoded() {
-    let read = |json: &str| serde_json::from_str::<Command>(json).unwrap();
+    let read = |json: &str| super::decode_command(&json.parse().unwrap());
     let wished = Command::SetIntent { node: NodeId::new("a").unwrap(), if_match: None, wish: Wish::Drain };
     assert_eq!(read(r#"{"type": "set_intent", "node": "a", "wish": "drain"}"#), wished);
     let none = Command::Migrate { migrations: Vec::new(), plan: None };
@@ -204,13 +204,14 @@ fn entries_without_if_match_or_plan_are_decoded() {
 
 /// Applies a policy change, then more events of another kind than are retained.
 fn after_a_wave(version: u32) -> Metadata {
-    let found = Command::Found {
+    let found = Command::Bootstrap {
         cluster_id: "c1".to_owned(),
         settings: founded(1).founded().unwrap().settings.clone(),
+        first_tokens: None,
     };
     let mut state = Metadata::new();
     let policy = RebalancePolicy { max_migrations: 8, ..RebalancePolicy::default() };
-    let wave = std::iter::repeat_n(Command::Register(registration("a")), 11_000);
+    let wave = std::iter::repeat_n(Command::Replayed(Replayed::Register(registration("a"))), 11_000);
     for (command, index) in
         [found, Command::SetPolicy { policy, if_match: None }].into_iter().chain(wave).zip(1..)
     {

@@ -91,12 +91,18 @@ impl Cluster {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        cluster.apply(Command::Found { cluster_id: "c".to_owned(), settings }).unwrap();
+        cluster
+            .apply(Command::Bootstrap { cluster_id: "c".to_owned(), settings, first_tokens: None })
+            .unwrap();
         for (name, labels) in [("a", json!({"disk": "ssd"})), ("b", json!({"disk": "hdd"}))] {
             cluster
-                .ok(CollectionCommand::Register { register: registration(name, &labels), named_only: false });
+                .apply(Command::Replayed(Replayed::RegisterCollections {
+                    register: registration(name, &labels),
+                    named_only: false,
+                }))
+                .unwrap();
         }
-        cluster.apply(Command::Register(registration("old", &json!({})))).unwrap();
+        cluster.apply(Command::Replayed(Replayed::Register(registration("old", &json!({}))))).unwrap();
         cluster
     }
 
@@ -107,8 +113,8 @@ impl Cluster {
         Self { stored: state.local_rows().collect(), state, now_ms: backup.now_ms + 7 * 24 * 3_600_000 }
     }
 
-    pub(super) fn apply(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
-        let (before, entry) = (self.state.clone(), LogEntry::upgrading("client", op));
+    pub(super) fn apply(&mut self, command: Command) -> Result<Answer, Rejection> {
+        let (before, entry) = (self.state.clone(), LogEntry::upgrading("client", command));
         let entry: LogEntry = serde_json::from_str(&serde_json::to_string(&entry).unwrap()).unwrap();
         let effects = apply_log_entry(&mut self.state, before.revision().0 + 1, self.now_ms, &entry);
         for key in effects.rows.iter().map(RowId::bytes) {
@@ -129,12 +135,17 @@ impl Cluster {
     }
 
     pub(crate) fn ok(&mut self, command: CollectionCommand) {
-        self.apply(Op::Collection(command)).unwrap();
+        self.apply(Command::Collection(command)).unwrap();
     }
 
     #[track_caller]
-    pub(crate) fn refuses(&mut self, op: CollectionCommand, code: RejectionCode, words: &str) {
-        let rejection = self.apply(Op::Collection(op)).unwrap_err();
+    pub(crate) fn refuses(&mut self, command: CollectionCommand, code: RejectionCode, words: &str) {
+        self.refuses_command(Command::Collection(command), code, words);
+    }
+
+    #[track_caller]
+    pub(super) fn refuses_command(&mut self, command: Command, code: RejectionCode, words: &str) {
+        let rejection = self.apply(command).unwrap_err();
         assert!(rejection.code == code && rejection.detail.contains(words), "{rejection:?}");
     }
 
@@ -161,9 +172,7 @@ impl Cluster {
             primary: id(node),
             replicas: Vec::new(),
         };
-        let Ok(Answer::Coordinated { mut changes }) =
-            self.apply(Command::Coordinate { changes: vec![assign] })
-        else {
+        let Ok(Answer::Coordinated { mut changes }) = self.apply(Command::coordinate(vec![assign])) else {
             panic!("the batch was rejected")
         };
         changes.remove(0)
@@ -184,9 +193,9 @@ impl Cluster {
     fn split(&mut self, shard: u32) -> ShardId {
         let (shard, into) = (ShardId(shard), self.state.next_shard_id().unwrap());
         let queue = SplitCommand::Queue { shard, if_epoch: None, reason: String::new(), is_automatic: false };
-        self.apply(Op::Split(queue)).unwrap();
+        self.apply(Command::Split(queue)).unwrap();
         for step in [SplitStep::Start, SplitStep::Cut] {
-            self.apply(Op::Split(SplitCommand::Step { shard, into, step })).unwrap();
+            self.apply(Command::Split(SplitCommand::Step { shard, into, step })).unwrap();
         }
         into
     }
@@ -276,10 +285,11 @@ fn only_eligible_nodes_get_copies() {
     assert_eq!(cluster.assign(2, "b").unwrap_err().detail, "b matches the rule `exclude disk=hdd`");
     cluster.assign(2, "a").unwrap();
 
-    let downgrade = cluster.apply(Command::Register(registration("a", &json!({})))).unwrap_err();
+    let downgrade =
+        cluster.apply(Command::Replayed(Replayed::Register(registration("a", &json!({}))))).unwrap_err();
     assert!(downgrade.detail.contains("a holds copies of the collection docs"), "{downgrade}");
     let incarnation = cluster.state.node(&id("old")).unwrap().incarnation;
-    cluster.ok(CollectionCommand::Enable { node: id("old"), incarnation });
+    cluster.apply(Command::Replayed(Replayed::EnableCollections { node: id("old"), incarnation })).unwrap();
     cluster.assign(3, "old").unwrap();
 }
 
@@ -299,16 +309,22 @@ fn label_change_triggers_planning_only_while_a_collection_has_rules() {
 #[test]
 fn default_does_not_count_while_all_nodes_hold_only_named_collections() {
     let mut cluster = Cluster::new();
-    let named_only =
-        |name| CollectionCommand::Register { register: registration(name, &json!({})), named_only: true };
-    ["a", "b", "old"].into_iter().for_each(|name| cluster.ok(named_only(name)));
+    let named_only = |name| {
+        Command::Replayed(Replayed::RegisterCollections {
+            register: registration(name, &json!({})),
+            named_only: true,
+        })
+    };
+    for name in ["a", "b", "old"] {
+        cluster.apply(named_only(name)).unwrap();
+    }
     assert_eq!(cluster.state.shard_counts().total, 0);
     assert_eq!(cluster.assign(0, "a").unwrap_err().detail, "a holds only named collections");
 
-    cluster.apply(Command::Register(registration("old", &json!({})))).unwrap();
+    cluster.apply(Command::Replayed(Replayed::Register(registration("old", &json!({}))))).unwrap();
     assert_eq!(cluster.state.shard_counts().unassigned, 2);
     cluster.assign(0, "old").unwrap();
-    cluster.refuses(named_only("old"), RejectionCode::Invalid, "must keep serving");
+    cluster.refuses_command(named_only("old"), RejectionCode::Invalid, "must keep serving");
 }
 
 #[test]
@@ -364,7 +380,7 @@ fn default_needs_supporting_nodes_from_its_first_alias_on() {
     cluster.ok(alias);
     cluster.ok(aliases(&[("docs", Some("default"), None)]));
     assert_eq!(cluster.assign(1, "old").unwrap_err().detail, "old does not support collections");
-    cluster.apply(Command::Register(registration("a", &json!({})))).unwrap_err();
+    cluster.apply(Command::Replayed(Replayed::Register(registration("a", &json!({}))))).unwrap_err();
 }
 
 #[test]
@@ -415,10 +431,10 @@ fn purge_removes_shards_with_their_splits_and_migrations() {
     let row = cluster.state.active_migrations().next().unwrap();
     let start =
         Change::Step { migration: row.id, if_epoch: row.epoch, if_phase: row.phase, step: Step::Start };
-    cluster.apply(Command::Coordinate { changes: vec![start] }).unwrap();
+    cluster.apply(Command::coordinate(vec![start])).unwrap();
     let queue =
         SplitCommand::Queue { shard: split_off, if_epoch: None, reason: String::new(), is_automatic: false };
-    cluster.apply(Op::Split(queue)).unwrap();
+    cluster.apply(Command::Split(queue)).unwrap();
     cluster.ok(drop_of("docs", 0));
 
     let since = cluster.state.revision();

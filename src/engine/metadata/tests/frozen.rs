@@ -112,7 +112,7 @@ pub(super) fn assert_replays(log: &str) {
         Line::Entry { index, time_ms, json } => {
             let entry: LogEntry = serde_json::from_str(json).unwrap();
             assert_eq!(serde_json::to_string(&entry).unwrap(), json, "{at}");
-            assert!(entry.op.since() <= entry.version, "{at}");
+            assert!(entry.command.since() <= entry.version, "{at}");
             outcome = serde_json::to_string(&apply_log_entry(state, index, time_ms, &entry).outcome).unwrap();
         }
     });
@@ -222,14 +222,14 @@ fn log_covers_every_command_of_versions_3_to_7() {
 }
 
 #[test]
-fn every_kind_of_operation_takes_effect_in_each_log_from_version_8() {
+fn every_kind_of_command_takes_effect_in_each_log_from_version_8() {
     for version in VERSIONS.into_iter().filter(|version| *version >= 8) {
         let mut coverage = Coverage::of_version(version);
         replay_log(&log_of(version), |state, line, _| {
             if let Line::Entry { index, time_ms, json } = line {
                 let entry: LogEntry = serde_json::from_str(json).unwrap();
                 assert!(entry.version <= version, "{json}");
-                coverage.note(&entry.op, &apply_log_entry(state, index, time_ms, &entry));
+                coverage.note(&entry.command, &apply_log_entry(state, index, time_ms, &entry));
             }
         });
         assert_eq!(coverage.missing(), 0, "version {version}: {coverage:?}");

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::collections::{Cluster, id, registration, rules, update};
 use crate::engine::metadata::labels::MAX_OWNED;
-use crate::engine::metadata::{Command, LogEntry, Op, RecoveryCommand, RowId, apply_log_entry};
+use crate::engine::metadata::{Command, LogEntry, RecoveryCommand, Replayed, RowId, apply_log_entry};
 
 fn patch(node: &str, fields: Value) -> Command {
     Command::PatchNode { node: id(node), if_match: None, patch: serde_json::from_value(fields).unwrap() }
@@ -17,7 +17,7 @@ fn edit(cluster: &mut Cluster, labels: &Value) {
 
 /// Returns the labels of `a` after it has registered with `flags`.
 fn restart(cluster: &mut Cluster, flags: &Value) -> Value {
-    cluster.apply(Command::Register(registration("a", flags))).unwrap();
+    cluster.apply(Command::Replayed(Replayed::Register(registration("a", flags)))).unwrap();
     json!(cluster.state.node(&id("a")).unwrap().labels)
 }
 
@@ -53,7 +53,9 @@ fn owned_keys_and_merged_labels_are_bounded() {
     (0..3).for_each(|round| edit(&mut cluster, &full(round)));
     assert_eq!(cluster.state.owned_keys(&id("a")).len(), MAX_OWNED);
     assert_eq!(restart(&mut cluster, &full(1)), full(2));
-    let refused = cluster.apply(Command::Register(registration("a", &json!({"more": "x"})))).unwrap_err();
+    let refused = cluster
+        .apply(Command::Replayed(Replayed::Register(registration("a", &json!({"more": "x"})))))
+        .unwrap_err();
     assert!(refused.detail.contains("would have 65"), "{refused}");
 }
 
@@ -65,7 +67,7 @@ fn stored_edits_override_the_backup_but_not_an_edit_since_the_restore() {
     edit(&mut cluster, &json!({"team": "2", "tier": "2", "region": "2"}));
     edit(&mut restored, &json!({"disk": "ssd", "team": "1", "tier": "3"}));
     let values = cluster.state.edited_labels(&id("a")).unwrap().values;
-    restored.apply(Op::Recovery(RecoveryCommand::Labels { node: id("a"), values })).unwrap();
+    restored.apply(Command::Recovery(RecoveryCommand::Labels { node: id("a"), values })).unwrap();
     assert_eq!(
         restart(&mut restored, &json!({"disk": "ssd"})),
         json!({"team": "2", "tier": "3", "region": "2"})

@@ -28,7 +28,7 @@ fn set(state: &mut Metadata, settings: &Value) -> Result<Answer, Rejection> {
 #[test]
 fn only_the_new_settings_need_version_8() {
     for (setting, version) in [("min_in_sync", 8), ("memory_watermark", 8), ("replication_factor", 7)] {
-        assert_eq!(entry(&json!({setting: 1})).op.since(), version);
+        assert_eq!(entry(&json!({setting: 1})).command.since(), version);
     }
 }
 

@@ -5,10 +5,11 @@ use serde_json::{Value, json};
 
 use super::super::*;
 use super::script::Runner;
+use crate::engine::metadata::tests::decode_command;
 
-fn run(state: &mut Metadata, key: &str, op: Value) -> Outcome {
+fn run(state: &mut Metadata, key: &str, command: Value) -> Outcome {
     let key = RequestKey { key: key.to_owned(), fingerprint: "f".to_owned() };
-    let entry = LogEntry::new("client", Some(key), serde_json::from_value::<Op>(op).unwrap());
+    let entry = LogEntry::new("client", Some(key), decode_command(&command));
     apply_log_entry(state, state.revision().0 + 100, 0, &entry).outcome
 }
 

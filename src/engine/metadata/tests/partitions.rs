@@ -23,7 +23,9 @@ fn creation() -> CollectionCommand {
 fn before_and_after() -> (Cluster, Cluster) {
     let mut cluster = Cluster::new();
     let register = registration("a", &json!({}));
-    cluster.ok(CollectionCommand::RegisterPartitions { register, named_only: false, kind: None });
+    cluster
+        .apply(Command::Replayed(Replayed::RegisterPartitions { register, named_only: false, kind: None }))
+        .unwrap();
     let before = cluster.clone();
     cluster.ok(creation());
     cluster.initialize(DOCS.0, "a");
@@ -39,7 +41,7 @@ fn before_and_after() -> (Cluster, Cluster) {
         };
         let step = |step| SplitCommand::Step { shard, into, step };
         for command in [queue, step(SplitStep::Start), step(SplitStep::Cut)] {
-            cluster.apply(Op::Split(command)).unwrap();
+            cluster.apply(Command::Split(command)).unwrap();
         }
     }
     (before, cluster)
@@ -84,12 +86,12 @@ fn commands_with_a_separator_need_version_10() {
     let state = before_and_after().1.state;
     let mut row = CollectionRow::clone(&state.collection(DOCS).unwrap());
     row.settings.split_auto = false;
-    let ops = [
-        Op::Collection(creation()),
-        Op::Collection(CollectionCommand::Restore(vec![row])),
-        Op::Split(SplitCommand::Restore(cuts(&state))),
+    let commands = [
+        Command::Collection(creation()),
+        Command::Collection(CollectionCommand::Restore(vec![row])),
+        Command::Split(SplitCommand::Restore(cuts(&state))),
     ];
-    assert_eq!(ops.map(|op| op.since()), [10; 3]);
+    assert_eq!(commands.map(|command| command.since()), [10; 3]);
 }
 
 #[test]
@@ -104,6 +106,6 @@ fn restore_learns_the_separator_and_the_spread_and_skips_cuts_without_them() {
 
     let made = cuts(&later);
     let faulty = [None, ":".parse().ok()].map(|separator| made[0].partitioned(separator, None));
-    restored.apply(Op::Split(SplitCommand::Restore([&faulty[..], &made[..]].concat()))).unwrap();
+    restored.apply(Command::Split(SplitCommand::Restore([&faulty[..], &made[..]].concat()))).unwrap();
     assert_eq!(cuts(&restored.state), made);
 }

@@ -1,8 +1,8 @@
-//! Property tests: any sequence of operations keeps the invariants, the rows hold the whole state, and repeating an
-//! operation changes nothing. `checked.rs` has the properties.
+//! Property tests: any sequence of commands keeps the invariants, the rows hold the whole state, and repeating a
+//! command changes nothing. `checked.rs` has the properties.
 //!
 //! There are two generators. `commands.rs` keeps to nodes, shards and migrations, and so reaches their rare states.
-//! `sequence.rs` generates every kind of operation, at every command version, and restores the cluster in between.
+//! `sequence.rs` generates every kind of command, at every command version, and restores the cluster in between.
 
 mod attached;
 mod brought;

@@ -5,10 +5,9 @@ use serde_json::json;
 
 use super::collections::{Cluster, id, registration};
 use super::script::Runner;
-use crate::engine::metadata::collections::CollectionCommand;
 use crate::engine::metadata::removals::DrainNotice::{self, NewStore, Removed};
 use crate::engine::metadata::removals::{MAX_REMOVED_STORES, RemovedStore};
-use crate::engine::metadata::{Answer, Command, LogEntry, Op, Register, Wish, apply_log_entry};
+use crate::engine::metadata::{Answer, Command, LogEntry, Register, Replayed, Wish, apply_log_entry};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -30,7 +29,8 @@ fn wish(cluster: &mut Cluster, name: &str, wish: Wish) {
 fn register(cluster: &mut Cluster, name: &str, store: &str) -> (Intent, Option<DrainNotice>) {
     let lease_over_of = cluster.state.node(&id(name)).map(|row| row.incarnation);
     let request = Register { store_id: store.to_owned(), lease_over_of, ..registration(name, &json!({})) };
-    let Ok(Answer::Registered { node }) = cluster.apply(Command::Register(request)) else {
+    let Ok(Answer::Registered { node }) = cluster.apply(Command::Replayed(Replayed::Register(request)))
+    else {
         panic!("rejected")
     };
     (node.intent, cluster.state.facts(&node.id).unwrap().drain_notice)
@@ -39,22 +39,14 @@ fn register(cluster: &mut Cluster, name: &str, store: &str) -> (Intent, Option<D
 #[test]
 fn removed_store_is_drained_by_every_registration_command() {
     let (register, named_only) = (|| registration("a", &json!({})), false);
-    for op in [
-        Command::Register(register()).into(),
-        Op::Collection(CollectionCommand::Register { register: register(), named_only }),
-        Op::Collection(CollectionCommand::RegisterKind {
-            register: register(),
-            named_only,
-            kind: "k".to_owned(),
-        }),
-        Op::Collection(CollectionCommand::RegisterPartitions {
-            register: register(),
-            named_only,
-            kind: None,
-        }),
+    for command in [
+        Command::Replayed(Replayed::Register(register())),
+        Command::Replayed(Replayed::RegisterCollections { register: register(), named_only }),
+        Command::Replayed(Replayed::RegisterKind { register: register(), named_only, kind: "k".to_owned() }),
+        Command::Replayed(Replayed::RegisterPartitions { register: register(), named_only, kind: None }),
     ] {
         let mut cluster = without_a();
-        cluster.apply(op).unwrap();
+        cluster.apply(command).unwrap();
         assert_eq!(cluster.state.node(&id("a")).unwrap().intent, Drained);
     }
 }
@@ -91,14 +83,16 @@ fn drain_of_a_removed_store_follows_the_store_and_not_the_name() {
     register(&mut cluster, "a", "a");
     assert_eq!(register(&mut cluster, "a", "new"), (Schedulable, None));
     let docs = cluster.create("docs");
-    cluster.ok(CollectionCommand::Register {
-        register: Register { store_id: "new".to_owned(), ..registration("a", &json!({})) },
-        named_only: false,
-    });
+    cluster
+        .apply(Command::Replayed(Replayed::RegisterCollections {
+            register: Register { store_id: "new".to_owned(), ..registration("a", &json!({})) },
+            named_only: false,
+        }))
+        .unwrap();
     cluster.initialize(docs.0, "a");
     let lease_over_of = cluster.state.node(&id("a")).map(|row| row.incarnation);
     let register = Register { lease_over_of, accept_data_loss: true, ..registration("a", &json!({})) };
-    cluster.ok(CollectionCommand::Register { register, named_only: false });
+    cluster.apply(Command::Replayed(Replayed::RegisterCollections { register, named_only: false })).unwrap();
     assert_eq!(cluster.state.node(&id("a")).unwrap().intent, Draining, "it has a copy");
 }
 

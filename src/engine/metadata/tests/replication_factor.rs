@@ -19,7 +19,7 @@ fn three_nodes(found: &str) -> Metadata {
 fn set(state: &mut Metadata, settings: &Value) -> Effects {
     let entry = json!({"version": 7, "actor": "client", "extension": {"settings": {"set": settings}}});
     let entry: LogEntry = serde_json::from_value(entry).unwrap();
-    assert_eq!(entry.op.since(), 7);
+    assert_eq!(entry.command.since(), 7);
     let applied = apply_log_entry(state, state.revision().0 + 1, 0, &entry);
     assert_eq!(check(state), []);
     applied

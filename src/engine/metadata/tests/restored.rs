@@ -14,7 +14,7 @@ fn rows_of(state: &Metadata) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn entry_of(command: Command) -> LogEntry {
-    LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, op: command.into() }
+    LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, command }
 }
 
 fn run(state: &mut Metadata, command: Command) -> Result<Answer, Rejection> {
@@ -22,7 +22,7 @@ fn run(state: &mut Metadata, command: Command) -> Result<Answer, Rejection> {
     let entry = entry_of(command);
     let result = apply_log_entry(state, index, index, &entry).outcome.result;
     assert_eq!(check(state), [], "after {entry:?}");
-    assert_eq!(check_step(&before, state, entry.op.as_command().unwrap()), [], "after {entry:?}");
+    assert_eq!(check_step(&before, state, &entry.command), [], "after {entry:?}");
     assert_eq!(rows_of(&Metadata::from_rows(rows_of(state)).unwrap()), rows_of(state));
     result
 }
@@ -36,7 +36,7 @@ fn register_all(state: &mut Metadata) {
 }
 
 fn registration(row: &NodeRow, store_id: &str) -> Command {
-    Command::Register(Register {
+    Command::Replayed(Replayed::Register(Register {
         node: row.id.clone(),
         addr: row.addr.clone(),
         store_id: store_id.to_owned(),
@@ -48,7 +48,7 @@ fn registration(row: &NodeRow, store_id: &str) -> Command {
         accept_data_loss: false,
         lease_over_of: Some(row.incarnation),
         if_match: None,
-    })
+    }))
 }
 
 fn heard(state: &Metadata) -> Vec<HeardNode> {
@@ -158,7 +158,7 @@ fn suspended_cluster_rejects_decisions_and_accepts_registrations() {
     let shard = state.shards().find(|row| row.was_opened()).unwrap().clone();
     let changes = vec![Change::Down { node: node.id.clone(), incarnation: node.incarnation }];
     for refused in [
-        Command::Coordinate { changes },
+        Command::coordinate(changes),
         Command::DeleteNode { node: node.id.clone(), if_match: None },
         Command::ForcePrimary { shard: shard.id, node: node.id.clone() },
         Command::Migrate { migrations: Vec::new(), plan: None },
@@ -293,7 +293,7 @@ fn shard_unassigned_in_backup_starts_above_old_epochs() {
     let wish = Wish::EndDrain;
     run(&mut state, Command::SetIntent { node: held_since.clone(), if_match: None, wish }).unwrap();
     let assign = Change::Assign { shard: other, if_epoch: Epoch(0), primary: held_since, replicas: vec![] };
-    let answer = run(&mut state, Command::Coordinate { changes: vec![assign] }).unwrap();
+    let answer = run(&mut state, Command::coordinate(vec![assign])).unwrap();
     assert_eq!(answer, Answer::Coordinated { changes: vec![Ok(())] });
     assert_eq!(state.shard(other).unwrap().epoch, Epoch(RESTORE_STEP + 1));
 }

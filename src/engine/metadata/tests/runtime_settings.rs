@@ -99,6 +99,6 @@ fn rows_and_restores_keep_the_setting() {
 
 #[test]
 fn command_needs_version_6() {
-    let command = SettingsCommand::SetWithoutQuorum { value: Serve, if_match: None };
-    assert_eq!(Op::Settings(command).since(), 6);
+    let command = Replayed::SetWithoutQuorum { value: Serve, if_match: None };
+    assert_eq!(Command::Replayed(command).since(), 6);
 }

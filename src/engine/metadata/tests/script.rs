@@ -124,15 +124,15 @@ impl Runner {
             }
             "again" => {}
             _ => {
-                let op = match words.plain[0] {
-                    "grant" => Op::GrantMaintenance(GrantMaintenance { node: node(words.plain[1]) }),
-                    "split" => Op::Split(self.split(&words)),
-                    "collection" => Op::Collection(self.collection(command)),
-                    _ => self.command(command, &words).into(),
+                let command = match words.plain[0] {
+                    "grant" => Command::GrantMaintenance(GrantMaintenance { node: node(words.plain[1]) }),
+                    "split" => Command::Split(self.split(&words)),
+                    "collection" => self.collection(command),
+                    _ => self.command(command, &words),
                 };
                 let actor = "client".to_owned();
                 let version = self.version.unwrap_or(COMMAND_VERSION);
-                self.last = Some(LogEntry { version, actor, key, op });
+                self.last = Some(LogEntry { version, actor, key, command });
             }
         }
         let entry = self.last.clone().unwrap();
@@ -187,7 +187,7 @@ impl Runner {
         let wish = |wish: Wish| Command::SetIntent { node: at(1), if_match, wish };
         match words.plain[0] {
             "found" => found(words),
-            "register" => Command::Register(self.register(words)),
+            "register" => Command::Replayed(Replayed::Register(self.register(words))),
             "patch" => {
                 let rack = words.named.get("rack").map(|rack| (*rack).to_owned());
                 let patch = PatchNodeRequest { rack, ..PatchNodeRequest::default() };
@@ -218,7 +218,7 @@ impl Runner {
                 let migrations = vec![new_migration(words, kind_of(words.plain[0]))];
                 Command::Migrate { migrations, plan: None }
             }
-            _ => Command::Coordinate { changes: line.split(';').map(|part| self.change(part)).collect() },
+            _ => Command::coordinate(line.split(';').map(|part| self.change(part)).collect()),
         }
     }
 
@@ -316,7 +316,7 @@ fn found(words: &Words<'_>) -> Command {
         lease_ms: 4_000,
         heartbeat_interval_ms: 1_000,
     };
-    Command::Found { cluster_id: "c1".to_owned(), settings }
+    Command::Bootstrap { cluster_id: "c1".to_owned(), settings, first_tokens: None }
 }
 
 fn new_migration(words: &Words<'_>, kind: Option<MigrationKind>) -> NewMigration {

@@ -37,8 +37,8 @@ impl Stored {
     }
 
     fn run(&mut self, command: Value) -> Result<(), RejectionCode> {
-        let entry = LogEntry::new("test", None, serde_json::from_value::<Command>(command.clone()).unwrap());
-        assert_eq!((entry.version, json!(entry.op.as_command())), (3, command));
+        let entry = LogEntry::new("test", None, super::decode_command(&command));
+        assert_eq!((entry.version, json!(entry)["command"].take()), (3, command));
         self.index += 1;
         let applied = apply_log_entry(&mut self.state, self.index, self.index, &entry);
         for key in applied.rows.iter().map(RowId::bytes) {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register};
-use ruvector_cluster::unstable::{Lane, Op, full_assignments, register_with_minimums};
+use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register, Replayed};
+use ruvector_cluster::unstable::{Lane, full_assignments, register_with_minimums};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::unstable::Input;
@@ -21,7 +21,7 @@ impl World {
         if self.whole { &[Lane::Urgent, Lane::Background] } else { &[Lane::Urgent] }
     }
 
-    fn commit(&mut self, command: impl Into<Op>) -> Outcome {
+    fn commit(&mut self, command: Command) -> Outcome {
         let now_ms = self.now_ms;
         let mut ghost = std::mem::take(&mut self.ghost);
         let outcome = self.control().commit(now_ms, command, &mut ghost);
@@ -30,9 +30,9 @@ impl World {
     }
 
     /// Returns the pending proposals and the commands that the leader would decide next, for diagnostics.
-    pub(crate) fn decided(&self) -> Vec<Op> {
+    pub(crate) fn decided(&self) -> Vec<Command> {
         let decision = self.control.decision(self.now_ms, self.lanes());
-        let decided = decision.map(|(_, decision)| decision.ops).unwrap_or_default();
+        let decided = decision.map(|(_, decision)| decision.commands).unwrap_or_default();
         self.control.proposals.iter().cloned().chain(decided).collect()
     }
 
@@ -51,7 +51,7 @@ impl World {
         leader_view.observe_decision(decision.balancing, decision.load_watch);
         let control = self.control();
         control.leader_view = leader_view;
-        control.proposals = decision.ops.into();
+        control.proposals = decision.commands.into();
         true
     }
 
@@ -102,7 +102,7 @@ impl World {
         };
         let failover = Change::Failover { shard: to.shard, if_epoch, to: self.nodes[to.node].name.clone() };
         let before = self.control.metadata.revision();
-        self.commit(Command::Coordinate { changes: vec![failover] }).revision > before
+        self.commit(Command::coordinate(vec![failover])).revision > before
     }
 
     /// Registers a node, and starts its process unless that already runs. Returns false if the registration is rejected, in which case nothing has happened.
@@ -123,12 +123,12 @@ impl World {
             lease_over_of,
             if_match: None,
         };
-        let op = if self.nodes[at].is_fenced {
+        let command = if self.nodes[at].is_fenced {
             register_with_minimums(ask)
         } else {
-            Command::Register(ask).into()
+            Command::Replayed(Replayed::Register(ask))
         };
-        let Ok(Answer::Registered { node: row }) = self.commit(op).result else {
+        let Ok(Answer::Registered { node: row }) = self.commit(command).result else {
             return false;
         };
         let boot_ms = leader_now(self.now_ms).boot_ms;

@@ -113,7 +113,11 @@ fn false_done_and_abort_without_error_are_detected() {
         lease_ms: 800,
         heartbeat_interval_ms: 150,
     };
-    let command = ruvector_cluster::metadata::Command::Found { cluster_id: "c".to_owned(), settings };
+    let command = ruvector_cluster::metadata::Command::Bootstrap {
+        cluster_id: "c".to_owned(),
+        settings,
+        first_tokens: None,
+    };
     let entry = ruvector_cluster::unstable::LogEntry::new("client", None, command);
     ruvector_cluster::unstable::apply_log_entry(&mut state, 1, 1, &entry);
     let watched = Watched { id: MigrationId(1), kind: Kind::MovePrimary, epoch: Epoch(1) };

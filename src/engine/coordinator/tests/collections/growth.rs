@@ -36,10 +36,10 @@ fn due_gib(world: &World) -> Vec<u64> {
     due.map(|(shard, _)| world.sizes[&shard.id] / GIB).collect()
 }
 
-fn automatic(world: &World) -> Vec<Op> {
+fn automatic(world: &World) -> Vec<Command> {
     plan_automatic_splits(&world.metadata, &world.leader_view, world.now())
         .into_iter()
-        .map(Op::Split)
+        .map(Command::Split)
         .collect()
 }
 
@@ -96,7 +96,7 @@ fn split_bytes_turns_split_auto_off_and_its_return_cancels_the_splits() {
     let (mut world, docs) = docs(2, 1, &[2, 3]);
     world.update("docs", fixed(GIB), None);
     world.tick();
-    let (base, [first, second]) = (world.revision(), <[Op; 2]>::try_from(automatic(&world)).unwrap());
+    let (base, [first, second]) = (world.revision(), <[Command; 2]>::try_from(automatic(&world)).unwrap());
     world.apply(first);
     world.update("docs", auto(), None);
     assert_eq!(world.metadata.active_splits().count(), 0);
@@ -114,7 +114,12 @@ fn split_auto_needs_version_10_and_a_named_collection() {
     let (mut world, _) = docs(1, 1, &[1]);
     let update = |settings| {
         let collection = "default".to_owned();
-        Op::Collection(CollectionCommand::Update { collection, settings, placement: None, if_match: None })
+        Command::Collection(CollectionCommand::Update {
+            collection,
+            settings,
+            placement: None,
+            if_match: None,
+        })
     };
     assert_eq!([fixed(1), auto()].map(|settings| update(settings).since()), [9, 10]);
     let entry = LogEntry::upgrading("test", update(auto()));
@@ -128,18 +133,23 @@ fn only_a_quarter_of_the_nodes_divide_at_once() {
     assert_eq!(automatic(&world).len(), 5);
     for shard in (docs.0..).take(20).map(ShardId) {
         let reason = "test".to_owned();
-        world.apply(Op::Split(SplitCommand::Queue { shard, if_epoch: None, reason, is_automatic: false }));
+        world.apply(Command::Split(SplitCommand::Queue {
+            shard,
+            if_epoch: None,
+            reason,
+            is_automatic: false,
+        }));
     }
     let start = |world: &mut World| {
         let steps = plan_split_steps(&world.metadata, &world.leader_view, world.now());
-        steps.iter().for_each(|step| drop(world.apply(Op::Split(step.clone()))));
+        steps.iter().for_each(|step| drop(world.apply(Command::Split(step.clone()))));
         steps.len()
     };
     assert_eq!([start(&mut world), start(&mut world)], [5, 0]);
     let state = &world.metadata;
     let (shard, split) = state.active_splits().find(|(_, split)| split.phase == SplitPhase::Queued).unwrap();
     assert_eq!(describe_wait(state, &world.leader_view, state.shard(shard).unwrap(), split), "its turn");
-    world.apply(Op::Split(SplitCommand::Cancel {
+    world.apply(Command::Split(SplitCommand::Cancel {
         shard: ShardId(docs.0),
         into: None,
         reason: "test".to_owned(),

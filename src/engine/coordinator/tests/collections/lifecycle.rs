@@ -16,10 +16,11 @@ impl World {
     /// Runs one round, and then applies the routine decisions.
     fn tick_with_routine(&mut self) {
         self.tick();
-        for op in
-            decide(&self.metadata, &self.leader_view, self.now(), &[Lane::Routine(&Observed::default())]).ops
+        for command in
+            decide(&self.metadata, &self.leader_view, self.now(), &[Lane::Routine(&Observed::default())])
+                .commands
         {
-            self.apply(op);
+            self.apply(command);
         }
     }
 
@@ -120,12 +121,12 @@ fn named_collection_splits_although_a_node_of_default_cannot() {
     }
     world.sizes = [0, docs.0].map(|shard| (ShardId(shard), 2 << 20)).into();
     world.tick();
-    let ops = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).ops;
+    let commands = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).commands;
     assert!(
-        matches!(ops[..], [Op::Split(SplitCommand::Queue { shard, .. })] if shard.0 == docs.0),
-        "{ops:?}"
+        matches!(commands[..], [Command::Split(SplitCommand::Queue { shard, .. })] if shard.0 == docs.0),
+        "{commands:?}"
     );
-    world.apply(ops[0].clone());
+    world.apply(commands[0].clone());
     let mut halves = HalvesReport::default();
     halves.into = world.metadata.split_of(ShardId(docs.0)).unwrap().into;
     world.splits.entry(id("d1")).or_default().halves = Some(halves);

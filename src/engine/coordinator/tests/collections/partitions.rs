@@ -12,7 +12,7 @@ use crate::engine::coordinator::splits::{NewSplit, plan_automatic_splits};
 use crate::engine::leader_view::{MAX_FUTILE_CUTS, SplitLimits};
 use crate::engine::load::LONG_MS;
 use crate::engine::metadata::tests::collections::aliases;
-use crate::engine::metadata::{SplitCommand, SplitPolicyChange, SplitStep};
+use crate::engine::metadata::{Replayed, SplitCommand, SplitPolicyChange, SplitStep};
 use crate::engine::placement::what_if;
 
 const GIB: u64 = 1 << 30;
@@ -21,13 +21,13 @@ const SHARD: ShardId = ShardId(8);
 
 fn join(world: &mut World, name: &str) {
     world.register(name, "", |register| {
-        Op::Collection(CollectionCommand::RegisterPartitions { register, named_only: true, kind: None })
+        Command::Replayed(Replayed::RegisterPartitions { register, named_only: true, kind: None })
     });
 }
 
 fn create(world: &mut World, shards: u32, factor: u32) -> CollectionId {
     let splits = SplitPolicyChange { bytes: None, hot: Some(true), interval_ms: Some(0) };
-    world.apply(Op::Collection(CollectionCommand::Create(NewCollection {
+    world.apply(Command::Collection(CollectionCommand::Create(NewCollection {
         name: "docs".to_owned(),
         num_shards: Some(shards),
         partition_separator: "/".parse().ok(),
@@ -75,7 +75,7 @@ fn split(world: &mut World) -> Option<PartitionHash> {
     let (queue, into) = (automatic(world).unwrap(), world.metadata.next_shard_id().unwrap());
     let step = |step| SplitCommand::Step { shard: SHARD, into, step };
     for command in [queue, step(SplitStep::Start), step(SplitStep::Cut)] {
-        world.apply(Op::Split(command));
+        world.apply(Command::Split(command));
     }
     world.run_ms(500);
     world.metadata.origin_of(into).unwrap().spread
@@ -116,7 +116,7 @@ fn automatic_split_goes_stale_with_a_pause() {
     report(&mut world, None);
     let (base, queue) = (world.revision(), automatic(&world).unwrap());
     world.apply(Command::SetPaused { paused: true });
-    assert_eq!(drop_stale_changes(Op::Split(queue), base, &world.metadata), None);
+    assert_eq!(drop_stale_changes(Command::Split(queue), base, &world.metadata), None);
 }
 
 fn report_empty_halves(world: &mut World, dominant: Option<&str>) {
@@ -180,7 +180,7 @@ fn nodes_without_support_get_no_copies_and_delay_no_change() {
 
     let stuck_at = world.revision();
     world.nodes.get_mut(&id("d1")).unwrap().installed = Some(stuck_at);
-    world.apply(Op::Collection(aliases(&[("latest", None, Some("docs"))])));
+    world.apply(Command::Collection(aliases(&[("latest", None, Some("docs"))])));
     world.tick();
     let row = world.metadata.collection(docs).unwrap();
     assert!(unsettled_primaries(&world.metadata, &world.leader_view, &row).is_empty());

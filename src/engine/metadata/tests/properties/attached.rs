@@ -7,11 +7,11 @@ use super::operations::Generator;
 use crate::engine::metadata::attached::TakeOver;
 use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
-use crate::engine::metadata::{Change, Command, Op};
+use crate::engine::metadata::{Change, Command};
 
 impl Generator<'_> {
     /// Some clusters get attached servers as their first nodes. Any cluster is sometimes offered a node that doesn't fit.
-    pub(super) fn register_node(&mut self) -> Op {
+    pub(super) fn register_node(&mut self) -> Command {
         let storage = if self.state.num_nodes() == 0 || self.dice.one_in(10) {
             self.dice.maybe([AttachedStorage::Shared; 4].into_iter().chain(AttachedStorage::ALL))
         } else {
@@ -29,20 +29,20 @@ impl Generator<'_> {
                 profile
             }
         };
-        Op::RegisterNode(RegisterNode { register: register(self.state, self.dice), profile })
+        Command::RegisterNode(RegisterNode { register: register(self.state, self.dice), profile })
     }
 
     /// Usually declares a shard's holders down first.
-    pub(super) fn take_over(&mut self) -> Op {
+    pub(super) fn take_over(&mut self) -> Command {
         let state = self.state;
         let row = self
             .shard_where(|row| row.primary.is_some() && !row.in_sync.iter().any(|node| state.is_alive(node)));
         let holder = row.in_sync.iter().find(|node| state.is_alive(node));
         if let Some(node) = holder.filter(|_| state.attached_storage().is_some() && !self.dice.one_in(4)) {
             let down = Change::Down { node: node.clone(), incarnation: incarnation_of(state, node) };
-            return Command::Coordinate { changes: vec![down] }.into();
+            return Command::coordinate(vec![down]);
         }
         let to = self.node_where(|row| !row.is_down());
-        Op::TakeOver(vec![TakeOver { shard: row.id, if_epoch: row.epoch, to }])
+        Command::TakeOver(vec![TakeOver { shard: row.id, if_epoch: row.epoch, to }])
     }
 }

@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, AssignmentsRes
 
 use super::routers::Routers;
 use crate::engine::metadata::brought::BroughtCommand;
-use crate::engine::metadata::check::{check, check_operation};
+use crate::engine::metadata::check::{check, check_step};
 use crate::engine::metadata::collections::CollectionCommand;
 use crate::engine::metadata::integrity::IntegrityChange;
 use crate::engine::metadata::*;
@@ -47,8 +47,8 @@ impl Checked {
         let (at, time_ms) = (format!("after entry {}, {json}", self.index), before.log_time_ms() + 10);
         let effects = apply_log_entry(&mut self.state, self.index, time_ms, entry);
         assert_eq!(check(&self.state), [], "{at}");
-        assert_eq!(check_operation(&before, &self.state, &entry.op), [], "{at}");
-        check_assignments(&before, &self.state, &entry.op, &at);
+        assert_eq!(check_step(&before, &self.state, &entry.command), [], "{at}");
+        check_assignments(&before, &self.state, &entry.command, &at);
         let is_complete = |status| matches!(status, ShardStatus::Active | ShardStatus::Migrating);
         let incomplete = self.state.shards().filter(|row| !is_complete(self.state.shard_status(row)));
         assert!(self.state.incomplete_shards().eq(incomplete), "{at}");
@@ -62,14 +62,16 @@ impl Checked {
         assert_eq!(has_new_revision, !effects.changes.is_empty(), "{at}");
         let is_upgrade = self.state.command_version() > before.command_version();
         // A primary that is found to obey minimums may get one, which it must be told.
-        let raises_minimum = matches!(&entry.op, Op::RaiseCheckpoints(raise) if !raise.shard_minimums.is_empty())
+        let raises_minimum = matches!(&entry.command, Command::RaiseCheckpoints(raise) if !raise.shard_minimums.is_empty())
             && !before.shards().eq(self.state.shards());
         // Checkpoints, start reports and first lists have no revision, so that they wake no watcher.
         let is_versioned = is_upgrade
             || raises_minimum
             || !matches!(
-                entry.op,
-                Op::RaiseCheckpoints(_) | Op::RecordStart(_) | Op::Brought(BroughtCommand::Listed(_))
+                entry.command,
+                Command::RaiseCheckpoints(_)
+                    | Command::RecordStart(_)
+                    | Command::Brought(BroughtCommand::Listed(_))
             );
         assert_eq!(has_new_revision, has_changed && is_versioned, "{at}");
         if has_changed && !has_new_revision {
@@ -81,7 +83,7 @@ impl Checked {
         if has_changed || entry.key.is_some() {
             self.reload(&at);
         }
-        if entry.key.is_some() || is_idempotent(&entry.op) {
+        if entry.key.is_some() || is_idempotent(&entry.command) {
             let mut again = self.state.clone();
             let repeated = apply_log_entry(&mut again, self.index + 1, time_ms, entry);
             assert_same_rows(again.local_rows(), &self.stored, &format!("repeated {at}"));
@@ -155,27 +157,27 @@ fn hashed_rows(state: &Metadata) -> Rows {
 }
 
 /// Returns whether a repetition without an idempotency key must change nothing. That is the rule for a new command.
-fn is_idempotent(op: &Op) -> bool {
-    match op {
+fn is_idempotent(command: &Command) -> bool {
+    match command {
         // Each starts another incarnation or verification.
-        Op::Command(Command::Register(_))
-        | Op::RegisterNode(_)
-        | Op::Collection(
-            CollectionCommand::Register { .. }
-            | CollectionCommand::RegisterKind { .. }
-            | CollectionCommand::RegisterPartitions { .. },
+        Command::RegisterNode(_)
+        | Command::Replayed(
+            Replayed::Register(_)
+            | Replayed::RegisterCollections { .. }
+            | Replayed::RegisterKind { .. }
+            | Replayed::RegisterPartitions { .. },
         )
-        | Op::Integrity(
+        | Command::Integrity(
             IntegrityChange::Verify { .. }
             | IntegrityChange::Compact { .. }
             | IntegrityChange::Resolve { .. },
         ) => false,
         // A second drop restarts the grace period.
-        Op::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,
+        Command::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,
         // Each request of an operator is an event.
-        Op::RecordMembers(command) => command.requested.is_empty(),
+        Command::RecordMembers(command) => command.requested.is_empty(),
         // In a batch, a later change may make an earlier, rejected one succeed.
-        _ => op.changes().is_none_or(|changes| changes.len() == 1),
+        _ => command.changes().is_none_or(|changes| changes.len() == 1),
     }
 }
 
@@ -185,11 +187,11 @@ fn by_shard(all: &AssignmentsResponse) -> BTreeMap<ShardId, (&Assignment, Option
 }
 
 /// Checks that each node's assignment revision and delta match the actual change.
-fn check_assignments(before: &Metadata, after: &Metadata, op: &Op, at: &str) {
+fn check_assignments(before: &Metadata, after: &Metadata, command: &Command, at: &str) {
     let is_resume = before.is_suspended() && !after.is_suspended();
     // These may notify a node of a change that its assignments don't show.
-    let is_exact =
-        !before.is_suspended() && !matches!(op, Op::Split(_) | Op::Settings(_) | Op::Collection(_));
+    let is_exact = !before.is_suspended()
+        && !matches!(command, Command::Split(_) | Command::Settings(_) | Command::Collection(_));
     let nodes: Vec<&NodeId> =
         after.nodes().map(|row| &row.id).filter(|id| before.node(id).is_some()).collect();
     for id in nodes {

@@ -12,12 +12,12 @@ use crate::engine::metadata::collections::{
     NewCollection, RECORDS_RESTORES, Rules, SettingsChange,
 };
 use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
-use crate::engine::metadata::{Metadata, Register, SplitPolicyChange};
+use crate::engine::metadata::{Command, Metadata, Register, Replayed, SplitPolicyChange};
 
 impl Generator<'_> {
-    pub(super) fn collection(&mut self, kind: CollectionKind) -> CollectionCommand {
+    pub(super) fn collection(&mut self, kind: CollectionKind) -> Command {
         let state = self.state;
-        match kind {
+        let command = match kind {
             CollectionKind::Create => CollectionCommand::Create(self.new_collection()),
             CollectionKind::Update => {
                 let row = self.collection_where(|_| true);
@@ -60,27 +60,22 @@ impl Generator<'_> {
             CollectionKind::RestorePurges => {
                 CollectionCommand::RestorePurges(vec![self.collection_where(|row| !row.id.is_default()).id])
             }
-            CollectionKind::RegisterKind => CollectionCommand::RegisterKind {
-                register: register(state, self.dice),
-                named_only: false,
-                kind: format!("kind{}", self.dice.below(2)),
-            },
-            CollectionKind::Register => {
-                CollectionCommand::Register { register: self.labelled(), named_only: self.dice.one_in(6) }
-            }
-            CollectionKind::RegisterPartitions => self.register_partitions(),
+            CollectionKind::RegisterKind => return Command::Replayed(self.register_kind()),
+            CollectionKind::Register => return Command::Replayed(self.register_collections()),
+            CollectionKind::RegisterPartitions => return Command::Replayed(self.register_partitions()),
             CollectionKind::Enable => {
                 let (node, incarnation) = self.node_without(Metadata::supports_collections);
-                CollectionCommand::Enable { node, incarnation }
+                return Command::Replayed(Replayed::EnableCollections { node, incarnation });
             }
             CollectionKind::EnablePartitions => {
                 let (node, incarnation) = self.node_without(Metadata::supports_partitions);
-                CollectionCommand::EnablePartitions { node, incarnation }
+                return Command::Replayed(Replayed::EnablePartitions { node, incarnation });
             }
             CollectionKind::CreateToken => {
                 CollectionCommand::CreateToken { token: self.token(), collections: vec![self.name()] }
             }
-        }
+        };
+        Command::Collection(command)
     }
 
     fn new_collection(&mut self) -> NewCollection {
@@ -121,9 +116,18 @@ impl Generator<'_> {
         register
     }
 
-    fn register_partitions(&mut self) -> CollectionCommand {
+    fn register_kind(&mut self) -> Replayed {
+        let register = register(self.state, self.dice);
+        Replayed::RegisterKind { register, named_only: false, kind: format!("kind{}", self.dice.below(2)) }
+    }
+
+    fn register_collections(&mut self) -> Replayed {
+        Replayed::RegisterCollections { register: self.labelled(), named_only: self.dice.one_in(6) }
+    }
+
+    fn register_partitions(&mut self) -> Replayed {
         let (register, kind) = (self.labelled(), self.dice.maybe(["kind0".to_owned()]));
-        CollectionCommand::RegisterPartitions { register, named_only: self.dice.one_in(6), kind }
+        Replayed::RegisterPartitions { register, named_only: self.dice.one_in(6), kind }
     }
 
     fn node_without(&mut self, support: fn(&Metadata, &NodeId) -> bool) -> (NodeId, Incarnation) {

@@ -166,10 +166,10 @@ fn operator(state: &Metadata, dice: &mut Dice) -> Command {
 
 pub(super) fn command(state: &Metadata, dice: &mut Dice) -> Command {
     match dice.below(16) {
-        0 | 1 => Command::Register(register(state, dice)),
+        0 | 1 => Command::Replayed(Replayed::Register(register(state, dice))),
         2..=8 => report(state, dice),
         9 => operator(state, dice),
-        _ => Command::Coordinate { changes: (0..=dice.below(3)).map(|_| change(state, dice)).collect() },
+        _ => Command::coordinate((0..=dice.below(3)).map(|_| change(state, dice)).collect()),
     }
 }
 
@@ -184,11 +184,11 @@ pub(super) fn settings() -> Settings {
 }
 
 pub(super) fn found() -> Command {
-    Command::Found { cluster_id: "c1".to_owned(), settings: settings() }
+    Command::Bootstrap { cluster_id: "c1".to_owned(), settings: settings(), first_tokens: None }
 }
 
 /// Wraps a command, usually with its lowest version. The newest version upgrades the cluster mid-sequence.
 pub(super) fn entry_of(command: Command, key: Option<RequestKey>, dice: &mut Dice) -> LogEntry {
     let version = if dice.one_in(20) { COMMAND_VERSION } else { command.since() };
-    LogEntry { version, actor: "client".to_owned(), key, op: command.into() }
+    LogEntry { version, actor: "client".to_owned(), key, command }
 }

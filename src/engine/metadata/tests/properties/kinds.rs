@@ -1,4 +1,4 @@
-//! Lists every kind of operation, and tracks which have taken effect.
+//! Lists every kind of command, and tracks which have taken effect.
 //!
 //! The patterns form exhaustive matches. A new command therefore doesn't compile until it has a kind here, and the
 //! kind doesn't compile until `operations.rs` generates it.
@@ -11,9 +11,10 @@ use crate::engine::metadata::integrity::IntegrityChange;
 use crate::engine::metadata::slow_nodes::SlowNodeCommand;
 use crate::engine::metadata::*;
 
-/// Defines an enum with a variant for each pattern, and the command version that introduced it.
+/// Defines an enum with a variant for each pattern, and the command version that introduced it. `names_of` recognizes the kinds that
+/// have no pattern. The pattern after `except` matches values that belong to no kind of this enum.
 macro_rules! kinds {
-    ($name:ident of $type:ty: $($kind:ident, $since:literal = $pattern:pat,)*) => {
+    ($name:ident of $type:ty $([except $other:pat])?: $($kind:ident, $since:literal $(= $pattern:pat)?,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(super) enum $name { $($kind),* }
 
@@ -24,39 +25,64 @@ macro_rules! kinds {
             }
 
             pub(super) fn of(value: &$type) -> Self {
-                match value { $($pattern => Self::$kind),* }
+                match value {
+                    $($($pattern => Self::$kind,)?)*
+                    $($other => unreachable!("{value:?} is no {}", stringify!($name)),)?
+                }
             }
         }
     };
 }
 
-kinds! { Kind of Op:
-    Command, 1 = Op::Command(_),
-    RecordMembers, 5 = Op::RecordMembers(_),
-    Recovery, 5 = Op::Recovery(_),
-    RaiseCheckpoints, 5 = Op::RaiseCheckpoints(_),
-    SetWithoutQuorum, 6 = Op::Settings(SettingsCommand::SetWithoutQuorum { .. }),
-    SetSettings, 7 = Op::Settings(SettingsCommand::Set { .. }),
-    Split, 7 = Op::Split(_),
-    CoordinateStops, 8 = Op::CoordinateStops(_),
-    Integrity, 8 = Op::Integrity(_),
-    Collection, 9 = Op::Collection(_),
-    RecordStart, 10 = Op::RecordStart(_),
-    SettleTimeout, 11 = Op::SettleTimeout(_),
-    SetAside, 11 = Op::SlowNode(SlowNodeCommand::SetAside { .. }),
-    Readmit, 11 = Op::SlowNode(SlowNodeCommand::Readmit { .. }),
-    GrantMaintenance, 11 = Op::GrantMaintenance(_),
-    RegisterNode, 11 = Op::RegisterNode(_),
-    TakeOver, 11 = Op::TakeOver(_),
-    RecordBrought, 11 = Op::Brought(BroughtCommand::Record { .. }),
-    StoresListed, 11 = Op::Brought(BroughtCommand::Listed(_)),
-    ForgetBrought, 11 = Op::Brought(BroughtCommand::Forget { .. }),
-    DiscardBrought, 11 = Op::Brought(BroughtCommand::Discard { .. }),
+kinds! { Kind of Command:
+    Basic, 1 = Command::Bootstrap { .. }
+        | Command::Replayed(Replayed::Register(_))
+        | Command::PatchNode { .. }
+        | Command::DeleteNode { .. }
+        | Command::SetIntent { wish: Wish::Drain | Wish::EndDrain | Wish::Maintain { .. } | Wish::EndMaintenance, .. }
+        | Command::Coordinate { .. }
+        | Command::Reports { .. }
+        | Command::Migrate { .. }
+        | Command::CancelMigration { .. }
+        | Command::ForcePrimary { .. }
+        | Command::SetPolicy { .. }
+        | Command::SetPaused { .. }
+        | Command::Resume(_)
+        | Command::Refuse { .. }
+        | Command::SetDay(_)
+        | Command::Secure { .. },
+    RecordMembers, 5 = Command::RecordMembers(_),
+    Recovery, 5 = Command::Recovery(_),
+    RaiseCheckpoints, 5 = Command::RaiseCheckpoints(_),
+    SetWithoutQuorum, 6 = Command::Replayed(Replayed::SetWithoutQuorum { .. }),
+    SetSettings, 7 = Command::Settings(SettingsCommand::Set { .. }),
+    Split, 7 = Command::Split(_),
+    CoordinateStops, 8,
+    Integrity, 8 = Command::Integrity(_),
+    Collection, 9 = Command::Collection(_)
+        | Command::Replayed(
+            Replayed::RegisterCollections { .. }
+            | Replayed::RegisterKind { .. }
+            | Replayed::RegisterPartitions { .. }
+            | Replayed::EnableCollections { .. }
+            | Replayed::EnablePartitions { .. }
+        ),
+    RecordStart, 10 = Command::RecordStart(_),
+    SettleTimeout, 11 = Command::SettleTimeout(_),
+    SetAside, 11 = Command::SlowNode(SlowNodeCommand::SetAside { .. }),
+    Readmit, 11 = Command::SlowNode(SlowNodeCommand::Readmit { .. }),
+    GrantMaintenance, 11 = Command::GrantMaintenance(_),
+    RegisterNode, 11 = Command::RegisterNode(_),
+    TakeOver, 11 = Command::TakeOver(_),
+    RecordBrought, 11 = Command::Brought(BroughtCommand::Record { .. }),
+    StoresListed, 11 = Command::Brought(BroughtCommand::Listed(_)),
+    ForgetBrought, 11 = Command::Brought(BroughtCommand::Forget { .. }),
+    DiscardBrought, 11 = Command::Brought(BroughtCommand::Discard { .. }),
 }
 
-kinds! { CommandKind of Command:
-    Found, 1 = Command::Found { .. },
-    Register, 1 = Command::Register(_),
+kinds! { CommandKind of Command [except _]:
+    Found, 1 = Command::Bootstrap { first_tokens: None, .. },
+    Register, 1 = Command::Replayed(Replayed::Register(_)),
     PatchNode, 1 = Command::PatchNode { .. },
     DeleteNode, 1 = Command::DeleteNode { .. },
     Drain, 1 = Command::SetIntent { wish: Wish::Drain, .. },
@@ -73,7 +99,7 @@ kinds! { CommandKind of Command:
     Resume, 1 = Command::Resume(_),
     Refuse, 1 = Command::Refuse { .. },
     SetDay, 3 = Command::SetDay(_),
-    FoundSecure, 3 = Command::FoundSecure { .. },
+    FoundSecure, 3 = Command::Bootstrap { first_tokens: Some(_), .. },
     Secure, 3 = Command::Secure { .. },
 }
 
@@ -151,11 +177,11 @@ kinds! { CollectionKind of CollectionCommand:
     PurgeOrphan, 9 = CollectionCommand::PurgeOrphan { .. },
     Restore, 9 = CollectionCommand::Restore(_),
     RestorePurges, 10 = CollectionCommand::RestorePurges(_),
-    RegisterKind, 10 = CollectionCommand::RegisterKind { .. },
-    RegisterPartitions, 10 = CollectionCommand::RegisterPartitions { .. },
-    EnablePartitions, 10 = CollectionCommand::EnablePartitions { .. },
-    Register, 9 = CollectionCommand::Register { .. },
-    Enable, 9 = CollectionCommand::Enable { .. },
+    RegisterKind, 10,
+    RegisterPartitions, 10,
+    EnablePartitions, 10,
+    Register, 9,
+    Enable, 9,
     CreateToken, 9 = CollectionCommand::CreateToken { .. },
 }
 
@@ -163,35 +189,36 @@ fn name<K: std::fmt::Debug>(kind: K) -> String {
     format!("{}::{kind:?}", std::any::type_name::<K>().rsplit("::").next().unwrap())
 }
 
-/// Returns the names of the operation's kind, and of its parts' kinds.
-fn names_of(op: &Op) -> Vec<String> {
-    let mut names = vec![name(Kind::of(op))];
-    names.extend(op.as_command().map(CommandKind::of).map(name));
+/// Returns the names of the command's kind, and of its parts' kinds.
+fn names_of(command: &Command) -> Vec<String> {
+    let has_stops = matches!(command, Command::Coordinate { stopped, .. } if !stopped.is_empty());
+    let kind = if has_stops { Kind::CoordinateStops } else { Kind::of(command) };
+    let mut names = vec![name(kind)];
+    if kind == Kind::Basic {
+        names.push(name(CommandKind::of(command)));
+    }
     // The effects of a larger batch don't show which change had them.
-    if let Some([change]) = op.changes() {
+    if let Some([change]) = command.changes() {
         names.push(name(ChangeKind::of(change)));
     }
-    match op {
-        Op::Command(Command::Secure { change }) => names.push(name(SecurityKind::of(change))),
-        Op::Command(Command::Resume(resume)) => {
-            names.extend(resume.choices.iter().map(ChoiceKind::of).map(name))
+    match command {
+        Command::Secure { change } => names.push(name(SecurityKind::of(change))),
+        Command::Resume(resume) => names.extend(resume.choices.iter().map(ChoiceKind::of).map(name)),
+        Command::Recovery(command) => names.push(name(RecoveryKind::of(command))),
+        Command::Split(command) => names.push(name(SplitKind::of(command))),
+        Command::Integrity(change) => names.push(name(IntegrityKind::of(change))),
+        Command::Collection(command) => names.push(name(CollectionKind::of(command))),
+        Command::Replayed(Replayed::RegisterCollections { .. }) => names.push(name(CollectionKind::Register)),
+        Command::Replayed(Replayed::RegisterKind { .. }) => names.push(name(CollectionKind::RegisterKind)),
+        Command::Replayed(Replayed::RegisterPartitions { .. }) => {
+            names.push(name(CollectionKind::RegisterPartitions))
         }
-        Op::Recovery(command) => names.push(name(RecoveryKind::of(command))),
-        Op::Split(command) => names.push(name(SplitKind::of(command))),
-        Op::Integrity(change) => names.push(name(IntegrityKind::of(change))),
-        Op::Collection(command) => names.push(name(CollectionKind::of(command))),
-        Op::Command(_)
-        | Op::RecordMembers(_)
-        | Op::RecordStart(_)
-        | Op::SettleTimeout(_)
-        | Op::SlowNode(_)
-        | Op::GrantMaintenance(_)
-        | Op::RegisterNode(_)
-        | Op::TakeOver(_)
-        | Op::Brought(_)
-        | Op::RaiseCheckpoints(_)
-        | Op::CoordinateStops(_)
-        | Op::Settings(_) => {}
+        Command::Replayed(Replayed::EnableCollections { .. }) => names.push(name(CollectionKind::Enable)),
+        Command::Replayed(Replayed::EnablePartitions { .. }) => {
+            names.push(name(CollectionKind::EnablePartitions))
+        }
+        // The others have no parts, so their kind says all.
+        _ => {}
     }
     names
 }
@@ -221,17 +248,17 @@ impl Coverage {
         Self { missing: all.collect() }
     }
 
-    pub(in crate::engine::metadata::tests) fn note(&mut self, op: &Op, effects: &Effects) {
-        // Any entry that raises the command version changes the state, whatever its operation does.
+    pub(in crate::engine::metadata::tests) fn note(&mut self, command: &Command, effects: &Effects) {
+        // Any entry that raises the command version changes the state, whatever its command does.
         let is_upgrade =
             effects.rows.contains(&RowId::CommandVersion) && !effects.changes.contains(&Modified::Founded);
         let took_effect = match &effects.outcome.result {
             Ok(_) => changes_state(effects) && !is_upgrade,
             // The rejection is all that this command is for.
-            Err(_) => matches!(op, Op::Command(Command::Refuse { .. })),
+            Err(_) => matches!(command, Command::Refuse { .. }),
         };
         if took_effect {
-            names_of(op).iter().for_each(|name| _ = self.missing.remove(name));
+            names_of(command).iter().for_each(|name| _ = self.missing.remove(name));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Generates an operation of each kind. Its arguments usually fit the state, and are sometimes stale or invalid.
+//! Generates a command of each kind. Its arguments usually fit the state, and are sometimes stale or invalid.
 
 use ruvector_cluster_protocol::hashing::{Cut, PartitionHash};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId, Thousandths};
@@ -23,7 +23,7 @@ use crate::engine::metadata::*;
 
 const WITHOUT_QUORUM: [WithoutQuorum; 2] = [WithoutQuorum::Serve, WithoutQuorum::Stop];
 
-/// Generates operations for one state.
+/// Generates commands for one state.
 pub(super) struct Generator<'a> {
     pub(super) state: &'a Metadata,
     pub(super) dice: &'a mut Dice,
@@ -42,25 +42,25 @@ impl Generator<'_> {
         generate(self, kind)
     }
 
-    pub(super) fn operation(&mut self, kind: Kind) -> Op {
+    pub(super) fn operation(&mut self, kind: Kind) -> Command {
         match kind {
-            Kind::Command => {
+            Kind::Basic => {
                 // `Secure` stands for seven kinds.
                 if self.version >= KNOWS_SECURITY && self.dice.one_in(4) {
-                    return self.command(CommandKind::Secure).into();
+                    return self.command(CommandKind::Secure);
                 }
-                self.any(CommandKind::up_to, Self::command).into()
+                self.any(CommandKind::up_to, Self::command)
             }
-            Kind::RecordMembers => Op::RecordMembers(self.members()),
-            Kind::Recovery => Op::Recovery(self.any(RecoveryKind::up_to, Self::recovery)),
-            Kind::RaiseCheckpoints => Op::RaiseCheckpoints(self.checkpoints()),
-            Kind::SetWithoutQuorum => Op::Settings(SettingsCommand::SetWithoutQuorum {
+            Kind::RecordMembers => Command::RecordMembers(self.members()),
+            Kind::Recovery => Command::Recovery(self.any(RecoveryKind::up_to, Self::recovery)),
+            Kind::RaiseCheckpoints => Command::RaiseCheckpoints(self.checkpoints()),
+            Kind::SetWithoutQuorum => Command::Replayed(Replayed::SetWithoutQuorum {
                 value: self.dice.of(WITHOUT_QUORUM).unwrap(),
                 if_match: self.dice.if_match(self.state.settings_revision()),
             }),
             Kind::SetSettings => {
                 let change = self.settings_change();
-                Op::Settings(SettingsCommand::Set {
+                Command::Settings(SettingsCommand::Set {
                     failure_timeout_ms: (self.version >= CHANGES_TIMEOUT)
                         .then(|| self.dice.maybe([1, 3_000, 4_000, 60_000]))
                         .flatten(),
@@ -78,34 +78,34 @@ impl Generator<'_> {
             }
             Kind::SettleTimeout => {
                 let (node, set_at) = (self.dice.node(), self.state.timeout().set_at);
-                Op::SettleTimeout(SettleTimeout {
+                Command::SettleTimeout(SettleTimeout {
                     set_at: self.dice.if_match(set_at).unwrap_or(set_at),
                     following: vec![(node.clone(), incarnation_of(self.state, &node))],
                 })
             }
             Kind::GrantMaintenance => {
                 let state = self.state;
-                Op::GrantMaintenance(GrantMaintenance {
+                Command::GrantMaintenance(GrantMaintenance {
                     node: self.node_where(|row| state.awaits_grant(&row.id)),
                 })
             }
             Kind::RegisterNode => self.register_node(),
             Kind::TakeOver => self.take_over(),
             Kind::RecordBrought | Kind::StoresListed | Kind::ForgetBrought | Kind::DiscardBrought => {
-                Op::Brought(self.brought(kind))
+                Command::Brought(self.brought(kind))
             }
-            Kind::SetAside | Kind::Readmit => Op::SlowNode(self.slow_node(kind)),
-            Kind::Split => Op::Split(self.any(SplitKind::up_to, Self::split)),
+            Kind::SetAside | Kind::Readmit => Command::SlowNode(self.slow_node(kind)),
+            Kind::Split => Command::Split(self.any(SplitKind::up_to, Self::split)),
             Kind::CoordinateStops => {
                 let node = self.dice.node();
                 let incarnation = incarnation_of(self.state, &node);
                 let mut changes = vec![Change::Down { node: node.clone(), incarnation }];
                 changes.extend(self.dice.one_in(2).then(|| commands::change(self.state, self.dice)));
-                Op::CoordinateStops(CoordinateStops { changes, stopped: [node].into() })
+                Command::Coordinate { changes, stopped: [node].into() }
             }
-            Kind::RecordStart => Op::RecordStart(self.start()),
-            Kind::Integrity => Op::Integrity(self.any(IntegrityKind::up_to, Self::integrity)),
-            Kind::Collection => Op::Collection(self.any(CollectionKind::up_to, Self::collection)),
+            Kind::RecordStart => Command::RecordStart(self.start()),
+            Kind::Integrity => Command::Integrity(self.any(IntegrityKind::up_to, Self::integrity)),
+            Kind::Collection => self.any(CollectionKind::up_to, Self::collection),
         }
     }
 
@@ -129,7 +129,9 @@ impl Generator<'_> {
         let state = self.state;
         match kind {
             CommandKind::Found => commands::found(),
-            CommandKind::Register => Command::Register(commands::register(state, self.dice)),
+            CommandKind::Register => {
+                Command::Replayed(Replayed::Register(commands::register(state, self.dice)))
+            }
             CommandKind::PatchNode => {
                 let patch = json!({"labels": {"disk": self.dice.of(["ssd", "hdd"])}});
                 let patch = serde_json::from_value(patch).unwrap();
@@ -142,9 +144,7 @@ impl Generator<'_> {
             CommandKind::EndDrain => self.set_intent(Intent::Draining, Wish::EndDrain),
             CommandKind::Maintain => self.set_intent(Intent::Schedulable, Wish::Maintain { duration_ms: 50 }),
             CommandKind::EndMaintenance => self.set_intent(Intent::Maintenance, Wish::EndMaintenance),
-            CommandKind::Coordinate => {
-                Command::Coordinate { changes: vec![self.any(ChangeKind::up_to, Self::change)] }
-            }
+            CommandKind::Coordinate => Command::coordinate(vec![self.any(ChangeKind::up_to, Self::change)]),
             CommandKind::Reports => self.report_of_old_copy(),
             CommandKind::Migrate => {
                 Command::Migrate { migrations: vec![commands::new_migration(state, self.dice)], plan: None }
@@ -166,10 +166,10 @@ impl Generator<'_> {
                 rejection: Rejection { code: RejectionCode::Invalid, detail: "generated".to_owned() },
             },
             CommandKind::SetDay => commands::set_day(self.dice),
-            CommandKind::FoundSecure => Command::FoundSecure {
+            CommandKind::FoundSecure => Command::Bootstrap {
                 cluster_id: "c1".to_owned(),
                 settings: commands::settings(),
-                first: self.first_tokens(),
+                first_tokens: Some(self.first_tokens()),
             },
             CommandKind::Secure => Command::Secure { change: self.any(SecurityKind::up_to, Self::security) },
         }

@@ -1,4 +1,4 @@
-//! Records a log for `frozen.rs`, from sequences in which every kind of operation takes effect.
+//! Records a log for `frozen.rs`, from sequences in which every kind of command takes effect.
 //!
 //! `RECORD_LOG=N cargo test --lib recorded_log` writes `tests/golden/log/version-N.log`, unless that exists.
 
@@ -39,7 +39,7 @@ pub(super) fn covering_seeds(version: u32) -> Vec<u64> {
         let mut coverage = Coverage::of_version(version);
         run(Sequence::seeded(seed, version), |input, _, applied| {
             if let (Input::Entry(entry), Some(effects)) = (input, applied) {
-                coverage.note(&entry.op, effects);
+                coverage.note(&entry.command, effects);
             }
         });
         (seed, coverage)

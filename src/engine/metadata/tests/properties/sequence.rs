@@ -1,4 +1,4 @@
-//! Generates the history of a cluster: operations of all kinds, upgrades of the command version, and restores.
+//! Generates the history of a cluster: commands of all kinds, upgrades of the command version, and restores.
 
 use std::ops::RangeInclusive;
 
@@ -51,12 +51,18 @@ impl Sequence {
             if self.dice.one_in(50) {
                 self.version = self.dice.of(self.version + 1..=self.last_version).unwrap_or(self.version);
             }
-            let op = Generator { state, dice: &mut self.dice, version: self.version }.next_operation();
+            let command = Generator { state, dice: &mut self.dice, version: self.version }.next_operation();
             // An old kind may have got a newer field.
-            if op.since() <= self.version {
-                let version = if state.command_version() < self.version { self.version } else { op.since() };
+            if command.since() <= self.version {
+                let version =
+                    if state.command_version() < self.version { self.version } else { command.since() };
                 let actor = self.dice.of(["client", "token:t0"])?.to_owned();
-                return Some(Input::Entry(Box::new(LogEntry { version, actor, key: self.dice.key(), op })));
+                return Some(Input::Entry(Box::new(LogEntry {
+                    version,
+                    actor,
+                    key: self.dice.key(),
+                    command,
+                })));
             }
         }
         None
@@ -64,25 +70,25 @@ impl Sequence {
 }
 
 impl Generator<'_> {
-    fn next_operation(&mut self) -> Op {
+    fn next_operation(&mut self) -> Command {
         let state = self.state;
         if state.founded().is_none() {
             let kind = if self.dice.one_in(2) { CommandKind::FoundSecure } else { CommandKind::Found };
-            return self.command(kind).into();
+            return self.command(kind);
         }
         if state.nodes().count() < 3 {
             return self.registration();
         }
         match (state.is_suspended(), self.dice.below(12)) {
-            (true, 0) => self.command(CommandKind::Resume).into(),
+            (true, 0) => self.command(CommandKind::Resume),
             (true, 1) => self.registration(),
-            (true, 2) => Op::Split(self.split(SplitKind::Restore)),
-            (true, 3) => Op::Collection(self.collection(CollectionKind::Restore)),
+            (true, 2) => Command::Split(self.split(SplitKind::Restore)),
+            (true, 3) => self.collection(CollectionKind::Restore),
             (true, 4..=7) if self.version >= KNOWS_RECOVERY => self.operation(Kind::Recovery),
             (false, 0..=2) => self.progress(),
             (false, 6 | 7) if state.attached_storage().is_some() => self.take_over(),
-            (false, 3) => commands::command(state, self.dice).into(),
-            (false, 4 | 5) => self.command(CommandKind::Coordinate).into(),
+            (false, 3) => commands::command(state, self.dice),
+            (false, 4 | 5) => self.command(CommandKind::Coordinate),
             _ => {
                 let kinds =
                     Kind::up_to(self.version).flat_map(|kind| std::iter::repeat_n(kind, weight(kind)));
@@ -92,7 +98,7 @@ impl Generator<'_> {
         }
     }
 
-    fn registration(&mut self) -> Op {
+    fn registration(&mut self) -> Command {
         if self.version >= KNOWS_PROFILES && (self.state.attached_storage().is_some() || self.dice.one_in(2))
         {
             return self.register_node();
@@ -101,16 +107,16 @@ impl Generator<'_> {
             let has_partitions = self.version >= KNOWS_PARTITIONS && !self.dice.one_in(4);
             let kind =
                 if has_partitions { CollectionKind::RegisterPartitions } else { CollectionKind::Register };
-            return Op::Collection(self.collection(kind));
+            return self.collection(kind);
         }
-        self.command(CommandKind::Register).into()
+        self.command(CommandKind::Register)
     }
 
     /// Returns what a healthy cluster would do next. Without this, few sequences would get as far as a cut.
-    fn progress(&mut self) -> Op {
+    fn progress(&mut self) -> Command {
         let state = self.state;
         if let Some(migration) = state.active_migrations().next().filter(|_| !self.dice.one_in(3)) {
-            return self.advance(migration).into();
+            return self.advance(migration);
         }
         let row = self.dice.of(state.shards()).unwrap();
         let change = match state.split_of(row.id).map(|split| split.phase) {
@@ -119,14 +125,14 @@ impl Generator<'_> {
             }
             _ if row.primary.is_none() => self.change(ChangeKind::Assign),
             _ if row.copies().any(|node| !state.is_alive(node)) => self.change(ChangeKind::Alive),
-            _ if row.founding => return self.propose_in_sync_set(row).into(),
-            Some(SplitPhase::Queued) => return Op::Split(self.split(SplitKind::Start)),
-            Some(_) => return Op::Split(self.split(SplitKind::Cut)),
+            _ if row.founding => return self.propose_in_sync_set(row),
+            Some(SplitPhase::Queued) => return Command::Split(self.split(SplitKind::Start)),
+            Some(_) => return Command::Split(self.split(SplitKind::Cut)),
             None if state.named_collections().next().is_none() && self.dice.one_in(2) => {
-                return Op::Collection(self.collection(CollectionKind::Create));
+                return self.collection(CollectionKind::Create);
             }
             None if state.separator_of(row.id).is_some() && self.dice.one_in(2) => {
-                return Op::Split(self.split(SplitKind::QueuePartitioned));
+                return Command::Split(self.split(SplitKind::QueuePartitioned));
             }
             None => Change::Migrate(NewMigration {
                 shard: row.id,
@@ -137,7 +143,7 @@ impl Generator<'_> {
                 reason: "generated".to_owned(),
             }),
         };
-        Command::Coordinate { changes: vec![change] }.into()
+        Command::coordinate(vec![change])
     }
 
     fn propose_in_sync_set(&mut self, row: &ShardRow) -> Command {
@@ -163,14 +169,14 @@ impl Generator<'_> {
             Phase::HandingOver => self.change(ChangeKind::CutOver),
             _ => return Command::Reports { node, incarnation, reports: vec![done] },
         };
-        Command::Coordinate { changes: vec![change] }
+        Command::coordinate(vec![change])
     }
 }
 
 /// Returns the relative frequency of a kind, which follows the number of its commands.
 fn weight(kind: Kind) -> usize {
     match kind {
-        Kind::Command | Kind::Collection => 12,
+        Kind::Basic | Kind::Collection => 12,
         Kind::Split => 6,
         Kind::Integrity | Kind::RaiseCheckpoints | Kind::SetSettings | Kind::RecordStart => 2,
         Kind::GrantMaintenance => 2,

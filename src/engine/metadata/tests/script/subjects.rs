@@ -14,7 +14,7 @@ use super::{Runner, Words, node};
 use crate::engine::metadata::collections::{
     AliasEdit, CollectionCommand, NewCollection, Rules, SettingsChange,
 };
-use crate::engine::metadata::{SplitCommand, SplitPolicyChange, SplitStep};
+use crate::engine::metadata::{Command, Replayed, SplitCommand, SplitPolicyChange, SplitStep};
 
 impl Runner {
     pub(super) fn split(&self, words: &Words<'_>) -> SplitCommand {
@@ -47,7 +47,7 @@ impl Runner {
         }
     }
 
-    pub(super) fn collection(&self, line: &str) -> CollectionCommand {
+    pub(super) fn collection(&self, line: &str) -> Command {
         let words = Words::of(line.strip_prefix("collection").unwrap());
         let (name, if_match) = (words.plain[1].to_owned(), words.named("match").map(Revision));
         let text = |name: &str| words.named.get(name).map(|value| (*value).to_owned());
@@ -57,18 +57,11 @@ impl Runner {
             split_auto: None,
             splits: SplitPolicyChange { bytes: words.named("split_bytes"), hot: None, interval_ms: None },
         };
-        match words.plain[0] {
-            "register" if words.has("partitions") => CollectionCommand::RegisterPartitions {
-                register: self.register(&words),
-                named_only: words.has("named_only"),
-                kind: None,
-            },
-            "register" => CollectionCommand::Register {
-                register: self.register(&words),
-                named_only: words.has("named_only"),
-            },
+        let command = match words.plain[0] {
+            "register" => return Command::Replayed(self.register_collections(&words)),
             "enable" => {
-                CollectionCommand::Enable { node: node(&name), incarnation: self.run_of(&node(&name)) }
+                let incarnation = self.run_of(&node(&name));
+                return Command::Replayed(Replayed::EnableCollections { node: node(&name), incarnation });
             }
             "create" => CollectionCommand::Create(NewCollection {
                 name,
@@ -97,6 +90,17 @@ impl Runner {
                 CollectionCommand::Purge { id, if_revision: if_match.or(current).unwrap() }
             }
             other => panic!("unknown command: collection {other}"),
+        };
+        Command::Collection(command)
+    }
+
+    fn register_collections(&self, words: &Words<'_>) -> Replayed {
+        let register = self.register(words);
+        let named_only = words.has("named_only");
+        if words.has("partitions") {
+            Replayed::RegisterPartitions { register, named_only, kind: None }
+        } else {
+            Replayed::RegisterCollections { register, named_only }
         }
     }
 }

@@ -1,0 +1,106 @@
+//! The form of the commands from version 5 on in the log: an object whose only key names the subject.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use serde::de::{self, DeserializeOwned};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use super::replayed::Replayed;
+use crate::engine::metadata::attached::TakeOver;
+use crate::engine::metadata::brought::BroughtCommand;
+use crate::engine::metadata::checkpoints::RaiseCheckpoints;
+use crate::engine::metadata::collections::CollectionCommand;
+use crate::engine::metadata::command::{Change, Command};
+use crate::engine::metadata::integrity::IntegrityChange;
+use crate::engine::metadata::maintenance::GrantMaintenance;
+use crate::engine::metadata::members::RecordMembers;
+use crate::engine::metadata::profile::RegisterNode;
+use crate::engine::metadata::recovery::RecoveryCommand;
+use crate::engine::metadata::restarts::RecordStart;
+use crate::engine::metadata::runtime_settings::SettingsCommand;
+use crate::engine::metadata::slow_nodes::SlowNodeCommand;
+use crate::engine::metadata::splits::SplitCommand;
+use crate::engine::metadata::timeout::SettleTimeout;
+
+/// The value of an entry's field `extension`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[allow(clippy::large_enum_variant, reason = "a box would add an allocation to each entry")]
+pub(super) enum Extension {
+    RecordMembers(RecordMembers),
+    Recovery(RecoveryCommand),
+    RaiseCheckpoints(RaiseCheckpoints),
+    CoordinateStops { changes: Vec<Change>, stopped: BTreeSet<NodeId> },
+    RecordStart(RecordStart),
+    Settings(#[serde(deserialize_with = "settings")] Subject<SettingsCommand>),
+    SettleTimeout(SettleTimeout),
+    GrantMaintenance(GrantMaintenance),
+    SlowNode(SlowNodeCommand),
+    RegisterNode(RegisterNode),
+    TakeOver(Vec<TakeOver>),
+    Brought(BroughtCommand),
+    Split(SplitCommand),
+    Integrity(IntegrityChange),
+    Collection(#[serde(deserialize_with = "collection")] Subject<CollectionCommand>),
+}
+
+impl From<Extension> for Command {
+    fn from(extension: Extension) -> Self {
+        match extension {
+            Extension::CoordinateStops { changes, stopped } => Self::Coordinate { changes, stopped },
+            Extension::RecordMembers(command) => Self::RecordMembers(command),
+            Extension::Recovery(command) => Self::Recovery(command),
+            Extension::RaiseCheckpoints(command) => Self::RaiseCheckpoints(command),
+            Extension::RecordStart(command) => Self::RecordStart(command),
+            Extension::SettleTimeout(command) => Self::SettleTimeout(command),
+            Extension::GrantMaintenance(command) => Self::GrantMaintenance(command),
+            Extension::SlowNode(command) => Self::SlowNode(command),
+            Extension::RegisterNode(command) => Self::RegisterNode(command),
+            Extension::TakeOver(command) => Self::TakeOver(command),
+            Extension::Brought(command) => Self::Brought(command),
+            Extension::Split(command) => Self::Split(command),
+            Extension::Integrity(command) => Self::Integrity(command),
+            Extension::Settings(Subject::Current(command)) => Self::Settings(command),
+            Extension::Collection(Subject::Current(command)) => Self::Collection(command),
+            Extension::Settings(Subject::Superseded(command))
+            | Extension::Collection(Subject::Superseded(command)) => Self::Replayed(command),
+        }
+    }
+}
+
+/// A command of a subject that also has superseded commands in the log.
+#[derive(Serialize)]
+#[serde(untagged)]
+#[allow(clippy::large_enum_variant, reason = "a box would add an allocation to each entry")]
+pub(super) enum Subject<T> {
+    Current(T),
+    Superseded(Replayed),
+}
+
+fn settings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Subject<SettingsCommand>, D::Error> {
+    decode_subject(deserializer, &["set_without_quorum"])
+}
+
+fn collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Subject<CollectionCommand>, D::Error> {
+    decode_subject(
+        deserializer,
+        &["register", "register_kind", "register_partitions", "enable", "enable_partitions"],
+    )
+}
+
+/// Chooses the type by the command's name. serde's `untagged` would try both types, and lose the cause of an error.
+fn decode_subject<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    deserializer: D,
+    superseded_names: &[&str],
+) -> Result<Subject<T>, D::Error> {
+    let json = Value::deserialize(deserializer)?;
+    let is_superseded = superseded_names.iter().any(|name| json.get(name).is_some());
+    let decoded = if is_superseded {
+        Replayed::deserialize(&json).map(Subject::Superseded)
+    } else {
+        T::deserialize(&json).map(Subject::Current)
+    };
+    decoded.map_err(de::Error::custom)
+}
