@@ -56,11 +56,10 @@ pub mod view;
 mod wall_clock;
 
 pub(crate) use apply::{CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection};
-pub use apply::{DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
+pub use apply::{MAX_BATCH, end_the_drain};
 pub use checkpoints::RaiseCheckpoints;
 pub use command::{
-    COMMAND_VERSION, Change, Choice, Command, FIRST_VERSION, HeardNode, MIN_COMMAND_VERSION, NewMigration,
-    Register, RequestKey, Resume, Step, Wish,
+    Change, Choice, Command, HeardNode, NewMigration, Register, RequestKey, Resume, Step, Wish,
 };
 pub use effects::{Effects, Modified};
 pub(crate) use entry::LogEntry;
@@ -78,7 +77,7 @@ pub use restore::RESTORE_STEP;
 pub(crate) use rows::RowId;
 pub use rows::RowsError;
 pub use runtime_settings::SettingsCommand;
-pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};
+pub use security::{FirstTokens, SecurityChange, SecurityState, TokenRow};
 pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
 pub(crate) use splits::IDS_PER_GENERATION;
@@ -86,7 +85,9 @@ pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
 pub(crate) use stored::outdated::outdated_keys;
 pub use stored::replayed::Replayed;
-pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
+pub(crate) use stored::versions;
+pub use stored::versions::{COMMAND_VERSION, FIRST_VERSION, MIN_COMMAND_VERSION};
+pub use wall_clock::DayOffset;
 
 /// What `crate::unstable` exports.
 pub(crate) mod for_tools {

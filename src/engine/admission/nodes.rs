@@ -8,8 +8,8 @@ use super::Refusal;
 use crate::engine::coordinator::release;
 use crate::engine::health::must_stop;
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
+use crate::engine::metadata::versions::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Command, Metadata, Register, Rejection, RejectionCode, Wish, end_the_drain};
 
 /// The maximum number of registered data nodes: ten times the largest cluster that was measured. Each is a row that every control

@@ -18,7 +18,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Checkpoint, Checkpoints};
 
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
+use crate::engine::metadata::versions::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};
 
 /// The pause per shard after a batch. It limits checkpoints to 1,000 rows per second, however large the cluster is.

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::ShardStatus;
 
 use super::verdicts::best_primary;
 use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
+use crate::engine::metadata::versions::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Change, Metadata, ShardRow};
 use crate::engine::migration::Answering;
 

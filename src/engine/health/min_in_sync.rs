@@ -12,7 +12,7 @@ use super::collections::{argument, has_named, in_use, is_active, naming};
 use super::issue::Issue;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::collections::CollectionRow;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
+use crate::engine::metadata::versions::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 use crate::engine::text::some;
 

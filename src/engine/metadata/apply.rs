@@ -62,7 +62,7 @@ use super::stored::replayed::Replayed;
 use tx::{About, Tx};
 
 pub(crate) use collections::check_row as check_collection;
-pub use nodes::{DRAIN_OUTLASTS_MAINTENANCE, end_the_drain};
+pub use nodes::end_the_drain;
 pub(crate) use reports::CREATE_FAILED;
 
 /// Maximum number of changes, migrations or reports in one command (docs/internals/design.md, "Commands and batches").

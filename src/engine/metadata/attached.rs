@@ -11,13 +11,7 @@ use super::messages::Unsupported;
 use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
-
-/// The first command version that knows attached servers.
-pub(crate) const KNOWS_ATTACHED: u32 = AttachedStorage::COMMAND_VERSION;
-
-/// The first command version in which any server may take over a shard whose primary is down or has given it up, and in which
-/// a promotion in shared storage lasts until its target has opened the shard.
-const FOLLOWS_SERVICE: u32 = 12;
+use super::versions::{FOLLOWS_SERVICE, KNOWS_ATTACHED};
 
 /// Makes `to` the primary of a shard in shared storage, although it is not in sync.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,9 +22,6 @@ use super::shard::ShardRow;
 use super::state::Metadata;
 use crate::engine::text::some;
 
-/// The first command version that knows copies that were brought along.
-pub(crate) const KNOWS_BROUGHT: u32 = 11;
-
 /// Copies of shards that don't exist are recorded only while fewer shards than this have any.
 const MAX_UNKNOWN_SHARDS: usize = 100_000;
 

@@ -117,13 +117,13 @@ use ruvector_cluster_protocol::wire::Intent;
 
 pub use step::check_step;
 
-use super::brought::KNOWS_BROUGHT;
 use super::command::Command;
 use super::effects::{Effects, Modified};
 use super::messages::Unsupported;
 use super::node_index::NodeSet;
-use super::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS};
+use super::removals::MAX_REMOVED_STORES;
 use super::state::Metadata;
+use super::versions::{KNOWS_BROUGHT, REMEMBERS_REMOVALS};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]

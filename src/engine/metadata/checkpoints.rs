@@ -20,12 +20,6 @@ use serde::{Deserialize, Serialize};
 
 use super::state::Metadata;
 
-/// The first command version with checkpoints, and with primaries that yield.
-pub(crate) const KEEPS_CHECKPOINTS: u32 = 5;
-
-/// The first command version in which a live primary may be replaced, provided that its copies fence it.
-pub(crate) const KNOWS_FENCING: u32 = 6;
-
 /// The command that raises checkpoints. Entries that are outdated or unknown are skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

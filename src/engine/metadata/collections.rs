@@ -33,22 +33,6 @@ use super::shard::ShardRow;
 use super::splits::SplitPolicy;
 use super::state::{Metadata, counts_of};
 
-/// The first command version with collections.
-pub(crate) const KNOWS_COLLECTIONS: u32 = 9;
-/// The first command version that releases an empty `default`, and ignores an unused one when the factor rises.
-pub(crate) const RELEASES_DEFAULT: u32 = 10;
-/// The first command version with `split_auto`.
-pub(crate) const KNOWS_SPLIT_AUTO: u32 = 10;
-/// The first command version in which data nodes declare their kind.
-pub(crate) const KNOWS_KINDS: u32 = 10;
-/// The first command version in which a resume leaves out the collections that were purged after the backup.
-pub(crate) const RESTORES_PURGES: u32 = 10;
-/// The first command version that records the time of each collection's last backup.
-pub(crate) const RECORDS_BACKUPS: u32 = 10;
-/// The first command version with partitioned collections.
-pub(crate) const KNOWS_PARTITIONS: u32 = 10;
-/// The first command version that records the unfinished restores of each collection's data.
-pub(crate) const RECORDS_RESTORES: u32 = 13;
 /// The maximum number of unfinished restores of one collection. That keeps their row below 12 KiB.
 pub(crate) const MAX_RESTORES: usize = 100;
 /// The maximum number of named collections, including dropped ones.

@@ -38,38 +38,6 @@ use super::stored::replayed::Replayed;
 use super::timeout::SettleTimeout;
 use super::wall_clock::DayOffset;
 
-/// The command version that every build supports.
-pub const FIRST_VERSION: u32 = 1;
-
-/// The lowest version under which this build proposes commands: that of release 0.1.17. A leader first raises a lower version
-/// (`server/upgrade.rs`). So only `apply`, which replays old entries, knows the rules of earlier versions.
-pub const MIN_COMMAND_VERSION: u32 = 12;
-
-/// The highest version of a log entry that this build applies.
-///
-/// - Version 2: a liveness verdict alone no longer ends a primary's move during its hand-over. A draining or drained node can't
-///   enter maintenance.
-/// - Version 3: the state holds security and the offset between log time and wall-clock time. Events record the old and new zone
-///   or rack of a node. A dead node counts as drained once it holds only retiring copies.
-/// - Version 4: events have old and new values, and older events are retained per kind.
-/// - Version 5: a restored cluster merges the histories of its data nodes. The state has checkpoints. A restarted primary may
-///   yield. A lost shard retires no copy. Elections and membership changes of control nodes are events.
-/// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
-///   `without_quorum`.
-/// - Version 7: the replication factor can change, and shards can split.
-/// - Version 8: the state has the settings `min_in_sync` and `memory_watermark`. Graceful stops,
-///   verifications and damage are events. Tables have their own rows.
-/// - Version 9: the state has named collections. An initializing shard starts another epoch if its primary can't
-///   create its copy.
-/// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection. It has the time
-///   of each collection's last backup.
-/// - Version 11: the failure timeout can change. A removed node's store is remembered, and expired tokens make room for new ones.
-///   A request for maintenance waits for a grant. A slow data node can be set aside. Data nodes register with a profile, and
-///   may be attached servers. The copies that a new store brings along are kept.
-/// - Version 12: a data node that is down, and in no in-sync set, gets its turn in maintenance at once. It waits again
-///   if it returns while a neighbour has its turn.
-pub const COMMAND_VERSION: u32 = 13;
-
 /// An Idempotency-Key and the fingerprint of its request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,6 +1,7 @@
 //! The content of a Raft log entry: one command, with its sender and its idempotency key. `stored/entry.rs` encodes it.
 
-use super::command::{COMMAND_VERSION, Command, RequestKey};
+use super::command::{Command, RequestKey};
+use super::versions::COMMAND_VERSION;
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,9 +21,7 @@ use super::cow::CowMap;
 use super::messages::Message;
 use super::node::NodeRow;
 use super::stored::logged;
-
-/// The first command version in which events have field changes and addresses, and are retained per kind.
-pub(crate) const KEEPS_HISTORY: u32 = 4;
+use super::versions::KEEPS_HISTORY;
 
 /// Separates the name from the address in an actor.
 pub(crate) const ACTOR_FROM: &str = " from ";

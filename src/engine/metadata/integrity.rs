@@ -10,13 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::Metadata;
 use super::messages::UnresolvedRows;
 
-/// The first command version with [`IntegrityChange`].
-pub(crate) const KNOWS_INTEGRITY: u32 = 8;
-/// The first command version with [`IntegrityChange::Compact`].
-pub(super) const COMPACTS_ON_REQUEST: u32 = 11;
-/// The first command version with [`IntegrityChange::Resolve`].
-pub(super) const KNOWS_DISPLACED: u32 = 13;
-
 /// What an operator has decided about displaced rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -14,8 +14,6 @@ use super::node::NodeRow;
 use super::node_record::NodeRecord;
 use super::state::Metadata;
 
-/// The first command version in which edits outlast registrations.
-pub(crate) const OWNS_LABELS: u32 = 10;
 /// The maximum number of owned keys per node: its 64 labels, and as many removed ones.
 pub(crate) const MAX_OWNED: usize = 128;
 /// Marks a key that was last edited before a restore. The data node may know a newer value.

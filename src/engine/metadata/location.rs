@@ -15,9 +15,6 @@ use super::node::NodeRow;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
-/// The first command version with events for a node's change of zone or rack.
-pub(super) const RECORDS_LOCATIONS: u32 = 3;
-
 /// The kind of those events.
 pub(super) const PLACE_CHANGED: &str = "place_changed";
 

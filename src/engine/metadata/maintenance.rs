@@ -12,12 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
-
-/// The first command version in which a request for maintenance waits for a grant.
-pub(super) const QUEUES_MAINTENANCE: u32 = 11;
-
-/// The first command version in which a down node needs no turn for the copies that have left their in-sync sets.
-pub(super) const GRANTS_DOWN_NODES: u32 = 12;
+use super::versions::GRANTS_DOWN_NODES;
 
 /// A request for maintenance that is not granted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

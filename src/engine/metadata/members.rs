@@ -15,9 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::events::Edit;
 use super::state::Metadata;
 
-/// The first command version in which control nodes are recorded.
-pub(crate) const RECORDS_MEMBERS: u32 = 5;
-
 /// Maximum number of requests that wait for their events.
 const MAX_REQUESTS: usize = 32;
 /// An election is attributed to a requested leadership transfer for this long.

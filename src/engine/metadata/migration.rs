@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::shard::ShardRow;
+use super::versions::AWAITS_PRIMARY_REPORT;
 
 /// A migration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -52,14 +53,6 @@ pub struct MigrationRow {
     /// The revision of the row's last change.
     pub revision: Revision,
 }
-
-/// From this command version on, a primary's move in `handing_over` ends only once the current primary has confirmed it, by a
-/// report or a heartbeat. Ending it on a liveness verdict alone could keep the copy on an unresponsive node, and delete the other
-/// complete copy.
-///
-/// Below this version, a shard can be left with one copy if the target stops responding while no other replica is in sync. The
-/// source's copy remains if the target is declared down during the hand-over. Otherwise the target's copy remains.
-pub(super) const AWAITS_PRIMARY_REPORT: u32 = 2;
 
 impl MigrationRow {
     /// Returns whether the migration appears in data nodes' assignments. It does while it runs, except after the cut-over, when

@@ -18,9 +18,7 @@ use ruvector_cluster_protocol::wire::MinInSync;
 use super::node::NodeRow;
 use super::shard::ShardRow;
 use super::state::Metadata;
-
-/// The first command version with `auto`, with minimums of shards, and with complete copies.
-pub(crate) const KNOWS_SHARD_MINIMUMS: u32 = 13;
+use super::versions::KNOWS_SHARD_MINIMUMS;
 
 /// Returns the setting that a stored number stands for. Earlier versions didn't record who chose a 1, so theirs is `auto`.
 pub(super) fn stored_setting(min_in_sync: u32, is_fixed_at_one: bool) -> MinInSync {

@@ -19,9 +19,6 @@ pub enum Verdict {
     },
 }
 
-/// The first command version in which a dead node counts as drained once it holds only retiring copies.
-pub(super) const DEAD_ARE_DRAINED: u32 = 3;
-
 /// A registered data node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Register;
 
-/// The first command version with [`RegisterNode`].
-pub(crate) const KNOWS_PROFILES: u32 = 11;
-
 /// Registers a new data node, or a new incarnation of a known one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -6,14 +6,14 @@ use std::hint::black_box;
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
 
-use super::command::{FIRST_VERSION, MIN_COMMAND_VERSION};
 use super::events::{EventRow, StoredEvent};
 use super::holdings::Holdings;
 use super::migration::MigrationRow;
-use super::node::{DEAD_ARE_DRAINED, NodeRow};
+use super::node::NodeRow;
 use super::security::SecurityState;
 use super::shard::{RetiringRow, ShardRow};
 use super::state::{Founded, Metadata, Restored};
+use super::versions::{DEAD_ARE_DRAINED, FIRST_VERSION, MIN_COMMAND_VERSION};
 use super::wall_clock::DayOffset;
 
 /// How many shards [`Metadata::shards_at`] loads at a time. They fit into a core's first-level cache.

@@ -18,9 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::security::FirstTokens;
 use super::state::{Metadata, Restored};
-
-/// The command version that has [`RecoveryCommand`].
-pub(crate) const KNOWS_RECOVERY: u32 = 5;
+use super::versions::KNOWS_RECOVERY;
 
 /// A command of a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

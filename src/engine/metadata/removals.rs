@@ -13,8 +13,6 @@ use super::node::NodeRow;
 use super::node_index::NodeSet;
 use super::state::Metadata;
 
-/// The first command version in which the state has removed stores and drain notices.
-pub(super) const REMEMBERS_REMOVALS: u32 = 11;
 /// How long a removed store is remembered, in log time.
 const REMEMBERED_MS: u64 = 24 * 3_600_000;
 /// The maximum number of removed stores: the nodes of the largest cluster that was measured.

@@ -18,9 +18,6 @@ use super::shard::ShardRow;
 use super::state::Metadata;
 use super::wall_clock::time;
 
-/// The first command version that records restarts.
-pub(crate) const KNOWS_RESTARTS: u32 = 10;
-
 /// Enough to reboot a machine.
 const DEFAULT_STOP_GRACE_MS: u64 = 300_000;
 /// Four times the quarter of an hour that a large node may need.

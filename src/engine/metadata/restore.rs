@@ -30,12 +30,13 @@ use super::events::{EventRow, StoredEvent};
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::node_record::NodeRecord;
-use super::recovery::{KNOWS_RECOVERY, Recovery};
+use super::recovery::Recovery;
 use super::rows::RowsError;
 use super::shard::ShardRow;
 use super::splits::SplitRow;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored};
 use super::tables::Tables;
+use super::versions::KNOWS_RECOVERY;
 
 /// An upper bound for how far a cluster's counters advance after its backup.
 pub const RESTORE_STEP: u64 = 1 << 32;

@@ -41,19 +41,16 @@ use ruvector_cluster_protocol::ids::Revision;
 pub use id::RowId;
 pub use load::RowsError;
 
-use super::command::FIRST_VERSION;
 use super::events::StoredEvent;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
+use super::versions::{FIRST_VERSION, GUARDED_SINCE};
 use encoding::{FORMAT, Row, value};
 
 /// The format tag of the command version's row from [`GUARDED_SINCE`] on. Builds that support at most version 2 accept any number
 /// under [`FORMAT`], and would continue with outdated rules. They reject this tag.
 const GUARDED: u8 = 2;
-
-/// The first command version that is stored with the `GUARDED` tag.
-const GUARDED_SINCE: u32 = 3;
 
 /// The size of one part of a cached outcome.
 const PART_BYTES: usize = 32 * 1024;

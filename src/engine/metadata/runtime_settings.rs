@@ -17,20 +17,13 @@ use ruvector_cluster_protocol::unstable::SettingValues;
 use ruvector_cluster_protocol::wire::{MinInSync, MinInSyncMode, RuntimeSettings, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
-use super::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use super::node::{NodeRow, Verdict};
 use super::restarts::RestartSettings;
 use super::settings::Settings;
 use super::splits::SplitPolicy;
 use super::state::Metadata;
 use super::timeout::TimeoutRow;
-
-/// The first command version with run-time settings.
-pub(super) const KNOWS_SETTINGS: u32 = 6;
-/// The first command version in which the replication factor can change.
-pub(super) const CHANGES_REPLICATION: u32 = 7;
-/// The first command version with `min_in_sync` and `memory_watermark`.
-pub(super) const KNOWS_LIMITS: u32 = 8;
+use super::versions::KNOWS_SHARD_MINIMUMS;
 
 /// The same as the default of `disk_watermark`.
 const DEFAULT_MEMORY_WATERMARK: Thousandths = Thousandths(900);

@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::cow::CowMap;
 
-/// The first command version in which the state holds security.
-pub const KNOWS_SECURITY: u32 = 3;
-
 /// A change of security.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

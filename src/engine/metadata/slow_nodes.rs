@@ -13,9 +13,7 @@ use super::messages::AsideObstacle;
 use super::node_index::NodeSet;
 use super::shard::ShardRow;
 use super::state::Metadata;
-
-/// The first command version in which slow nodes are set aside.
-pub(super) const SETS_ASIDE: u32 = 11;
+use super::versions::SETS_ASIDE;
 
 /// A readmitted node is not set aside for this long, so that a copy that flaps doesn't make it flap too.
 const COOLDOWN_MS: u64 = 20_000;

@@ -15,8 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::Metadata;
 use super::collections::row::CollectionRow;
 
-/// The first command version with splits.
-pub(crate) const KNOWS_SPLITS: u32 = 7;
 /// Each generation has this many shard ids, so that a restored cluster never reuses an id that its backup lacks.
 pub(crate) const IDS_PER_GENERATION: u64 = 1 << 20;
 /// The default of `split_interval_ms`.

@@ -11,9 +11,7 @@ use ruvector_cluster_protocol::hashing::hash_of_key;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
 use super::Metadata;
-
-/// The first command version in which every control node accepts a state's id in a request.
-const KNOWS_STATE_IDS: u32 = 8;
+use super::versions::KNOWS_STATE_IDS;
 
 impl Metadata {
     /// Returns the id of this state: `REVISION.EVENT_REVISION.EVENT_TIME.CHECKSUM`.

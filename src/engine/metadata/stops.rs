@@ -6,9 +6,6 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 
 use super::command::{Change, Command};
 
-/// The first command version that distinguishes a graceful stop from an expired lease.
-pub(super) const RECORDS_STOPS: u32 = 8;
-
 impl Command {
     /// Returns the command for a batch of changes. It names those of the `stopped` nodes that the batch declares down.
     pub(crate) fn coordinate_with_stops<'a>(

@@ -14,3 +14,4 @@ pub(super) mod replayed;
 pub(super) mod settings;
 mod since;
 mod tagged;
+pub(crate) mod versions;

@@ -16,9 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::node_index::NodeSet;
 use super::state::Metadata;
 
-/// The first command version in which the failure timeout can change.
-pub(super) const CHANGES_TIMEOUT: u32 = 11;
-
 /// The failure timeout and what follows from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

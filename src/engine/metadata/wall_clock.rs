@@ -9,13 +9,6 @@ use chrono::DateTime;
 use ruvector_cluster_protocol::wire::Time;
 use serde::{Deserialize, Serialize};
 
-/// The first command version in which the state has wall-clock offsets.
-pub const KNOWS_DAYTIME: u32 = 3;
-
-/// The first command version in which an outage of all control nodes does not shorten a later maintenance window, or the lifetime
-/// of a later idempotency key.
-pub(super) const SPARES_LATER_TIMEOUTS: u32 = 6;
-
 /// The offset between log time and wall-clock time, from a given log time on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

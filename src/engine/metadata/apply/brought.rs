@@ -5,12 +5,13 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded};
-use crate::engine::metadata::brought::{BroughtCommand, BroughtCopy, KNOWS_BROUGHT, Start};
+use crate::engine::metadata::brought::{BroughtCommand, BroughtCopy, Start};
 use crate::engine::metadata::messages::{BroughtMessage, BroughtReason};
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::outcome::{Answer, Rejection};
 use crate::engine::metadata::profile::RegisterNode;
 use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::versions::KNOWS_BROUGHT;
 
 impl Tx<'_> {
     /// Registers a node, and marks its store as new unless the cluster knows what that holds.

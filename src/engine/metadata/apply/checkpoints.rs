@@ -10,10 +10,11 @@ use ruvector_cluster_protocol::wire::{InSyncProposal, PEER_AHEAD, Report, SET_BA
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded, reject};
-use crate::engine::metadata::checkpoints::{KEEPS_CHECKPOINTS, RaiseCheckpoints};
+use crate::engine::metadata::checkpoints::RaiseCheckpoints;
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
 use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::versions::KEEPS_CHECKPOINTS;
 
 impl Tx<'_> {
     fn keeps_checkpoints(&self) -> bool {

@@ -17,11 +17,12 @@ use ruvector_cluster_protocol::wire::{Intent, MinInSync};
 use super::check_match;
 use super::tx::{About, Tx, cut};
 use crate::engine::metadata::collections::{
-    CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection,
-    RELEASES_DEFAULT, Rules, SettingsChange,
+    CollectionCommand, CollectionRow, CollectionSettings, MAX_COLLECTIONS, NewCollection, Rules,
+    SettingsChange,
 };
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::messages::{CollectionMessage, CollectionReason, Unsupported};
+use crate::engine::metadata::versions::{CHECKS_WRITABLE, KNOWS_SPLIT_AUTO, RELEASES_DEFAULT};
 use crate::engine::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
 pub(super) use validate::check_range;
 pub(crate) use validate::check_row;
@@ -30,8 +31,6 @@ use validate::{MAX_SHARDS, check_backup_id, check_name, check_rules, shortened};
 /// The `split_bytes` of a named collection, unless it or the cluster has another setting. That is about 650,000
 /// vectors of 384 dimensions.
 const DEFAULT_SPLIT_BYTES: u64 = 1 << 30;
-/// The first command version that refuses a `min_in_sync` for which a collection lacks the nodes.
-const CHECKS_WRITABLE: u32 = 10;
 
 impl Tx<'_> {
     pub(super) fn change_collections(&mut self, command: &CollectionCommand) -> Result<Answer, Rejection> {

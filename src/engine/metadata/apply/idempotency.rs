@@ -17,7 +17,7 @@ use crate::engine::metadata::command::RequestKey;
 use crate::engine::metadata::outcome::{Outcome, RejectionCode};
 use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::state::{Metadata, Remembered};
-use crate::engine::metadata::wall_clock::SPARES_LATER_TIMEOUTS;
+use crate::engine::metadata::versions::SPARES_LATER_TIMEOUTS;
 
 /// How long an outcome is cached, in log time.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1_000;

@@ -7,10 +7,11 @@ use ruvector_cluster_protocol::ids::NodeId;
 use super::registration::{MAX_NAME_BYTES, check_labels};
 use super::tx::{About, Tx};
 use crate::engine::metadata::events::Edit;
-use crate::engine::metadata::labels::{INHERITED, MAX_OWNED, OWNS_LABELS, OwnedKeys, set_label};
+use crate::engine::metadata::labels::{INHERITED, MAX_OWNED, OwnedKeys, set_label};
 use crate::engine::metadata::messages::Message;
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::outcome::Rejection;
+use crate::engine::metadata::versions::OWNS_LABELS;
 
 impl Tx<'_> {
     /// Records the keys whose values differ. Allocates nothing if the operator owns them already.

@@ -4,12 +4,11 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Intent;
 
 use super::tx::{About, Tx};
-use crate::engine::metadata::maintenance::{
-    GRANTS_DOWN_NODES, GrantMaintenance, QUEUES_MAINTENANCE, Waiting,
-};
+use crate::engine::metadata::maintenance::{GrantMaintenance, Waiting};
 use crate::engine::metadata::messages::{Message, Reason};
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::outcome::Rejection;
+use crate::engine::metadata::versions::{GRANTS_DOWN_NODES, QUEUES_MAINTENANCE};
 
 impl Tx<'_> {
     /// Queues a request for maintenance. A repeated request keeps the node's position or its grant.

@@ -9,10 +9,10 @@ use ruvector_cluster_protocol::wire::{MinInSync, Seal};
 use super::tx::{About, Tx};
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::messages::{Message, Reason};
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::outcome::Rejection;
 use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::versions::KNOWS_SHARD_MINIMUMS;
 
 impl ShardRow {
     /// Records that the copies on `nodes`, which have just left the in-sync set, are complete.

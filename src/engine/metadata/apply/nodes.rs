@@ -12,15 +12,16 @@ use super::tx::{About, Tx};
 use super::{check_match, reject};
 use crate::engine::metadata::command::Wish;
 use crate::engine::metadata::events::Edit;
-use crate::engine::metadata::location::{PLACE_CHANGED, RECORDS_LOCATIONS, describe_change};
+use crate::engine::metadata::location::{PLACE_CHANGED, describe_change};
 use crate::engine::metadata::messages::{BroughtReason, Message, Reason};
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::{NodeRow, Verdict};
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
-use crate::engine::metadata::removals::{MAX_REMOVED_STORES, REMEMBERS_REMOVALS, RemovedStore};
+use crate::engine::metadata::removals::{MAX_REMOVED_STORES, RemovedStore};
 use crate::engine::metadata::settings::Settings;
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::state::{Founded, Metadata};
+use crate::engine::metadata::versions::{DRAIN_OUTLASTS_MAINTENANCE, RECORDS_LOCATIONS, REMEMBERS_REMOVALS};
 
 /// Upper bound for the policy's limits on concurrent migrations, in total and per node.
 const MAX_AT_ONCE: u32 = 100_000;
@@ -30,10 +31,6 @@ const MAX_IMBALANCE: Thousandths = Thousandths(2_000);
 
 /// Maximum duration of a maintenance. The node's copies are not rebuilt during it.
 const MAX_MAINTENANCE_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
-
-/// The first command version in which apply rejects maintenance for a draining or drained node. In earlier versions only the API
-/// checks this.
-pub const DRAIN_OUTLASTS_MAINTENANCE: u32 = 2;
 
 /// Returns the rejection for putting a draining or drained node into maintenance.
 pub fn end_the_drain(node: &NodeId) -> Rejection {

@@ -20,8 +20,9 @@ use crate::engine::metadata::messages::{BroughtReason, Message, Reason};
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::{NodeRow, Verdict};
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
-use crate::engine::metadata::removals::{DrainNotice, REMEMBERS_REMOVALS};
+use crate::engine::metadata::removals::DrainNotice;
 use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::versions::REMEMBERS_REMOVALS;
 
 /// Maximum length of a zone, a rack or a label key.
 pub(super) const MAX_NAME_BYTES: usize = 64;

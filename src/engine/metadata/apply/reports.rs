@@ -13,13 +13,12 @@ use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::state::Metadata;
+use crate::engine::metadata::versions::RESTARTS_INITIALIZATION;
 
 /// Errors that reset a migration to `preparing`. Any other error aborts it.
 const RESTART_ERRORS: [&str; 2] = ["gap", "no_answer"];
 /// The `error` of a `lost` report from a primary that has failed to create the copy of an initializing shard.
 pub(crate) const CREATE_FAILED: &str = "create_failed";
-/// The command version from which that report restarts the initialization.
-const RESTARTS_INITIALIZATION: u32 = 9;
 
 impl Metadata {
     /// Returns whether a `lost` report says that the primary of an initializing shard can't create its copy in this epoch. A plain

@@ -10,8 +10,9 @@ use crate::engine::metadata::messages::{Message, Reason};
 use crate::engine::metadata::node::{NodeRow, Verdict};
 use crate::engine::metadata::outcome::Rejection;
 use crate::engine::metadata::restarts::{
-    KNOWS_RESTARTS, MIN_START_STALL_MS, RecordStart, RestartRow, RestartSettings, STABLE_MS, Start,
+    MIN_START_STALL_MS, RecordStart, RestartRow, RestartSettings, STABLE_MS, Start,
 };
+use crate::engine::metadata::versions::KNOWS_RESTARTS;
 
 /// 30 days, like the longest maintenance.
 const MAX_SETTING_MS: u64 = 30 * 24 * 3_600_000;

@@ -9,13 +9,12 @@ use super::{check_match, reject};
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::messages::{Message, Reason};
 use crate::engine::metadata::migration::MigrationRow;
-use crate::engine::metadata::min_in_sync::{KNOWS_SHARD_MINIMUMS, stored_setting};
+use crate::engine::metadata::min_in_sync::stored_setting;
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
-use crate::engine::metadata::runtime_settings::{
-    KNOWS_SETTINGS, LimitsRow, QuorumRow, ReplicationRow, SettingsCommand,
-};
+use crate::engine::metadata::runtime_settings::{LimitsRow, QuorumRow, ReplicationRow, SettingsCommand};
 use crate::engine::metadata::settings::Settings;
 use crate::engine::metadata::shard::ShardRow;
+use crate::engine::metadata::versions::{KNOWS_SETTINGS, KNOWS_SHARD_MINIMUMS};
 
 impl Tx<'_> {
     pub(super) fn change_settings(&mut self, command: &SettingsCommand) -> Result<Answer, Rejection> {

@@ -16,6 +16,7 @@ use crate::engine::metadata::outcome::Rejection;
 use crate::engine::metadata::outcome::RejectionCode::{Conflict, Invalid, NotFound};
 use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::security::{FirstTokens, SecurityChange, SecurityRow, TokenRow};
+use crate::engine::metadata::versions::REPLACES_EXPIRED_TOKENS;
 
 /// Bounded because each request is compared with all tokens.
 const MAX_TOKENS: usize = 1_000;
@@ -23,8 +24,6 @@ const MAX_TOKENS: usize = 1_000;
 const MAX_KEYS: usize = 10_000;
 /// Maximum number of former trust ids retained.
 const MAX_FORMER: usize = 64;
-/// The first command version in which a new token replaces an expired one.
-const REPLACES_EXPIRED_TOKENS: u32 = 11;
 
 impl Tx<'_> {
     pub(super) fn secure(&mut self, change: &SecurityChange) -> Result<(), Rejection> {

@@ -18,9 +18,7 @@ use crate::engine::metadata::messages::{BroughtReason, CollectionReason};
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::state::Metadata;
-
-/// The first command version in which a new shard may leave a live node.
-const REASSIGNS_FROM_LIVE: u32 = 11;
+use crate::engine::metadata::versions::REASSIGNS_FROM_LIVE;
 
 impl Metadata {
     /// Returns whether the shard is new, and has one copy, so that no failover can replace its primary. It may then start again

@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::ids::{
 };
 
 use super::reject;
-use crate::engine::metadata::events::{Edit, EventRow, KEEPS_HISTORY, StoredEvent};
+use crate::engine::metadata::events::{Edit, EventRow, StoredEvent};
 use crate::engine::metadata::messages::Message;
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::NodeRow;
@@ -21,6 +21,7 @@ use crate::engine::metadata::rows::RowId;
 use crate::engine::metadata::runtime_settings::ClusterSettings;
 use crate::engine::metadata::shard::{RetiringRow, ShardRow};
 use crate::engine::metadata::state::Metadata;
+use crate::engine::metadata::versions::KEEPS_HISTORY;
 
 /// Maximum length of a stored text. Longer texts are truncated to keep rows small.
 const MAX_TEXT_BYTES: usize = 512;

@@ -7,7 +7,8 @@ use super::reject;
 use super::tx::{About, Tx};
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::outcome::{Rejection, RejectionCode};
-use crate::engine::metadata::wall_clock::{DayOffset, SPARES_LATER_TIMEOUTS};
+use crate::engine::metadata::versions::SPARES_LATER_TIMEOUTS;
+use crate::engine::metadata::wall_clock::DayOffset;
 
 /// Number of offsets retained. Timestamps from before the oldest one are displayed uncorrected.
 const MAX_OFFSETS: usize = 32;

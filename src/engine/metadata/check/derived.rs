@@ -8,8 +8,8 @@ use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
 use super::super::bounds::{MAX_CACHED_OUTCOMES, MAX_HISTORY};
 use super::super::node_index::NodeSet;
-use super::super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS};
 use super::super::state::{Metadata, counts_of};
+use super::super::versions::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS};
 use super::Findings;
 
 pub(super) fn check_derived(state: &Metadata, findings: &mut Findings) {

@@ -4,9 +4,9 @@
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::super::migration::MigrationRow;
-use super::super::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::Metadata;
+use super::super::versions::KNOWS_SHARD_MINIMUMS;
 use super::Findings;
 
 pub(super) fn check_shard(state: &Metadata, row: &ShardRow, findings: &mut Findings) {

@@ -6,10 +6,10 @@ use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::collections::CollectionCommand;
 use super::super::command::{Change, Command};
-use super::super::migration::AWAITS_PRIMARY_REPORT;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
 use super::super::state::Metadata;
+use super::super::versions::AWAITS_PRIMARY_REPORT;
 use super::{Findings, Violation};
 
 /// Returns the violations in the transition that one command caused. Scans all shards and nodes.

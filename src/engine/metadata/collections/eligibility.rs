@@ -8,9 +8,7 @@ use super::row::CollectionRow;
 use super::rules::{Exclusion, Rules};
 use crate::engine::metadata::node::NodeRow;
 use crate::engine::metadata::state::Metadata;
-
-/// The first command version in which rules match a node's zone and rack.
-const MATCHES_LOCATIONS: u32 = 10;
+use crate::engine::metadata::versions::MATCHES_LOCATIONS;
 
 impl Rules {
     /// Returns the first rule that excludes the node.

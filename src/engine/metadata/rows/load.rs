@@ -8,7 +8,6 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 use serde::de::DeserializeOwned;
 
-use super::super::command::COMMAND_VERSION;
 use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
@@ -20,6 +19,7 @@ use super::super::state::{Founded, Head, Metadata, Remembered, ShardEntry};
 use super::super::stored::combined::{CombinedNode, CombinedPolicy, CombinedShard};
 use super::super::stored::part::Part;
 use super::super::stored::{node, settings};
+use super::super::versions::COMMAND_VERSION;
 use super::super::wall_clock::DayOffset;
 use super::encoding::FORMAT;
 use super::id::TableKey;

@@ -9,35 +9,30 @@
 use ruvector_cluster_protocol::wire::MinInSync;
 
 use super::replayed::Replayed;
-use crate::engine::metadata::attached::KNOWS_ATTACHED;
-use crate::engine::metadata::brought::KNOWS_BROUGHT;
-use crate::engine::metadata::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
-use crate::engine::metadata::collections::{
-    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO, NewCollection,
-    RECORDS_BACKUPS, RECORDS_RESTORES, RELEASES_DEFAULT, RESTORES_PURGES,
+use super::versions::{
+    CHANGES_REPLICATION, CHANGES_TIMEOUT, COMPACTS_ON_REQUEST, FIRST_VERSION, KEEPS_CHECKPOINTS,
+    KNOWS_ATTACHED, KNOWS_BROUGHT, KNOWS_COLLECTIONS, KNOWS_DAYTIME, KNOWS_DISPLACED, KNOWS_FENCING,
+    KNOWS_INTEGRITY, KNOWS_KINDS, KNOWS_LIMITS, KNOWS_PARTITIONS, KNOWS_PROFILES, KNOWS_RECOVERY,
+    KNOWS_RESTARTS, KNOWS_SECURITY, KNOWS_SETTINGS, KNOWS_SHARD_MINIMUMS, KNOWS_SPLIT_AUTO, KNOWS_SPLITS,
+    OWNS_LABELS, QUEUES_MAINTENANCE, RECORDS_BACKUPS, RECORDS_MEMBERS, RECORDS_RESTORES, RECORDS_STOPS,
+    RELEASES_DEFAULT, RESTORES_PURGES, SETS_ASIDE,
 };
+use crate::engine::metadata::checkpoints::RaiseCheckpoints;
+use crate::engine::metadata::collections::{CollectionCommand, NewCollection};
 use crate::engine::metadata::command::{
-    Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
+    Change, Choice, Command, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
-use crate::engine::metadata::integrity::{
-    COMPACTS_ON_REQUEST, IntegrityChange, KNOWS_DISPLACED, KNOWS_INTEGRITY,
-};
-use crate::engine::metadata::labels::OWNS_LABELS;
-use crate::engine::metadata::maintenance::{GrantMaintenance, QUEUES_MAINTENANCE};
-use crate::engine::metadata::members::RECORDS_MEMBERS;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
-use crate::engine::metadata::profile::{Feature, KNOWS_PROFILES, NodeProfile, RegisterNode};
-use crate::engine::metadata::recovery::{KNOWS_RECOVERY, RecoveryCommand};
-use crate::engine::metadata::restarts::{KNOWS_RESTARTS, RecordStart, RestartSettings};
-use crate::engine::metadata::runtime_settings::{
-    CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand,
-};
-use crate::engine::metadata::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
-use crate::engine::metadata::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
-use crate::engine::metadata::splits::{KNOWS_SPLITS, SplitCommand, SplitPolicyChange};
-use crate::engine::metadata::stops::RECORDS_STOPS;
-use crate::engine::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
-use crate::engine::metadata::wall_clock::{DayOffset, KNOWS_DAYTIME};
+use crate::engine::metadata::integrity::IntegrityChange;
+use crate::engine::metadata::maintenance::GrantMaintenance;
+use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
+use crate::engine::metadata::recovery::RecoveryCommand;
+use crate::engine::metadata::restarts::{RecordStart, RestartSettings};
+use crate::engine::metadata::runtime_settings::SettingsCommand;
+use crate::engine::metadata::security::{FirstTokens, SecurityChange, TokenRow};
+use crate::engine::metadata::slow_nodes::SlowNodeCommand;
+use crate::engine::metadata::splits::{SplitCommand, SplitPolicyChange};
+use crate::engine::metadata::timeout::SettleTimeout;
+use crate::engine::metadata::wall_clock::DayOffset;
 
 impl Command {
     /// Returns the first version that supports the whole command.

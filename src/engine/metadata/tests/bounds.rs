@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, Shard
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 use ruvector_cluster_storage::rows::MAX_VALUE_BYTES;
 
-use super::super::events::KEEPS_HISTORY;
+use super::super::versions::KEEPS_HISTORY;
 use super::super::*;
 
 fn entry_of(command: Command, key: Option<&str>) -> LogEntry {

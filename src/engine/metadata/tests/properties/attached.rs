@@ -5,8 +5,8 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use super::commands::{incarnation_of, register};
 use super::operations::Generator;
 use crate::engine::metadata::attached::TakeOver;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
+use crate::engine::metadata::versions::KNOWS_SHARD_MINIMUMS;
 use crate::engine::metadata::{Change, Command};
 
 impl Generator<'_> {

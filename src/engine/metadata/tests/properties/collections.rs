@@ -8,10 +8,11 @@ use super::commands::{incarnation_of, register};
 use super::kinds::CollectionKind;
 use super::operations::Generator;
 use crate::engine::metadata::collections::{
-    AliasEdit, CollectionCommand, CollectionRow, DataRestore, KNOWS_PARTITIONS, KNOWS_SPLIT_AUTO,
-    NewCollection, RECORDS_RESTORES, Rules, SettingsChange,
+    AliasEdit, CollectionCommand, CollectionRow, DataRestore, NewCollection, Rules, SettingsChange,
 };
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
+use crate::engine::metadata::versions::{
+    KNOWS_PARTITIONS, KNOWS_SHARD_MINIMUMS, KNOWS_SPLIT_AUTO, RECORDS_RESTORES,
+};
 use crate::engine::metadata::{Command, Metadata, Register, Replayed, SplitPolicyChange};
 
 impl Generator<'_> {

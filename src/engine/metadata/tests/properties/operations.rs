@@ -15,10 +15,12 @@ use crate::engine::metadata::integrity::{DamageCounts, DamageRecord, IntegrityCh
 use crate::engine::metadata::maintenance::GrantMaintenance;
 use crate::engine::metadata::members::{MemberChange, SeenMember, SeenMembers};
 use crate::engine::metadata::messages::AsideObstacle;
-use crate::engine::metadata::min_in_sync::KNOWS_SHARD_MINIMUMS;
-use crate::engine::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
-use crate::engine::metadata::slow_nodes::{SETS_ASIDE, SlowNodeCommand};
-use crate::engine::metadata::timeout::{CHANGES_TIMEOUT, SettleTimeout};
+use crate::engine::metadata::restarts::{Attempt, RecordStart};
+use crate::engine::metadata::slow_nodes::SlowNodeCommand;
+use crate::engine::metadata::timeout::SettleTimeout;
+use crate::engine::metadata::versions::{
+    CHANGES_TIMEOUT, KNOWS_RESTARTS, KNOWS_SECURITY, KNOWS_SHARD_MINIMUMS, SETS_ASIDE,
+};
 use crate::engine::metadata::*;
 
 const WITHOUT_QUORUM: [WithoutQuorum; 2] = [WithoutQuorum::Serve, WithoutQuorum::Stop];

@@ -8,9 +8,9 @@ use super::commands;
 use super::dice::Dice;
 use super::kinds::{ChangeKind, CollectionKind, CommandKind, Kind, SplitKind};
 use super::operations::Generator;
-use crate::engine::metadata::collections::{KNOWS_COLLECTIONS, KNOWS_PARTITIONS};
-use crate::engine::metadata::profile::KNOWS_PROFILES;
-use crate::engine::metadata::recovery::KNOWS_RECOVERY;
+use crate::engine::metadata::versions::{
+    KNOWS_COLLECTIONS, KNOWS_PARTITIONS, KNOWS_PROFILES, KNOWS_RECOVERY,
+};
 use crate::engine::metadata::*;
 
 /// The number of choices in the longest sequence. An entry takes about ten.
