@@ -13,9 +13,9 @@ use std::path::Path;
 const MAX_FILE_LINES: usize = 500;
 /// Longest function body, in lines that hold code.
 const MAX_FUNCTION_LINES: usize = 70;
-/// The most methods, constants and types of `ShardStore`, including the deprecated ones. A new capability gets a trait of its own,
+/// The most methods, constants and types of `ShardStore`. A new capability gets a trait of its own,
 /// or extends one such as `ShardIndex`.
-const MAX_STORE_MEMBERS: usize = 47;
+const MAX_STORE_MEMBERS: usize = 38;
 
 /// Which packages each package may name in its Cargo.toml, of those that the rules are about.
 /// The workspace's packages stand without their prefix `ruvector-cluster-`.

@@ -34,7 +34,7 @@ use crate::storage::journaled::index_files::Incoming;
 use crate::storage::node_store::NodeCopies;
 use crate::storage::search_fault;
 use crate::store::ShardStore;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 use crate::store::row::StoreFault;
 use source::{MAX_PART_BYTES, Offer, Offers, Part, PartCall};
 
@@ -139,18 +139,18 @@ impl<S: ShardStore> IndexTransfers<S> {
             self.copies.status(shard).is_some_and(|status| !status.filling) && kept.inspect(|_| ()).is_some()
         };
         while self.is_assigned(shard) {
-            if kept.with_database(S::has_optional_index) == Some(false) {
+            if kept.with_database(|database| index::optional(database).is_some()) == Some(false) {
                 return;
             }
             // Repeated, since the database may be created or replaced meanwhile.
-            kept.with_database(|database| database.set_index_deferred(true));
+            kept.with_database(|database| index::defer(database, true));
             if is_full() {
                 self.fetch_if_lacking(shard, &store).await;
                 break;
             }
             sleep(POLL).await;
         }
-        kept.with_database(|database| database.set_index_deferred(false));
+        kept.with_database(|database| index::defer(database, false));
     }
 
     fn note_progress(&self, shard: ShardId, store: &Store<S>, bytes: u64) {

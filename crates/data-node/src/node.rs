@@ -34,7 +34,6 @@
 mod admission;
 mod collection_handle;
 pub(crate) mod collection_metrics;
-mod compat;
 pub(crate) mod handler_node;
 mod host;
 mod link_checks;
@@ -92,8 +91,6 @@ pub use crate::store::row::{Row, Space, Stamp, StoreFault};
 pub use crate::store::search_fault::SearchFault;
 pub use crate::store::{NAMED_ONLY_LAYOUT, ShardStore, View};
 pub use crate::system_memory::set_memory_limit;
-#[expect(deprecated, reason = "the released path")]
-pub use compat::CopyError;
 pub use opening::OpenError;
 pub use task::NodeTask;
 

@@ -44,7 +44,6 @@ mod assigned;
 mod assignment;
 mod clients;
 mod compare;
-mod compat;
 mod conditions;
 mod copy;
 pub mod cutting;

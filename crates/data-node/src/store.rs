@@ -14,7 +14,7 @@ pub(crate) mod search_fault;
 pub(crate) mod stamps;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use ruvector_cluster_protocol::hashing::Partition;
@@ -27,9 +27,8 @@ use crate::copies::CopySize;
 use crate::replica::{Key, Value};
 use content::{Content, Entry, Held};
 use damage::{Damage, Guarded, is_no_evidence};
-use index::{NO_IMPORT, ShardIndex};
+use index::ShardIndex;
 use row::{Row, Space, Stamp, StoreFault};
-use search_fault::SearchFault;
 
 /// The maximum number of lost keys that a search lists.
 pub const MAX_LOST_KEYS: usize = 100;
@@ -279,70 +278,6 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
     /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}
-
-    /// Returns the [`backlog`](index::IndexStatus::backlog) of the index.
-    #[deprecated(note = "use `index`")]
-    fn backlog(&self) -> u64 {
-        self.index().map_or(0, |index| index.status().backlog)
-    }
-
-    /// Returns the [`fault`](index::IndexStatus::fault) of the index. This method must not block.
-    #[deprecated(note = "use `index`")]
-    fn search_fault(&self) -> Option<SearchFault> {
-        self.index()?.status().fault
-    }
-
-    /// Returns the missing rows of a [required](index::IndexStatus::required) index. This method must not block.
-    #[deprecated(note = "use `index`")]
-    fn search_backlog(&self) -> Option<u64> {
-        let status = self.index()?.status();
-        (!status.can_scan).then_some(status.missing_rows)
-    }
-
-    /// Returns the missing rows of an [optional](index::IndexStatus::optional) index. This method must not block. The next five
-    /// methods are called only if this one returns `Some`.
-    #[deprecated(note = "use `index`")]
-    fn cold_rows(&self) -> Option<u64> {
-        let status = self.index()?.status();
-        status.can_scan.then_some(status.missing_rows)
-    }
-
-    /// See [`ShardIndex::file_bytes`].
-    #[deprecated(note = "use `index`")]
-    fn index_bytes(&self) -> u64 {
-        self.index().map_or(0, |index| index.file_bytes())
-    }
-
-    /// See [`ShardIndex::defer`].
-    #[deprecated(note = "use `index`")]
-    fn defer_index(&self, is_deferred: bool) {
-        if let Some(index) = self.index() {
-            index.defer(is_deferred);
-        }
-    }
-
-    /// See [`ShardIndex::export`].
-    #[deprecated(note = "use `index`")]
-    fn export_index(&self) -> Option<PathBuf> {
-        self.index()?.export()
-    }
-
-    /// See [`ShardIndex::import`].
-    ///
-    /// # Errors
-    /// If the file is unusable.
-    #[deprecated(note = "use `index`")]
-    fn import_index(&self, path: &Path) -> Result<(), StoreFault> {
-        self.index().ok_or(NO_IMPORT)?.import(path)
-    }
-
-    /// See [`ShardIndex::inherit`].
-    #[deprecated(note = "use `index`")]
-    fn inherit_index(&self, parent: &Self) {
-        if let (Some(index), Some(parent)) = (self.index(), parent.index()) {
-            index.inherit(parent);
-        }
-    }
 }
 
 /// The content of a shard during a search: the database, and the rows that were unflushed when the view was created. Writes

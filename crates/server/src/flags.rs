@@ -2,130 +2,128 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
+use std::path::PathBuf;
 
-use ruvector_cluster_process::arguments::{HAS_CREDENTIALS, host_port, size_bytes};
-use ruvector_cluster_protocol::ids::check_host_port;
+use ruvector_cluster_data_node::node::{NodeConfig, NodeGossip};
+use ruvector_cluster_process::arguments::{
+    HAS_CREDENTIALS, duration_ms, host_port, listen_address, size_bytes, switch,
+};
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
+
+use crate::startup::Settings;
 
 /// The environment variable for `--memory-limit`.
-pub const MEMORY_LIMIT_VARIABLE: &str = "RUVECTOR_MEMORY_LIMIT";
+const MEMORY_LIMIT_VARIABLE: &str = "RUVECTOR_MEMORY_LIMIT";
 /// No node runs in less memory, so a lower limit has probably lost its unit.
 const MIN_MEMORY_LIMIT_BYTES: u64 = 1_000_000;
 
-/// Defines a `clap` parser with these flags and the given fields, and its enum `Gossip`.
-///
-/// This is a macro because the options of `vector-node` are a released struct, whose fields can't move into a nested one.
-#[macro_export]
-macro_rules! node_options {
-    ($(#[$($attribute:tt)*])* $visibility:vis struct $name:ident { $($field:tt)* }) => {
-        #[derive(Clone, Debug, clap::Parser)]
-        $(#[$($attribute)*])*
-        $visibility struct $name {
-            /// The node's unique name: 1 to 64 characters from A-Z a-z 0-9 . _ -
-            #[arg(long)]
-            pub node_id: ruvector_cluster_protocol::ids::NodeId,
-            /// The address to listen on for clients and other data nodes.
-            #[arg(long, default_value = "127.0.0.1:7100", value_parser = ruvector_cluster_process::arguments::listen_address)]
-            pub listen: std::net::SocketAddr,
-            /// Serves callers beyond loopback without TLS or authentication, unless security is enforced. Not needed if the control
-            /// nodes have this flag.
-            #[arg(long)]
-            pub insecure_listen: bool,
-            /// The host:port that clients and other nodes connect to. Defaults to --listen; required if that is a wildcard (0.0.0.0).
-            #[arg(long, value_parser = $crate::flags::advertised_address)]
-            pub advertise: Option<String>,
-            /// Comma-separated host:port addresses of control nodes. With gossip, the address of any one node of the cluster is enough.
-            #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = $crate::flags::coordinator)]
-            #[arg(aliases = ["seeds", "url"])]
-            pub coordinators: Vec<String>,
-            /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
-            /// needs no token, and stays secure without this flag.
-            #[arg(long, value_name = "FILE")]
-            pub access: Option<std::path::PathBuf>,
-            /// Your own TLS certificate (PEM), presented to clients that request a server name other than the cluster's.
-            #[arg(long, value_name = "FILE", requires = "tls_key")]
-            pub tls_cert: Option<std::path::PathBuf>,
-            /// The private key (PEM) of --tls-cert.
-            #[arg(long, value_name = "FILE", requires = "tls_cert")]
-            pub tls_key: Option<std::path::PathBuf>,
-            /// The directory that stores this node's shards. No other node may use it.
-            #[arg(long)]
-            pub data_dir: std::path::PathBuf,
-            /// The node's zone: a failure domain that contains racks.
-            #[arg(long)]
-            pub zone: Option<String>,
-            /// The node's rack: a failure domain that contains nodes.
-            #[arg(long)]
-            pub rack: Option<String>,
-            /// The node's weight: its share of shard copies relative to other nodes. By default, a new node has 1,
-            /// and a known one keeps its weight.
-            #[arg(long, value_parser = ruvector_cluster_protocol::ids::Thousandths::parse)]
-            pub capacity: Option<ruvector_cluster_protocol::ids::Thousandths>,
-            /// Gossip over UDP on the port of --listen. With gossip, the node finds the control nodes from any node's address, and the
-            /// leader learns that the node is alive even if its heartbeats don't arrive.
-            #[arg(long, value_name = "on|off", default_value = "on", value_parser = Gossip::parse)]
-            pub gossip: Gossip,
-            $($field)*
-        }
-
-        /// Whether a node gossips.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-        $visibility enum Gossip {
-            /// Gossip is enabled.
-            On,
-            /// Gossip is disabled.
-            Off,
-        }
-
-        impl Gossip {
-            fn parse(text: &str) -> Result<Self, String> {
-                let is_on = ruvector_cluster_process::arguments::switch(text)?;
-                Ok(if is_on { Self::On } else { Self::Off })
-            }
-        }
-
-        impl $name {
-            /// Returns the address that the node advertises.
-            ///
-            /// # Errors
-            /// A message if it can't be determined.
-            $visibility fn advertised(&self) -> Result<String, String> {
-                $crate::flags::advertised(self.advertise.as_deref(), self.listen)
-            }
-
-            /// Converts the flags, together with those of `--label` and `--accept-data-loss`.
-            pub(crate) fn settings(
-                self,
-                labels: Vec<(String, String)>,
-                accept_data_loss: bool,
-            ) -> Result<$crate::startup::Settings, String> {
-                use ruvector_cluster_data_node::node::{NodeConfig, NodeGossip};
-
-                let addr = self.advertised()?;
-                let mut config = NodeConfig::new(self.node_id, addr, self.coordinators, self.data_dir);
-                (config.zone, config.rack, config.capacity) = (self.zone, self.rack, self.capacity);
-                config.gossip = (self.gossip == Gossip::On).then(|| NodeGossip::at(self.listen));
-                config.accept_data_loss = accept_data_loss;
-                config.insecure_listen = self.insecure_listen;
-                $crate::startup::Settings::new(config, labels, self.access, self.tls_cert.zip(self.tls_key))
-            }
-        }
-    };
+/// The flags of every data node that stores rows.
+#[derive(Clone, Debug, clap::Args)]
+pub struct NodeFlags {
+    /// The node's unique name: 1 to 64 characters from A-Z a-z 0-9 . _ -
+    #[arg(long)]
+    node_id: NodeId,
+    /// The address to listen on for clients and other data nodes.
+    #[arg(long, default_value = "127.0.0.1:7100", value_parser = listen_address)]
+    pub listen: SocketAddr,
+    /// Serves callers beyond loopback without TLS or authentication, unless security is enforced. Not needed if the control
+    /// nodes have this flag.
+    #[arg(long)]
+    insecure_listen: bool,
+    /// The host:port that clients and other nodes connect to. Defaults to --listen; required if that is a wildcard (0.0.0.0).
+    #[arg(long, value_parser = advertised_address)]
+    advertise: Option<String>,
+    /// Comma-separated host:port addresses of control nodes. With gossip, the address of any one node of the cluster is enough.
+    #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
+    #[arg(aliases = ["seeds", "url"])]
+    coordinators: Vec<String>,
+    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
+    /// needs no token, and stays secure without this flag.
+    #[arg(long, value_name = "FILE")]
+    access: Option<PathBuf>,
+    /// Your own TLS certificate (PEM), presented to clients that request a server name other than the cluster's.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The private key (PEM) of --tls-cert.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// The directory that stores this node's shards. No other node may use it.
+    #[arg(long)]
+    pub data_dir: PathBuf,
+    /// The node's zone: a failure domain that contains racks.
+    #[arg(long)]
+    zone: Option<String>,
+    /// The node's rack: a failure domain that contains nodes.
+    #[arg(long)]
+    rack: Option<String>,
+    /// The node's weight: its share of shard copies relative to other nodes. By default, a new node has 1,
+    /// and a known one keeps its weight.
+    #[arg(long, value_parser = Thousandths::parse)]
+    capacity: Option<Thousandths>,
+    /// Gossip over UDP on the port of --listen. With gossip, the node finds the control nodes from any node's address, and the
+    /// leader learns that the node is alive even if its heartbeats don't arrive.
+    #[arg(long, value_name = "on|off", default_value = "on", value_parser = Gossip::parse)]
+    gossip: Gossip,
+    /// Lets this data directory replace the node's previous one, even if that held the last copy of some shards. Their data
+    /// is lost. Stop the previous process first, and pass this flag for one start only.
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    labels: Vec<(String, String)>,
+    /// A memory limit that the node can't see, such as 4GiB on a parent of its container under cgroup v2. The node takes no
+    /// new copies when its cgroup gets close to that limit, but does not enforce it.
+    #[arg(long, value_name = "SIZE", env = MEMORY_LIMIT_VARIABLE, value_parser = memory_limit)]
+    pub memory_limit: Option<NonZeroU64>,
+    /// Log searches that take this long, with the slowest node, at most once a minute for each collection. 1s by default.
+    #[arg(long = "slow-search", value_name = "DURATION", value_parser = duration_ms)]
+    slow_search_ms: Option<u64>,
 }
 
-/// Returns the address that a node with these values of `--advertise` and `--listen` advertises.
-///
-/// # Errors
-/// A message if it can't be determined.
-pub fn advertised(advertise: Option<&str>, listen: SocketAddr) -> Result<String, String> {
-    match advertise {
-        Some(addr) => Ok(addr.to_owned()),
-        None if listen.ip().is_unspecified() => Err(format!(
-            "--listen {listen} is not an address that other nodes can connect to: set --advertise"
-        )),
-        None => {
-            let addr = listen.to_string();
-            check_host_port(&addr).map_err(|why| format!("--listen {why}, as --advertise"))?;
-            Ok(addr)
+/// Whether a node gossips.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Gossip {
+    On,
+    Off,
+}
+
+impl Gossip {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(if switch(text)? { Self::On } else { Self::Off })
+    }
+}
+
+impl NodeFlags {
+    /// Checks that the flags fit together, and converts them.
+    ///
+    /// # Errors
+    /// If the node has no address that others can connect to, or a label is repeated.
+    pub fn into_settings(self) -> Result<Settings, String> {
+        let addr = self.advertised()?;
+        let mut config = NodeConfig::new(self.node_id, addr, self.coordinators, self.data_dir);
+        config.zone = self.zone;
+        config.rack = self.rack;
+        config.capacity = self.capacity;
+        config.gossip = (self.gossip == Gossip::On).then(|| NodeGossip::at(self.listen));
+        config.accept_data_loss = self.accept_data_loss;
+        config.insecure_listen = self.insecure_listen;
+        let mut settings = Settings::new(config, self.labels, self.access, self.tls_cert.zip(self.tls_key))?;
+        settings.slow_search_ms = self.slow_search_ms;
+        Ok(settings)
+    }
+
+    fn advertised(&self) -> Result<String, String> {
+        let listen = self.listen;
+        match &self.advertise {
+            Some(addr) => Ok(addr.clone()),
+            None if listen.ip().is_unspecified() => Err(format!(
+                "--listen {listen} is not an address that other nodes can connect to: set --advertise"
+            )),
+            None => {
+                let addr = listen.to_string();
+                check_host_port(&addr).map_err(|why| format!("--listen {why}, as --advertise"))?;
+                Ok(addr)
+            }
         }
     }
 }
@@ -155,11 +153,8 @@ pub fn coordinator(addr: &str) -> Result<String, String> {
     Ok(addr.to_owned())
 }
 
-/// Parses `--memory-limit` into bytes.
-///
-/// # Errors
-/// If it is not a size, or is implausibly small.
-pub fn memory_limit(text: &str) -> Result<NonZeroU64, String> {
+/// Parses `--memory-limit` into bytes. Refuses a size that is implausibly small.
+fn memory_limit(text: &str) -> Result<NonZeroU64, String> {
     let bytes = NonZeroU64::new(size_bytes(text)?).filter(|bytes| bytes.get() >= MIN_MEMORY_LIMIT_BYTES);
     bytes
         .ok_or_else(|| format!("{text:?} is less than 1MB: give a size with its unit, such as 512MiB or 4GB"))
@@ -173,4 +168,94 @@ pub fn label(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(key, _)| !key.is_empty());
     let (key, value) = parts.ok_or("expected KEY=VALUE, such as disk=ssd")?;
     Ok((key.to_owned(), value.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: NodeFlags,
+    }
+
+    fn parse<'a>(words: impl Iterator<Item = &'a str>) -> Result<NodeFlags, clap::Error> {
+        Line::try_parse_from(words).map(|line| line.flags)
+    }
+
+    #[test]
+    fn labels_repeat() {
+        let parsed = |flags: &str| {
+            parse(
+                format!("vector-node --node-id d1 --coordinators a:1 --data-dir D {flags}")
+                    .split_whitespace(),
+            )
+        };
+        let labels = parsed("--label disk=ssd --label query=a=b").unwrap().labels;
+        assert_eq!(labels, [("disk".into(), "ssd".into()), ("query".into(), "a=b".into())]);
+        for flags in ["--label ssd", "--label =ssd"] {
+            assert!(parsed(flags).is_err(), "{flags}");
+        }
+    }
+
+    #[test]
+    fn documented_command_line_parses() {
+        let line = "vector-node --node-id d1 --listen 127.0.0.1:7101 --coordinators 127.0.0.1:7001,127.0.0.1:7002 \
+                    --data-dir DIR --zone z1 --rack r1 --capacity 1.5";
+        let flags = parse(line.split_whitespace()).unwrap();
+        assert_eq!(flags.coordinators.len(), 2);
+        assert_eq!(flags.capacity, Some(Thousandths(1_500)));
+        assert_eq!(flags.advertised().unwrap(), "127.0.0.1:7101");
+        assert_eq!(flags.gossip, Gossip::On);
+        let quiet = format!("{line} --gossip off");
+        assert_eq!(parse(quiet.split_whitespace()).unwrap().gossip, Gossip::Off);
+    }
+
+    #[test]
+    fn addresses_may_be_urls_and_gossip_is_a_switch() {
+        let line = "vector-node --node-id d1 --data-dir D --listen http://0.0.0.0:7101/ --advertise http://d1:7101/ \
+                    --gossip False --coordinators";
+        let flags = parse(line.split_whitespace().chain(["a:1, b:2/ui/"])).unwrap();
+        assert_eq!((flags.listen.port(), flags.gossip), (7101, Gossip::Off));
+        assert_eq!(flags.advertised().unwrap(), "d1:7101");
+        assert_eq!(flags.coordinators, ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn unspecified_listen_address_requires_advertise() {
+        let line = "vector-node --node-id d1 --listen 0.0.0.0:1 --coordinators a:1 --data-dir D";
+        let flags = parse(line.split_whitespace()).unwrap();
+        assert!(flags.advertised().unwrap_err().contains("--advertise"));
+    }
+
+    #[test]
+    fn unreachable_address_is_rejected_with_flag_and_remedy() {
+        let parsed = |more: &[&str]| {
+            let line = ["vector-node", "--node-id", "d1", "--data-dir", "D"];
+            parse(line.iter().chain(more).copied())
+        };
+        for (flag, addr) in [
+            ("--advertise", "0.0.0.0:7101"),
+            ("--advertise", "[::]:7101"),
+            ("--advertise", "10.0.0.1:0"),
+            ("--advertise", "10.0.0.1"),
+            ("--coordinators", "0.0.0.0:7001"),
+            ("--coordinators", "127.0.0.1:7001,http://[::]:7001"),
+        ] {
+            let others: &[&str] = if flag == "--advertise" { &["--coordinators", "a:1"] } else { &[] };
+            let refused = parsed(&[&[flag, addr], others].concat()).unwrap_err().to_string();
+            assert!(refused.contains(flag), "{refused}");
+            assert!(
+                refused.contains("at which others reach the node") || refused.contains("is not HOST:PORT"),
+                "{refused}"
+            );
+        }
+        let known = "a:1,http://b:2/,https://c/d,10.0.0.1:7001,e";
+        assert_eq!(parsed(&["--coordinators", known]).unwrap().coordinators.join(","), known);
+        let any_port = parsed(&["--coordinators", "a:1", "--listen", "127.0.0.1:0"]).unwrap();
+        assert!(any_port.advertised().unwrap_err().contains("port 0"));
+    }
 }

@@ -1,7 +1,5 @@
 //! The members of a data node's error response that say what it refused, so that no client has to read the sentence in `detail`.
 
-mod compat;
-
 use serde::{Deserialize, Serialize};
 
 /// The extension members of a problem (RFC 9457, section 3.2). The default says nothing about the request.
@@ -23,23 +21,10 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// Reads the body of an error response, from a node of any release.
+    /// Reads the body of an error response. Any other body says nothing about the request.
     #[must_use]
     pub fn of_response(body: &[u8]) -> Self {
-        #[derive(Deserialize)]
-        struct Problem {
-            status: u16,
-            detail: String,
-            #[serde(flatten)]
-            refusal: Refusal,
-        }
-        match serde_json::from_slice::<Problem>(body) {
-            Ok(problem) if problem.refusal.cause.is_empty() => {
-                Self::of_sentence(problem.status, &problem.detail)
-            }
-            Ok(problem) => problem.refusal,
-            Err(_) => Self::default(),
-        }
+        serde_json::from_slice(body).unwrap_or_default()
     }
 
     /// Whether the request had no effect because of its items, so that a request with only the valid ones may succeed.
@@ -54,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_take_precedence_over_the_sentence() {
+    fn only_the_members_are_read() {
         let body = br#"{"status": 422, "detail": "points[3]: bad; nothing was written", "no_effect": true, "cause": "bad"}"#;
         let expected = Refusal { no_effect: true, cause: "bad".into(), ..Refusal::default() };
         assert_eq!(Refusal::of_response(body), expected);

@@ -48,13 +48,16 @@ impl ServerError {
     /// Returns whether the error needs a change of options or files, so that a restart won't help.
     #[must_use]
     pub fn is_misconfiguration(&self) -> bool {
-        matches!(self, Self::Options(_)) || matches!(self, Self::Node(error) if is_misconfigured(error))
+        match self {
+            Self::Options(_) => true,
+            // The address may be free, or configured, a moment later.
+            Self::Listen(..) => false,
+            Self::Node(error) => is_misconfigured(error),
+        }
     }
 }
 
-/// Like [`ServerError::is_misconfiguration`].
-#[must_use]
-pub fn is_misconfigured(error: &node::NodeError) -> bool {
+fn is_misconfigured(error: &node::NodeError) -> bool {
     match error {
         node::NodeError::DataDir(error) => matches!(
             error,

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,9 +11,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_security::Audience;
-use ruvector_cluster_server::flags::{
-    MEMORY_LIMIT_VARIABLE, advertised_address, coordinator, label, memory_limit,
-};
+use ruvector_cluster_server::flags::{NodeFlags, advertised_address, coordinator, label};
 
 use crate::proxy::source::Source;
 
@@ -78,28 +75,15 @@ pub(crate) enum Command {
     Backup(ruvector_cluster_backup::Command),
 }
 
-ruvector_cluster_server::node_options! {
-    pub(crate) struct StoreFlags {
-        /// A name for your kind of rows, such as faiss-384. Must be the same on all data nodes. A data directory keeps its first one.
-        #[arg(long, value_parser = layout)]
-        pub layout: String,
-        /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
-        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
-        pub labels: Vec<(String, String)>,
-        /// Lets this data directory replace the node's previous one, even if that held the last copy of some shards. Their rows
-        /// are lost. Stop the previous process first, and pass this flag for one start only.
-        #[arg(long)]
-        pub accept_data_loss: bool,
-        /// A memory limit that the node can't see, such as 4GiB on a parent of its container under cgroup v2. The node takes no
-        /// new copies when its cgroup gets close to that limit, but does not enforce it.
-        #[arg(long, value_name = "SIZE", env = MEMORY_LIMIT_VARIABLE, value_parser = memory_limit)]
-        pub memory_limit: Option<NonZeroU64>,
-        /// Log queries that take this long, with the slowest node, at most once a minute for each collection. 1s by default.
-        #[arg(long = "slow-search", value_name = "DURATION", value_parser = duration_ms)]
-        pub slow_search_ms: Option<u64>,
-        #[command(flatten)]
-        pub program: ProgramFlags,
-    }
+#[derive(Debug, Args)]
+pub(crate) struct StoreFlags {
+    #[command(flatten)]
+    pub(crate) node: NodeFlags,
+    /// A name for your kind of rows, such as faiss-384. Must be the same on all data nodes. A data directory keeps its first one.
+    #[arg(long, value_parser = layout)]
+    pub(crate) layout: String,
+    #[command(flatten)]
+    pub(crate) program: ProgramFlags,
 }
 
 #[derive(Debug, Args)]

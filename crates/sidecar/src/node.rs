@@ -17,18 +17,16 @@ use crate::store::{LAYOUT_PREFIX, Options};
 /// How long the node waits for its program before it joins the cluster. Otherwise each start would fail writes and alarm health.
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(mut flags: StoreFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
+pub(crate) async fn run(flags: StoreFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
+    let StoreFlags { mut node, layout, program: launch } = flags;
     // The program gets paths as JSON text, and may change its working directory.
-    let data_dir = std::path::absolute(&flags.data_dir).ok().filter(|path| path.to_str().is_some());
-    flags.data_dir =
+    let data_dir = std::path::absolute(&node.data_dir).ok().filter(|path| path.to_str().is_some());
+    node.data_dir =
         data_dir.ok_or_else(|| ServerError::Options("--data-dir must be a path in UTF-8".to_owned()))?;
-    let (layout, launch, listen) =
-        (format!("{LAYOUT_PREFIX}{}", flags.layout), flags.program.clone(), flags.listen);
-    set_memory_limit(flags.memory_limit);
-    let (labels, accept_data_loss) = (flags.labels.clone(), flags.accept_data_loss);
-    let slow_search_ms = flags.slow_search_ms;
-    let mut settings = flags.settings(labels, accept_data_loss).map_err(ServerError::Options)?;
-    settings.slow_search_ms = slow_search_ms;
+    let layout = format!("{LAYOUT_PREFIX}{layout}");
+    let listen = node.listen;
+    set_memory_limit(node.memory_limit);
+    let settings = node.into_settings().map_err(ServerError::Options)?;
     let listener = startup::listen(listen)?;
 
     // The directory's lock keeps a second sidecar away from this node's program.

@@ -4,7 +4,6 @@
 
 mod batch;
 mod body;
-mod compat;
 mod contention;
 mod delete;
 mod effect;
@@ -17,10 +16,8 @@ mod service;
 mod shards;
 mod update;
 mod vector;
-mod vectors;
+pub(crate) mod vectors;
 mod vocabulary;
-
-use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::extract::State;
@@ -30,110 +27,13 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_protocol::hashing::Separator;
-use ruvector_cluster_protocol::ids::{Epoch, ShardId};
-use ruvector_cluster_protocol::wire::Role;
 use ruvector_cluster_server::http::{self, Operation, ResponseBudget};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::store::{Found, Metric, Points, Quantization, StoreOptions};
+use crate::store::{Metric, Points, Quantization, StoreOptions};
 use service::Service;
-use shards::Store;
 
-pub use compat::ApiError;
-#[expect(deprecated, reason = "the released paths")]
-pub use compat::{App, router};
-
-/// The header with the shard's epoch. In a request, it is the epoch that the client routed by.
-pub const SHARD_EPOCH: &str = http::SHARD_EPOCH;
-/// The response header that names the node whose copy served a point read.
-pub const SERVED_BY: &str = http::SERVED_BY;
 const OPENAPI: &str = include_str!("../openapi.json");
-
-/// A point with its id, for clients in Rust. The node itself keeps the metadata as text.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct IdPoint {
-    /// 1 to 512 bytes.
-    pub id: String,
-    /// As many components as the node's dimensions.
-    pub vector: Vec<f32>,
-    /// Arbitrary JSON fields.
-    #[serde(default)]
-    pub metadata: Option<BTreeMap<String, serde_json::Value>>,
-}
-
-/// `POST /v1/vectors`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WriteRequest {
-    /// If several points have the same id, the last one wins.
-    pub points: Vec<IdPoint>,
-}
-
-/// The response to `POST /v1/vectors`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriteResponse {
-    /// The number of points in the request.
-    pub written: usize,
-}
-
-/// `POST /v1/delete`, by id.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct DeleteRequest {
-    /// Each has 1 to 512 bytes. An id that does not exist is not an error.
-    pub ids: Vec<String>,
-}
-
-/// The response to `POST /v1/delete`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteResponse {
-    /// The number of ids in the request. None of them exists any more.
-    pub deleted: usize,
-    /// For a delete by filter: the first 100 points that it has kept, because no copy has their metadata intact.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lost: Vec<String>,
-}
-
-/// `POST /v1/search`, without its optional fields.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SearchRequest {
-    /// The query.
-    pub vector: Vec<f32>,
-    /// The number of neighbours to return.
-    pub k: usize,
-}
-
-/// The response to `POST /v1/search`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SearchResponse {
-    /// Ascending by score.
-    pub results: Vec<Found>,
-    /// The number of shards searched: all of them, unless the search is partial.
-    pub shards_searched: u32,
-    /// The first 100 points that were skipped, because no copy has them intact.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lost: Vec<String>,
-}
-
-/// One copy in `GET /v1/stats`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardStats {
-    /// The shard.
-    pub id: ShardId,
-    /// The assigned role. Null for a copy that is on disk but not assigned.
-    pub role: Option<Role>,
-    /// The highest epoch known.
-    pub epoch: Epoch,
-    /// Vectors held.
-    pub vectors: u64,
-    /// Bytes of ids, vectors and metadata.
-    pub size_bytes: u64,
-}
-
-/// `GET /v1/stats`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stats {
-    /// The copies on this node, in shard order.
-    pub shards: Vec<ShardStats>,
-}
 
 /// `GET /v1/info`.
 #[derive(Serialize)]
@@ -153,10 +53,6 @@ struct Info {
 
 /// Builds the router with all routes. `options` must be those that `node` was opened with.
 pub fn routes(node: DataNode<Points>, options: StoreOptions) -> Router {
-    routes_for(node, options)
-}
-
-fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
     let service = Service {
         node: node.clone(),
         options,
@@ -175,10 +71,10 @@ fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
             .route(&path("search"), post(search::search))
             .route(&path("search/batch"), post(search::search_batch))
             .route(&path("info"), get(info))
-            .route(&path("raw/pieces"), get(http::raw::list_pieces::<Service<S>>))
-            .route(&path("raw/read"), post(http::raw::read_piece::<Service<S>>))
-            .route(&path("raw/states"), post(http::raw::read_states::<Service<S>>))
-            .route(&path("raw/write-missing"), post(http::raw::write_missing::<Service<S>>))
+            .route(&path("raw/pieces"), get(http::raw::list_pieces::<Service>))
+            .route(&path("raw/read"), post(http::raw::read_piece::<Service>))
+            .route(&path("raw/states"), post(http::raw::read_states::<Service>))
+            .route(&path("raw/write-missing"), post(http::raw::write_missing::<Service>))
             .with_state(service.clone())
     };
     let monitoring = Router::new()
@@ -197,7 +93,7 @@ fn classify(operation: &str) -> Operation {
     }
 }
 
-async fn info<S: Store>(service: Service<S>) -> Json<Info> {
+async fn info(service: Service) -> Json<Info> {
     let StoreOptions { dimensions, metric, quantization, .. } = service.options;
     let index = if service.options.indexer().is_some() { "hnsw" } else { "flat" };
     let (indexed, index_backlog) =
@@ -217,11 +113,11 @@ async fn info<S: Store>(service: Service<S>) -> Json<Info> {
     })
 }
 
-async fn ready<S: Store>(State(service): State<Service<S>>) -> Response {
+async fn ready(State(service): State<Service>) -> Response {
     http::readiness(&service.node, None)
 }
 
-async fn metrics<S: Store>(State(service): State<Service<S>>, headers: HeaderMap) -> Response {
+async fn metrics(State(service): State<Service>, headers: HeaderMap) -> Response {
     let (indexed, backlog) = service.options.index_counts();
     let response = service.node.metrics_with(&headers, |scrape| {
         scrape.gauge("node_indexed_vectors", "Vectors in this data node's search indexes", indexed);

@@ -2,8 +2,7 @@
 
 /// How a node searches its shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-#[non_exhaustive]
-pub enum Index {
+pub(crate) enum Index {
     /// Scans all vectors, and is exact.
     #[default]
     Flat,

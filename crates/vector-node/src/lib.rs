@@ -2,8 +2,9 @@
 //! rows, and searches it exactly or with an HNSW index.
 //!
 //! The data node library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal,
-//! and routing between nodes. The crates `row-file` and `server` have what it shares with the sidecar. This crate adds the parts that are specific to the vector database: [`store`] (one shard's
-//! database), [`value`] (the encoding of values), [`api`] (HTTP), [`options`] and [`node`] (startup and shutdown).
+//! and routing between nodes. The crates `row-file` and `server` have what it shares with the sidecar. This crate adds the parts that
+//! are specific to the vector database: [`store`] (one shard's database), [`api`] (HTTP), [`CommandLine`] and [`node`] (startup and
+//! shutdown).
 
 pub mod api;
 mod command_line;
@@ -12,10 +13,10 @@ mod index;
 mod json;
 mod metric;
 pub mod node;
-pub mod options;
 mod query;
 pub mod store;
-pub mod value;
+#[doc(hidden)]
+pub mod unstable;
+mod value;
 
 pub use command_line::CommandLine;
-pub use index::Index;

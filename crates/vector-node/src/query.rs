@@ -1,27 +1,16 @@
 //! Defines the queries that a node sends to shards, and the shards' responses. Both travel between nodes as JSON.
 //!
-//! Nodes of different versions work together during an upgrade. Older nodes know only the query `{vector, k}`, and ignore
-//! unknown fields. If a filter were just one more field, such a node would return unfiltered results. So the old form is used
-//! only for a query made of one search without a filter. Every other query lacks the top-level fields `vector` and `k`, so
-//! an older node rejects it.
+//! Nodes of different versions work together during an upgrade, and ignore unknown fields. So a new meaning needs a form that the
+//! last release rejects (crates/vector-node/README.md lists the forms).
 
 use std::collections::BTreeSet;
 
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_server::http::Page;
 use ruvector_cluster_server::http::raw::KeyStates;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
-
-/// A nearest-neighbour query.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Nearest {
-    /// As many components as the node's dimensions.
-    pub vector: Vec<f32>,
-    /// The number of neighbours to return.
-    pub k: usize,
-}
 
 /// A search result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,13 +18,7 @@ pub struct Found {
     /// Its id.
     pub id: String,
     /// The distance by the node's [`Metric`](crate::store::Metric), limited to the range of `f32` so that JSON can represent it.
-    #[serde(deserialize_with = "finite")]
     pub score: f32,
-}
-
-/// Deserializes a score. Data nodes of older builds send `null` for a distance that overflows `f32`.
-fn finite<'de, D: Deserializer<'de>>(score: D) -> Result<f32, D::Error> {
-    Ok(Option::deserialize(score)?.unwrap_or(f32::MAX))
 }
 
 /// A query to a shard of [`Points`](crate::store::Points).
@@ -58,9 +41,9 @@ pub(crate) enum Request {
     /// Gets a [`Reply::Page`] with those of the ids that the shard has.
     Get { ids: BTreeSet<Key>, payload: Payload },
     /// Gets a [`Reply::Page`] with the shard's first `limit` matching points whose id is greater than `after`, and not
-    /// greater than `upto`. Older nodes ignore `upto`.
+    /// greater than `upto`.
     Scroll { after: Option<Key>, upto: Option<Key>, limit: usize, filter: Option<Filter>, payload: Payload },
-    /// Gets [`Reply::States`]. Nodes up to 0.1.12 reject it.
+    /// Gets [`Reply::States`].
     States(Vec<Key>),
 }
 
@@ -90,7 +73,7 @@ pub(crate) struct Payload {
     pub(crate) with: With,
     /// The page ends with the first point that makes it reach this size.
     pub(crate) max_bytes: usize,
-    /// Instead, the page stays below that size, and lists further points in [`Page::deferred`]. Older nodes ignore this field.
+    /// Instead, the page stays below that size, and lists further points in [`Page::deferred`].
     #[serde(default)]
     pub(crate) defers: bool,
 }
@@ -105,38 +88,7 @@ pub(crate) enum Reply {
     States(KeyStates),
 }
 
-impl From<Nearest> for Search {
-    fn from(Nearest { vector, k }: Nearest) -> Self {
-        Self { vector, k, filter: None, exact: false, ef: None }
-    }
-}
-
-impl From<Nearest> for Query {
-    fn from(nearest: Nearest) -> Self {
-        Self(Request::Search(vec![nearest.into()]))
-    }
-}
-
-impl Query {
-    /// Returns the query as a plain search, if it is one.
-    pub(crate) fn into_nearest(self) -> Option<Nearest> {
-        let WireQuery { vector, k, .. } = self.into();
-        Some(Nearest { vector: vector?, k: k? })
-    }
-}
-
-impl Response {
-    /// Returns the hits, if the query was made from a [`Nearest`].
-    #[must_use]
-    pub fn into_hits(self) -> Option<Vec<Found>> {
-        match self.into() {
-            WireResponse::Hits(hits) => Some(hits),
-            WireResponse::Other(_) => None,
-        }
-    }
-}
-
-/// Has either `request`, or the fields of a plain search. An older node may ignore `exact` and `ef`, since it always scans.
+/// Has either `request`, or the fields of a plain search.
 #[derive(Default, Serialize, Deserialize)]
 struct WireQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -184,7 +136,7 @@ impl TryFrom<WireQuery> for Query {
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum WireResponse {
-    /// The hits of a single search, as older nodes send and expect them.
+    /// The hits of a single search.
     Hits(Vec<Found>),
     Other(Reply),
 }
@@ -212,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_nodes_understand_a_plain_search_and_reject_a_filter() {
+    fn plain_and_filtered_searches_keep_their_wire_forms() {
         let plain = r#"{"vector":[1.5],"k":3}"#;
         let mut query: Query = serde_json::from_str(plain).unwrap();
         assert_eq!(serde_json::to_string(&query).unwrap(), plain);
@@ -220,7 +172,7 @@ mod tests {
         let Request::Search(searches) = &mut query.0 else { panic!("{query:?}") };
         searches[0].filter = serde_json::from_str(r#"{"n":18446744073709551615}"#).unwrap();
         let filtered = serde_json::to_string(&query).unwrap();
-        assert!(serde_json::from_str::<Nearest>(&filtered).is_err(), "{filtered}");
+        assert!(filtered.starts_with(r#"{"request":{"search":"#), "{filtered}");
         let decoded: Query = serde_json::from_str(&filtered).unwrap();
         assert_eq!(serde_json::to_string(&decoded).unwrap(), filtered);
 

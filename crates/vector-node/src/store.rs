@@ -10,7 +10,6 @@
 //! The HNSW index is built in the background (`indexer`), and saved next to the rows. It is only a cache, so it may differ between
 //! the copies of a shard. A new copy or a half starts from an existing index (`memory::adoption`).
 
-mod compat;
 mod config;
 mod content;
 mod conversion;
@@ -49,10 +48,8 @@ use ruvector_cluster_row_file::RowFile;
 use crate::index::Index;
 pub use crate::metric::Metric;
 use crate::query::Request;
-pub use crate::query::{Found, Nearest, Query, Response};
+pub(crate) use crate::query::{Found, Query, Response};
 use crate::value;
-#[expect(deprecated, reason = "the released path")]
-pub use compat::Vectors;
 use config::Config;
 use content::Content;
 use footprint::{Share, Totals};
@@ -63,6 +60,8 @@ use precision_check::PrecisionCheck;
 pub use quantization::Quantization;
 use vector::Encoded;
 
+/// The maximum number of components of a vector.
+pub(crate) const MAX_DIMENSIONS: u32 = 65_536;
 /// Scanning vectors with this many components in total takes about as long as searching a graph.
 const SCANNED_COMPONENTS: usize = 1_000_000;
 /// The fixed cost of scanning a vector, in components.

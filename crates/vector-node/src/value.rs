@@ -4,13 +4,8 @@
 //! text. The text is empty if the vector has no metadata. The node never rewrites that text, so a value has the same bytes on
 //! every copy.
 
-mod compat;
-
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-
-#[expect(deprecated, reason = "the released path")]
-pub use compat::Point;
 
 /// The only format so far.
 const FORMAT: u8 = 1;
@@ -19,7 +14,7 @@ const HEAD_BYTES: usize = 5;
 
 /// An error in encoding or decoding a point.
 #[derive(Debug, thiserror::Error)]
-pub enum PointError {
+pub(crate) enum PointError {
     /// Written by something else, or damaged.
     #[error("a value of {0} bytes is not a valid encoding of a vector and its metadata")]
     Layout(usize),
@@ -83,4 +78,23 @@ pub(crate) fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<(Vec<f32>, Opt
 /// Returns the encoded size of a point with this many components and this metadata text.
 pub(crate) fn encoded_bytes(components: usize, metadata: &str) -> u64 {
     (HEAD_BYTES + components * 4 + metadata.len()) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn point_round_trips_and_truncated_bytes_are_rejected() {
+        let vector = vec![1.5, -0.25, f32::MIN_POSITIVE];
+        for (text, metadata) in [("", None), (r#"{"colour":"red"}"#, Some(json!({"colour": "red"})))] {
+            let bytes = encode(&vector, text).unwrap();
+            assert_eq!(decode(&bytes).unwrap(), (vector.clone(), metadata));
+            assert!(decode::<Value>(&bytes[..10]).is_err());
+        }
+        assert!(decode::<Value>(b"").is_err());
+        assert!(decode::<Value>(&[9, 0, 0, 0, 0]).is_err());
+    }
 }

@@ -17,7 +17,7 @@ use crate::replica::Value;
 use crate::storage::journaled::Kept;
 use crate::storage::journaled::index_files::Exported;
 use crate::store::ShardStore;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 
 /// The same as for a chunk of rows.
 pub(super) const MAX_PART_BYTES: u64 = 1 << 20;
@@ -80,7 +80,9 @@ impl<S: ShardStore> IndexTransfers<S> {
     /// Returns the size of each index that a new copy would fetch.
     pub(crate) fn sizes(&self) -> Vec<(ShardId, u64)> {
         let size = |(shard, store): (ShardId, Arc<Store<S>>)| {
-            let bytes = store.inner().with_database(S::index_file_bytes)?;
+            let bytes = store
+                .inner()
+                .with_database(|database| index::optional(database).map_or(0, |index| index.file_bytes()))?;
             (bytes > 0).then_some((shard, bytes))
         };
         self.copies.stores().into_iter().filter_map(size).collect()

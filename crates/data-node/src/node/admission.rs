@@ -117,16 +117,9 @@ impl<S: ShardStore> DataNode<S> {
 
     /// Handles another data node's `POST` under [`PEER_PATH`].
     pub async fn answer_peer(&self, head: &Parts, body: &[u8]) -> http::Response<Bytes> {
-        self.answer_proved(&Peer::proof(&head.headers, &head.extensions), head.uri.path(), body).await
-    }
-
-    pub(super) async fn answer_proved(
-        &self,
-        proof: &Proof,
-        path: &str,
-        body: &[u8],
-    ) -> http::Response<Bytes> {
-        let sender = match self.admit(None, proof, Need::DataNode).await {
+        let proof = Peer::proof(&head.headers, &head.extensions);
+        let path = head.uri.path();
+        let sender = match self.admit(None, &proof, Need::DataNode).await {
             Ok(sender) => sender,
             Err(denied) => return RequestError::from(denied).response(),
         };

@@ -2,8 +2,6 @@
 //!
 //! Caveat: an error is free text. Only keys in double quotes are recognized, which is how this project's errors show them.
 
-mod compat;
-
 use ruvector_cluster_protocol::hashing::{PartitionHash, Separator, hash_of_key};
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 
@@ -14,6 +12,22 @@ struct Quotation<'a> {
     key: &'a str,
     /// Ends before the cause.
     after: &'a str,
+}
+
+impl<'a> Quotation<'a> {
+    /// Takes the first quoted text for the key.
+    fn first_in(error: &'a str) -> Option<Self> {
+        let (before, quoted) = error.split_once('"')?;
+        let mut rest = quoted.chars();
+        while let Some(letter) = rest.next().filter(|letter| *letter != '"') {
+            if letter == '\\' {
+                rest.next();
+            }
+        }
+        let key = &quoted[..quoted.len() - rest.as_str().len()];
+        let after = rest.as_str().split([':', '"']).next().unwrap_or_default();
+        Some(Self { before, key, after })
+    }
 }
 
 /// Replaces the partition of each id by its hash, and removes any key from the finding.
@@ -31,7 +45,7 @@ pub(super) fn conceal_in_damage(copy: &mut CopyIntegrity, separator: Separator) 
 /// Replaces the first quoted text, which may be truncated, by a hash. Health can then still tell whether two copies fail on the
 /// same row. Also removes the cause that follows, which may repeat the key.
 pub(super) fn conceal_in_error(error: &mut String) {
-    let Some(Quotation { before, key, after }) = Quotation::of_sentence(error) else { return };
+    let Some(Quotation { before, key, after }) = Quotation::first_in(error) else { return };
     let hash = hash_of_key(key);
     *error = format!("{before}\"<{hash:016x}>\"{after}: see the node's log");
 }

@@ -1,11 +1,7 @@
-//! Defines the outcomes of reports and of refused requests. This module is also the released path of the types
-//! of the deprecated `Replica::step`.
+//! Defines the outcomes of reports and of refused requests.
 
 use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_protocol::wire::NodeAddr;
-
-#[expect(deprecated, reason = "the released path")]
-pub use super::compat::{Effect, Event, Operation, Reply};
 
 /// The coordinator's response to a report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -63,7 +63,7 @@ use crate::replica::{Key, Value};
 use crate::storage::search_meter::SearchMeter;
 use crate::store::ShardStore;
 use crate::store::content::Record;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 
 use copy::{BadSectors, Copy, OpenError, unpoison};
 pub(crate) use integrity::{SharedRepairs, Versions};
@@ -436,7 +436,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
     }
 
     fn search_backlog(&self) -> Option<u64> {
-        self.with_database(S::missing_index_rows)?
+        self.with_database(index::missing_rows)?
     }
 
     fn failing(&self) -> Option<Failing> {

@@ -10,12 +10,12 @@ use ruvector_cluster_protocol::wire::{CopyFault, IndexBacklog, Role, Trouble};
 use crate::copies::{CopyStore as _, Failing};
 use crate::storage::node_store::NodeCopies;
 use crate::store::ShardStore;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 use crate::store::search_fault::SearchFault;
 
 /// Returns the fault of this node's copy of `shard`.
 pub(crate) fn of<S: ShardStore>(copies: &NodeCopies<S>, shard: ShardId) -> Option<SearchFault> {
-    copies.store(shard)?.inner().with_database(S::index_fault)?
+    copies.store(shard)?.inner().with_database(index::fault)?
 }
 
 /// Adds the assigned copies with a search fault to `trouble`, unless they have a storage error too.

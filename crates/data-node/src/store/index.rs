@@ -1,8 +1,6 @@
 //! Defines the trait for a database's search index, if that is built in the background.
 //!
-//! The released [`ShardStore`] has a method for each question about an index. Those methods can express more than an
-//! [`IndexStatus`], and one of them may block. So their defaults ask [`ShardStore::index`], and the node asks them, through
-//! [`Indexed`] alone. That also serves a released database that wraps a newer one.
+//! The functions at the end are how the node asks a database about its index. They also work if it has none.
 
 #[cfg(test)]
 mod tests;
@@ -54,7 +52,7 @@ pub trait ShardIndex: Any {
     fn inherit(&self, _parent: &dyn Any) {}
 }
 
-pub(super) const NO_IMPORT: &str = "this database cannot import an index";
+const NO_IMPORT: &str = "this database cannot import an index";
 
 /// The state of a [`ShardIndex`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,62 +86,52 @@ impl IndexStatus {
     }
 }
 
-/// The node's calls of a database's index, in whichever form the database implements them.
-#[expect(deprecated, reason = "released databases override these methods")]
-pub(crate) trait Indexed: ShardStore {
-    /// Returns [`IndexStatus::missing_rows`], if there is an index.
-    fn missing_index_rows(&self) -> Option<u64> {
-        self.search_backlog().or_else(|| self.cold_rows())
-    }
+fn status_of(database: &impl ShardStore) -> Option<IndexStatus> {
+    database.index().map(ShardIndex::status)
+}
 
-    /// Returns [`IndexStatus::missing_rows`], if searches wait for them.
-    fn awaited_index_rows(&self) -> Option<u64> {
-        self.search_backlog()
-    }
+/// Returns [`IndexStatus::missing_rows`], if there is an index.
+pub(crate) fn missing_rows(database: &impl ShardStore) -> Option<u64> {
+    Some(status_of(database)?.missing_rows)
+}
 
-    fn has_optional_index(&self) -> bool {
-        self.cold_rows().is_some()
-    }
+/// Returns [`IndexStatus::missing_rows`], if searches wait for them.
+pub(crate) fn awaited_rows(database: &impl ShardStore) -> Option<u64> {
+    let status = status_of(database)?;
+    (!status.can_scan).then_some(status.missing_rows)
+}
 
-    /// Returns [`IndexStatus::backlog`]. It may block in a released database.
-    fn index_backlog(&self) -> u64 {
-        self.backlog()
-    }
+/// Returns [`IndexStatus::backlog`], or 0 without an index.
+pub(crate) fn backlog(database: &impl ShardStore) -> u64 {
+    status_of(database).map_or(0, |status| status.backlog)
+}
 
-    fn index_fault(&self) -> Option<SearchFault> {
-        self.search_fault()
-    }
+pub(crate) fn fault(database: &impl ShardStore) -> Option<SearchFault> {
+    status_of(database)?.fault
+}
 
-    fn index_file_bytes(&self) -> u64 {
-        if self.has_optional_index() { self.index_bytes() } else { 0 }
-    }
+/// Returns the index if it only speeds searches up. No other index is transferred or inherited.
+pub(crate) fn optional(database: &impl ShardStore) -> Option<&dyn ShardIndex> {
+    database.index().filter(|index| index.status().can_scan)
+}
 
-    fn set_index_deferred(&self, is_deferred: bool) {
-        self.defer_index(is_deferred);
-    }
-
-    fn export_index_file(&self) -> Option<PathBuf> {
-        self.cold_rows().and_then(|_| self.export_index())
-    }
-
-    fn import_index_file(&self, path: &Path) -> Result<(), StoreFault> {
-        self.import_index(path)
-    }
-
-    /// Keeps a new database from indexing its rows, until [`Indexed::start_index_from`].
-    fn expect_index(&self) {
-        if self.has_optional_index() {
-            self.defer_index(true);
-        }
-    }
-
-    /// Lets this database start from the index of the one that its rows came from.
-    fn start_index_from(&self, parent: &Self) {
-        if self.has_optional_index() {
-            self.inherit_index(parent);
-            self.defer_index(false);
-        }
+/// Calls [`ShardIndex::defer`] of an optional index.
+pub(crate) fn defer(database: &impl ShardStore, is_deferred: bool) {
+    if let Some(index) = optional(database) {
+        index.defer(is_deferred);
     }
 }
 
-impl<S: ShardStore> Indexed for S {}
+/// Calls [`ShardIndex::import`] of an optional index.
+pub(crate) fn import(database: &impl ShardStore, path: &Path) -> Result<(), StoreFault> {
+    optional(database).ok_or(NO_IMPORT)?.import(path)
+}
+
+/// Lets a new database, whose indexing was deferred, start from the index of the one that its rows came from.
+pub(crate) fn start_from<S: ShardStore>(database: &S, parent: &S) {
+    let Some(index) = optional(database) else { return };
+    if let Some(parent) = parent.index() {
+        index.inherit(parent);
+    }
+    index.defer(false);
+}

@@ -49,8 +49,8 @@ pub trait RawService: Clone + Send + Sync + 'static {
     /// Returns the node's budget for responses.
     fn responses(&self) -> &ResponseBudget;
 
-    /// Converts a query, if the store supports it.
-    fn query(query: RawQuery) -> Option<<Self::Store as ShardStore>::Query>;
+    /// Converts a query.
+    fn query(query: RawQuery) -> <Self::Store as ShardStore>::Query;
 
     /// Converts a shard's response, unless it belongs to another kind of query.
     fn reply(found: <Self::Store as ShardStore>::Found) -> Option<RawReply>;
@@ -70,9 +70,7 @@ async fn ask<P: RawService>(
     query: RawQuery,
     options: &SearchOptions,
 ) -> Result<Vec<RawReply>, ApiError> {
-    let unsupported = || ApiError::unsupported("this node's store does not serve raw rows".to_owned());
-    let query = P::query(query).ok_or_else(unsupported)?;
-    let found = node.try_search_with(query, options).await?.found;
+    let found = node.try_search_with(P::query(query), options).await?.found;
     found.into_iter().map(|found| P::reply(found).ok_or_else(mismatch)).collect()
 }
 

@@ -22,11 +22,11 @@ impl RawService for Service {
         &self.responses
     }
 
-    fn query(query: RawQuery) -> Option<Query> {
-        Some(match query {
+    fn query(query: RawQuery) -> Query {
+        match query {
             RawQuery::Page(window) => Query::Scroll(window),
             RawQuery::States(keys) => Query::States(keys),
-        })
+        }
     }
 
     fn reply(found: Found) -> Option<RawReply> {

@@ -8,10 +8,9 @@ use ruvector_cluster_server::http::{ApiError, Batch, KeyName, List, partition_fi
 use ruvector_cluster_server::json::{self, JsonText};
 use serde::Deserialize;
 
-use super::Store;
 use super::effect::Effect;
 use super::vector::Components;
-use crate::store::StoreOptions;
+use crate::store::{Points, StoreOptions};
 use crate::value;
 
 pub(super) const ID: KeyName = KeyName("id");
@@ -50,14 +49,14 @@ pub(super) fn of_points(request: RawWriteRequest, options: &StoreOptions) -> Res
 }
 
 /// Returns the ids of a read or an update, if each is in a partition that `node` covers.
-pub(super) fn checked_ids<S: Store>(ids: &Batch, node: &DataNode<S>) -> Result<Vec<Key>, ApiError> {
+pub(super) fn checked_ids(ids: &Batch, node: &DataNode<Points>) -> Result<Vec<Key>, ApiError> {
     ids.check_partitions(node).map(|()| ids.keys().to_vec())
 }
 
 /// Like [`Batch::write`], unless this is a dry run.
-pub(super) async fn write<S: Store>(
+pub(super) async fn write(
     batch: Batch,
-    node: &DataNode<S>,
+    node: &DataNode<Points>,
     epoch: Option<Epoch>,
     effect: Effect,
 ) -> Result<(usize, Option<Epoch>), ApiError> {

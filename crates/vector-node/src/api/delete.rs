@@ -19,18 +19,18 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_server::http::{
     ApiError, List, delete_keys, parse_with, partition_field, requested_epoch, with_epoch,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::Service;
 use super::batch::{self, ID};
 use super::body::{Changed, parse_request};
 use super::contention::Contention;
 use super::effect::Effect;
 use super::selection::{AbsentFields, Nullable, Selection, even_null, next_page, reject_mistaken_filter};
-use super::shards::{Shards, Store};
+use super::shards::Shards;
 use super::vectors::PointPath;
 use super::vocabulary::Names;
-use super::{DeleteResponse, Service};
 use crate::filter::Filter;
 use crate::query::With;
 use crate::value;
@@ -62,8 +62,18 @@ struct DeleteBody {
     partition: Option<String>,
 }
 
-pub(super) async fn one<S: Store>(
-    service: Service<S>,
+/// The response to `POST /v1/delete`.
+#[derive(Serialize)]
+struct DeleteResponse {
+    /// The number of ids in the request. None of them exists any more.
+    deleted: usize,
+    /// For a delete by filter: the first 100 points that it has kept, because no copy has their metadata intact.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<String>,
+}
+
+pub(super) async fn one(
+    service: Service,
     path: Result<Path<PointPath>, PathRejection>,
     mut effect: Effect,
     headers: HeaderMap,
@@ -87,8 +97,8 @@ pub(super) async fn one<S: Store>(
     Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn many<S: Store>(
-    service: Service<S>,
+pub(super) async fn many(
+    service: Service,
     effect: Effect,
     headers: HeaderMap,
     body: Bytes,
@@ -116,8 +126,8 @@ pub(super) async fn many<S: Store>(
 
 /// Deletes the matching points, and counts them in `deleted`. A dry run only counts them. Returns the lost points that may
 /// match, and are kept.
-async fn by_filter<S: Store>(
-    service: &Service<S>,
+async fn by_filter(
+    service: &Service,
     filter: Option<&Filter>,
     absent_fields: &AbsentFields,
     effect: Effect,
@@ -139,10 +149,7 @@ async fn by_filter<S: Store>(
 }
 
 /// Counts what a delete would remove. Unlike a count, that includes lost points.
-async fn count_matching<S: Store>(
-    shards: &mut Shards<'_, S>,
-    filter: Option<&Filter>,
-) -> Result<usize, ApiError> {
+async fn count_matching(shards: &mut Shards<'_>, filter: Option<&Filter>) -> Result<usize, ApiError> {
     let (mut after, mut count) = (None, 0);
     loop {
         let (page, last) = next_page(shards, after, filter).await?;
@@ -154,8 +161,8 @@ async fn count_matching<S: Store>(
 }
 
 /// Deletes the matching points page by page, and counts them in `deleted`.
-async fn delete_matching<S: Store>(
-    shards: &mut Shards<'_, S>,
+async fn delete_matching(
+    shards: &mut Shards<'_>,
     filter: Option<&Filter>,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
@@ -180,8 +187,8 @@ async fn delete_matching<S: Store>(
 
 /// Deletes `points`, which matched `filter` when they were read. One that has changed since is read again, and is kept only if it
 /// no longer matches.
-async fn delete_while_matching<S: Store>(
-    shards: &mut Shards<'_, S>,
+async fn delete_while_matching(
+    shards: &mut Shards<'_>,
     filter: &Filter,
     mut points: Vec<Write>,
     deleted: &mut usize,
@@ -205,10 +212,7 @@ async fn delete_while_matching<S: Store>(
 }
 
 /// Deletes the points that still have their stamps. Returns the ids of the others.
-async fn delete_unchanged<S: Store>(
-    shards: &Shards<'_, S>,
-    points: &[Write],
-) -> Result<Vec<Key>, RequestError> {
+async fn delete_unchanged(shards: &Shards<'_>, points: &[Write]) -> Result<Vec<Key>, RequestError> {
     let mut retries = 0;
     loop {
         let stamped = points.iter().map(|point| (point.key.clone(), point.position, None)).collect();

@@ -17,7 +17,6 @@ use serde_json::value::RawValue;
 use super::Service;
 use super::batch::{ID, checked_ids};
 use super::body::parse_request;
-use super::shards::Store;
 use crate::filter::{Condition, Filter};
 use crate::query::With;
 use crate::store::DamagedRow;
@@ -129,8 +128,8 @@ struct GetResponse {
     missing: Vec<Key>,
 }
 
-pub(super) async fn get<S: Store>(
-    service: Service<S>,
+pub(super) async fn get(
+    service: Service,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -164,8 +163,8 @@ struct CountBody {
     partition: Option<String>,
 }
 
-pub(super) async fn count<S: Store>(
-    service: Service<S>,
+pub(super) async fn count(
+    service: Service,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -198,8 +197,8 @@ struct ScrollResponse {
     lost: Vec<Key>,
 }
 
-pub(super) async fn scroll<S: Store>(
-    service: Service<S>,
+pub(super) async fn scroll(
+    service: Service,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -216,7 +215,7 @@ pub(super) async fn scroll<S: Store>(
     };
     let (partition, scroll, filter, with, encoding) = parse_request(&headers, body, take).await?;
     let service = service.in_partition(partition.as_deref())?;
-    let dimensions = if with.vector { S::options(service.node.store_options()).dimensions } else { 0 };
+    let dimensions = if with.vector { service.node.store_options().dimensions } else { 0 };
     let scroll = scroll.within(&service.node)?.of_rows_with(encoding.bytes(dimensions));
     let mut shards = service.shards(&uri)?;
     let page = shards.scroll(scroll, filter.as_ref(), with).await?;

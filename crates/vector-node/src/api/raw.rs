@@ -6,20 +6,21 @@ use ruvector_cluster_server::http::raw::{RawQuery, RawReply, RawService};
 use ruvector_cluster_server::http::{ApiError, Batch, KeyName, ResponseBudget, Window};
 use ruvector_cluster_server::json::JsonText;
 
+use super::Service;
 use super::batch::{ID, value_of};
 use super::points::WHOLE;
 use super::shards::payload_of;
 use super::vector::Components;
 use super::vectors::wait_for_indexer;
-use super::{Service, Store};
-use crate::query::{Query, Reply, Request};
+use crate::query::{Query, Reply, Request, Response};
+use crate::store::Points;
 use crate::value;
 
-impl<S: Store> RawService for Service<S> {
-    type Store = S;
+impl RawService for Service {
+    type Store = Points;
     const KEY: KeyName = ID;
 
-    fn node(&self) -> &DataNode<S> {
+    fn node(&self) -> &DataNode<Points> {
         &self.node
     }
 
@@ -27,17 +28,17 @@ impl<S: Store> RawService for Service<S> {
         &self.responses
     }
 
-    fn query(query: RawQuery) -> Option<S::Query> {
-        S::query(Query(match query {
+    fn query(query: RawQuery) -> Query {
+        Query(match query {
             RawQuery::Page(Window { after, upto, limit, share }) => {
                 Request::Scroll { after, upto, limit, filter: None, payload: payload_of(WHOLE, share) }
             }
             RawQuery::States(ids) => Request::States(ids),
-        }))
+        })
     }
 
-    fn reply(found: S::Found) -> Option<RawReply> {
-        match S::reply(found) {
+    fn reply(Response(reply): Response) -> Option<RawReply> {
+        match reply {
             Reply::Page(page) => Some(RawReply::Page(page)),
             Reply::States(states) => Some(RawReply::States(states)),
             Reply::Hits(_) | Reply::Count(_) => None,

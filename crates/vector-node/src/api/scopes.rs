@@ -7,25 +7,25 @@ use ruvector_cluster_data_node::node::SearchOptions;
 use ruvector_cluster_server::http::ApiError;
 
 use super::Service;
-use super::shards::{Hits, Shards, Store};
+use super::shards::{Hits, Shards};
 use crate::query::Search;
 
 /// Bounds the calls that one batch has in flight.
 const PARTITIONS_AT_A_TIME: usize = 8;
 
 /// The searches of a request, grouped by their partitions.
-pub(super) struct Scopes<S: Store>(Vec<Scope<S>>);
+pub(super) struct Scopes(Vec<Scope>);
 
 /// The searches in one partition, or in the whole collection.
-struct Scope<S: Store> {
-    service: Service<S>,
+struct Scope {
+    service: Service,
     /// Their indexes in the request.
     positions: Vec<usize>,
 }
 
-impl<S: Store> Scopes<S> {
+impl Scopes {
     /// `partitions` has an entry for each search.
-    pub(super) fn new(service: &Service<S>, partitions: &[Option<String>]) -> Result<Self, ApiError> {
+    pub(super) fn new(service: &Service, partitions: &[Option<String>]) -> Result<Self, ApiError> {
         let mut groups: BTreeMap<Option<&str>, Vec<usize>> = BTreeMap::new();
         for (at, partition) in partitions.iter().enumerate() {
             groups.entry(partition.as_deref()).or_default().push(at);
@@ -46,7 +46,7 @@ impl<S: Store> Scopes<S> {
     }
 
     /// Returns the service that all searches use, if there is one.
-    pub(super) fn common_service(&self) -> Option<&Service<S>> {
+    pub(super) fn common_service(&self) -> Option<&Service> {
         if let [only] = &self.0[..] { Some(&only.service) } else { None }
     }
 
@@ -68,7 +68,7 @@ impl<S: Store> Scopes<S> {
     }
 }
 
-impl<S: Store> Scope<S> {
+impl Scope {
     async fn search(&self, all: &[Search], options: &SearchOptions) -> Result<Vec<Hits>, ApiError> {
         let searches: Vec<Search> = self.positions.iter().map(|at| all[*at].clone()).collect();
         let shards = Shards { options: options.clone(), ..self.service.primaries() };

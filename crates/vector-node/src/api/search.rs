@@ -20,7 +20,7 @@ use super::Service;
 use super::body::parse_request;
 use super::points::{Part, PointJson, parse_filter, with_of};
 use super::scopes::Scopes;
-use super::shards::{Hits, Shards, Store};
+use super::shards::{Hits, Shards};
 use super::vector::Components;
 use crate::query::{Search, With};
 use crate::store::{Found, Metric, StoreOptions};
@@ -83,8 +83,8 @@ struct BatchResults {
     searches: Vec<Results>,
 }
 
-pub(super) async fn search<S: Store>(
-    service: Service<S>,
+pub(super) async fn search(
+    service: Service,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -96,8 +96,8 @@ pub(super) async fn search<S: Store>(
     run(shards, &scopes, searches, service.options.metric, |mut results| results.pop()).await
 }
 
-pub(super) async fn search_batch<S: Store>(
-    service: Service<S>,
+pub(super) async fn search_batch(
+    service: Service,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -214,9 +214,9 @@ fn score_of(id: &str, value: &Value, search: &Search, query: &[f32], metric: Met
 }
 
 /// Runs the searches, and responds with the body that `body_of` builds from their results.
-async fn run<'a, S: Store, T: Serialize>(
-    mut shards: Shards<'a, S>,
-    scopes: &'a Scopes<S>,
+async fn run<'a, T: Serialize>(
+    mut shards: Shards<'a>,
+    scopes: &'a Scopes,
     searches: Searches,
     metric: Metric,
     body_of: impl FnOnce(Vec<Results>) -> T + Send + 'static,

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::batch::ID;
 use super::points::parse_filter;
-use super::shards::{Shards, Store};
+use super::shards::Shards;
 use crate::filter::{Filter, Mistake, ShortIds};
 use crate::query::With;
 use crate::value;
@@ -85,8 +85,8 @@ impl Selection {
 }
 
 /// Rejects a filter that would select points which the client means to spare. `verb` is "deleted" or "updated".
-pub(super) async fn reject_mistaken_filter<S: Store>(
-    shards: &mut Shards<'_, S>,
+pub(super) async fn reject_mistaken_filter(
+    shards: &mut Shards<'_>,
     filter: &Filter,
     absent_fields: &AbsentFields,
     verb: &'static str,
@@ -138,10 +138,7 @@ fn describe_mistake(id: &Key, mistake: &Mistake<'_>) -> String {
 }
 
 /// Whether any of `partitions` has a point.
-async fn has_points<S: Store>(
-    shards: &mut Shards<'_, S>,
-    partitions: &[Partition],
-) -> Result<bool, ApiError> {
+async fn has_points(shards: &mut Shards<'_>, partitions: &[Partition]) -> Result<bool, ApiError> {
     for partition in partitions {
         let scroll = Scroll::new(Some(partition.prefix().into()), 1);
         let (first, _) = shards.scroll(scroll, None, With::default()).await?;
@@ -153,8 +150,8 @@ async fn has_points<S: Store>(
 }
 
 /// Returns a point of `page` that the filter leaves out by its short id.
-async fn find_meant_to_be_spared<'a, S: Store>(
-    shards: &mut Shards<'_, S>,
+async fn find_meant_to_be_spared<'a>(
+    shards: &mut Shards<'_>,
     filter: &Filter,
     short_ids: &ShortIds<'a>,
     page: &'a [Write],
@@ -177,8 +174,8 @@ async fn find_meant_to_be_spared<'a, S: Store>(
 }
 
 /// Returns the `operands` that spare a point, and so are whole ids. A lost point can't show that.
-async fn find_whole<S: Store>(
-    shards: &mut Shards<'_, S>,
+async fn find_whole(
+    shards: &mut Shards<'_>,
     filter: &Filter,
     operands: BTreeSet<Key>,
 ) -> Result<Vec<Key>, ApiError> {
@@ -194,8 +191,8 @@ async fn find_whole<S: Store>(
 
 /// Rejects a filter such as `{"tenat": {"$ne": "a"}}` if no point has that field. The client probably means another one, and
 /// the condition would spare no point. `changed` has the paths that may be absent.
-async fn reject_mistaken_paths<S: Store>(
-    shards: &mut Shards<'_, S>,
+async fn reject_mistaken_paths(
+    shards: &mut Shards<'_>,
     filter: &Filter,
     changed: &BTreeSet<String>,
     verb: &'static str,
@@ -223,7 +220,7 @@ async fn reject_mistaken_paths<S: Store>(
     Ok(())
 }
 
-async fn selects_any<S: Store>(shards: &mut Shards<'_, S>, filter: &Filter) -> Result<bool, ApiError> {
+async fn selects_any(shards: &mut Shards<'_>, filter: &Filter) -> Result<bool, ApiError> {
     let mut after = None;
     loop {
         let (page, last) = next_page(shards, after, Some(filter)).await?;
@@ -235,8 +232,8 @@ async fn selects_any<S: Store>(shards: &mut Shards<'_, S>, filter: &Filter) -> R
 }
 
 /// Returns the next selected points, and the id to continue after.
-pub(super) async fn next_page<S: Store>(
-    shards: &mut Shards<'_, S>,
+pub(super) async fn next_page(
+    shards: &mut Shards<'_>,
     after: Option<Key>,
     filter: Option<&Filter>,
 ) -> Result<(Vec<Write>, Option<Key>), ApiError> {

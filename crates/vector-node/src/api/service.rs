@@ -12,24 +12,19 @@ use ruvector_cluster_server::http::{
 
 use super::classify;
 use super::effect::Effect;
-use super::shards::{Shards, Store};
+use super::shards::Shards;
 use super::vocabulary::{CHANGE_PARAMETERS, Names, READ_PARAMETERS};
-use crate::store::StoreOptions;
+use crate::store::{Points, StoreOptions};
 
 /// As an extractor, its `node` and `options` are those of the request's collection.
-pub(super) struct Service<S: Store> {
-    pub(super) node: DataNode<S>,
+#[derive(Clone)]
+pub(super) struct Service {
+    pub(super) node: DataNode<Points>,
     pub(super) options: StoreOptions,
     pub(super) responses: ResponseBudget,
 }
 
-impl<S: Store> Clone for Service<S> {
-    fn clone(&self) -> Self {
-        Self { node: self.node.clone(), options: self.options.clone(), responses: self.responses.clone() }
-    }
-}
-
-impl<S: Store> Service<S> {
+impl Service {
     /// Narrows the service to the partition that a request names, if any.
     pub(super) fn in_partition(&self, name: Option<&str>) -> Result<Self, ApiError> {
         let node = in_partition(&self.node, name)?;
@@ -50,11 +45,11 @@ impl<S: Store> Service<S> {
     }
 
     /// Returns the shards, to be queried with the consistency that the request asks for.
-    pub(super) fn shards(&self, uri: &Uri) -> Result<Shards<'_, S>, ApiError> {
+    pub(super) fn shards(&self, uri: &Uri) -> Result<Shards<'_>, ApiError> {
         Ok(Shards { options: requested_options(uri)?, ..self.primaries() })
     }
 
-    pub(super) fn primaries(&self) -> Shards<'_, S> {
+    pub(super) fn primaries(&self) -> Shards<'_> {
         Shards {
             node: &self.node,
             options: SearchOptions::default(),
@@ -64,14 +59,14 @@ impl<S: Store> Service<S> {
 }
 
 /// Extracts the service for the request's collection. That is `default`, unless the path names one.
-impl<S: Store> FromRequestParts<Self> for Service<S> {
+impl FromRequestParts<Self> for Service {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Parts, default: &Self) -> Result<Self, ApiError> {
         check_parameters(head)?;
-        let mut service = match named_collection::<S>(head) {
+        let mut service = match named_collection::<Points>(head) {
             Some(node) => {
-                Self { options: S::options(node.store_options()), node, responses: default.responses.clone() }
+                Self { options: node.store_options().clone(), node, responses: default.responses.clone() }
             }
             None => Self {
                 node: for_caller(&default.node, head),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_data_node::node::{DataNode, SearchOptions, Searched, ShardStore};
+use ruvector_cluster_data_node::node::{DataNode, SearchOptions, Searched};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::unstable::MAX_LOST_KEYS;
@@ -14,34 +14,12 @@ use ruvector_cluster_server::http::{
 use serde::Serialize;
 
 use crate::filter::{Filter, may_match};
-use crate::query::{Payload, Query, Reply, Request, Search, With};
-use crate::store::{Found, Points, StoreOptions, nearest_of};
-
-/// A store that the API can query.
-pub(crate) trait Store: ShardStore {
-    /// Converts a query, if the store supports it.
-    fn query(query: Query) -> Option<Self::Query>;
-    fn reply(found: Self::Found) -> Reply;
-    fn options(options: &Self::Options) -> StoreOptions;
-}
-
-impl Store for Points {
-    fn query(query: Query) -> Option<Query> {
-        Some(query)
-    }
-
-    fn reply(found: Self::Found) -> Reply {
-        found.0
-    }
-
-    fn options(options: &StoreOptions) -> StoreOptions {
-        options.clone()
-    }
-}
+use crate::query::{Payload, Query, Reply, Request, Response, Search, With};
+use crate::store::{Found, Points, nearest_of};
 
 /// The shards of a collection, as one request queries them.
-pub(super) struct Shards<'a, S: Store> {
-    pub(super) node: &'a DataNode<S>,
+pub(super) struct Shards<'a> {
+    pub(super) node: &'a DataNode<Points>,
     pub(super) options: SearchOptions,
     /// Covers the points that were read.
     pub(super) reservation: Reservation,
@@ -65,10 +43,9 @@ pub(super) struct Count {
     pub(super) lost: Vec<Key>,
 }
 
-impl<S: Store> Shards<'_, S> {
-    async fn ask(&self, request: Request, options: &SearchOptions) -> Result<Searched<S::Found>, ApiError> {
-        let query = S::query(Query(request)).ok_or_else(unsupported_by_store)?;
-        Ok(self.node.try_search_with(query, options).await?)
+impl Shards<'_> {
+    async fn ask(&self, request: Request, options: &SearchOptions) -> Result<Searched<Response>, ApiError> {
+        Ok(self.node.try_search_with(Query(request), options).await?)
     }
 
     pub(super) fn count_of_shards(&self) -> usize {
@@ -81,7 +58,7 @@ impl<S: Store> Shards<'_, S> {
         let Searched { found, missing, lost, .. } =
             self.ask(Request::Search(searches), &self.options).await?;
         let (mut merged, shards_searched) = (vec![Vec::new(); asked.len()], found.len());
-        for reply in found.into_iter().map(S::reply) {
+        for Response(reply) in found {
             let Reply::Hits(by_search) = reply else { return Err(mismatch()) };
             merged.iter_mut().zip(by_search).for_each(|(all, hits)| all.extend(hits));
         }
@@ -97,7 +74,7 @@ impl<S: Store> Shards<'_, S> {
     pub(super) async fn count(&self, filter: Option<Filter>) -> Result<Count, ApiError> {
         let Searched { found, lost, .. } = self.ask(Request::Count(filter.clone()), &self.options).await?;
         let mut count = 0;
-        for reply in found.into_iter().map(S::reply) {
+        for Response(reply) in found {
             let Reply::Count(of_shard) = reply else { return Err(mismatch()) };
             count += of_shard;
         }
@@ -161,7 +138,7 @@ impl<S: Store> Shards<'_, S> {
 
     async fn round(&self, request: Request, options: &SearchOptions) -> Result<Round, ApiError> {
         let mut round = Round::default();
-        for reply in self.ask(request, options).await?.found.into_iter().map(S::reply) {
+        for Response(reply) in self.ask(request, options).await?.found {
             let Reply::Page(page) = reply else { return Err(mismatch()) };
             round.add(page);
         }
@@ -176,13 +153,6 @@ fn narrow_lost(lost: &[Key], concerns: impl Fn(&str) -> bool) -> Vec<Key> {
 
 pub(super) fn payload_of(with: With, Share { max_bytes, defers }: Share) -> Payload {
     Payload { with, max_bytes, defers }
-}
-
-/// The program that embeds this API uses the store of version 0.1.0.
-fn unsupported_by_store() -> ApiError {
-    let detail =
-        "this node supports only single searches without a filter or `with`: build it on `store::Points`";
-    ApiError::unsupported(detail.to_owned())
 }
 
 fn mismatch() -> ApiError {

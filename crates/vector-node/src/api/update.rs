@@ -28,7 +28,6 @@ use super::contention::Contention;
 use super::effect::Effect;
 use super::points::{WHOLE, parse_filter};
 use super::selection::{AbsentFields, Nullable, Selection, even_null, next_page, reject_mistaken_filter};
-use super::shards::Store;
 use crate::filter::Filter;
 use crate::value;
 use change::Change;
@@ -66,8 +65,8 @@ pub(super) struct UpdateResponse {
     lost: Vec<Key>,
 }
 
-pub(super) async fn update<S: Store>(
-    service: Service<S>,
+pub(super) async fn update(
+    service: Service,
     effect: Effect,
     headers: HeaderMap,
     body: Bytes,
@@ -109,8 +108,8 @@ pub(super) async fn update<S: Store>(
 }
 
 /// An update in progress.
-struct Update<S: Store> {
-    service: Service<S>,
+struct Update {
+    service: Service,
     change: Change,
     filter: Option<Filter>,
     effect: Effect,
@@ -119,7 +118,7 @@ struct Update<S: Store> {
     lost: BTreeSet<Key>,
 }
 
-impl<S: Store> Update<S> {
+impl Update {
     /// Returns the ids without a point, in the order of the request.
     async fn by_ids(&mut self, mut ids: Vec<Key>) -> Result<Vec<Key>, ApiError> {
         let (mut distinct, mut missing) = (BTreeSet::new(), Vec::new());

@@ -9,13 +9,14 @@ use axum::response::Response;
 use ruvector_cluster_data_node::node::DataNode;
 use ruvector_cluster_data_node::unstable::Tenant;
 use ruvector_cluster_server::http::{ApiError, Batch, read_row, reject_body, requested_epoch, with_epoch};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
+use super::Service;
 use super::batch::{self, ID, RawWriteRequest};
 use super::body::{Changed, parse_request};
 use super::effect::Effect;
 use super::points::{PointJson, WHOLE};
-use super::{Service, Store, WriteResponse};
+use crate::store::Points;
 
 /// The path parameter of a point.
 #[derive(Deserialize)]
@@ -23,8 +24,15 @@ pub(super) struct PointPath {
     pub(super) id: String,
 }
 
-pub(super) async fn write_points<S: Store>(
-    service: Service<S>,
+/// The response to `POST /v1/vectors`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteResponse {
+    /// The number of points in the request.
+    pub written: usize,
+}
+
+pub(super) async fn write_points(
+    service: Service,
     effect: Effect,
     headers: HeaderMap,
     body: Bytes,
@@ -45,7 +53,7 @@ pub(super) async fn write_points<S: Store>(
 }
 
 /// Delays a write while this node's indexer is behind, and refuses it if that lasts.
-pub(super) async fn wait_for_indexer<S: Store>(service: &Service<S>, batch: &Batch) -> Result<(), ApiError> {
+pub(super) async fn wait_for_indexer(service: &Service, batch: &Batch) -> Result<(), ApiError> {
     let Some(indexer) = service.options.indexer() else { return Ok(()) };
     let vectors = batch.rows().count() as u64 * u64::from(replication_factor(&service.node));
     // A batch of several partitions counts for one of them.
@@ -61,8 +69,8 @@ pub(super) async fn wait_for_indexer<S: Store>(service: &Service<S>, batch: &Bat
         .nothing_was("written"))
 }
 
-pub(super) async fn read_point<S: Store>(
-    service: Service<S>,
+pub(super) async fn read_point(
+    service: Service,
     path: Result<Path<PointPath>, PathRejection>,
     uri: Uri,
     headers: HeaderMap,
@@ -79,7 +87,7 @@ pub(super) async fn read_point<S: Store>(
 }
 
 /// Returns the replication factor of the handle's collection.
-fn replication_factor<S: Store>(node: &DataNode<S>) -> u32 {
+fn replication_factor(node: &DataNode<Points>) -> u32 {
     let (Some(map), id) = (node.router().cache().load(), node.collection_id()) else { return 1 };
     let record = map.collection_by_id(id).filter(|_| !id.is_default()).and_then(|view| view.record);
     record.map_or(map.replication_factor, |record| record.replication_factor)

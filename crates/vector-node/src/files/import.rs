@@ -15,7 +15,7 @@ use bytes::Bytes;
 use ruvector_cluster_server::refusal::Refusal;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
-use vector_node::api::WriteResponse;
+use vector_node::unstable::WriteResponse;
 
 use super::bad_rows::{self, BadRows};
 use super::batch::{Batch, Encoding};

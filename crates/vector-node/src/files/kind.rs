@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 const CONFIG_FIELDS: [&str; 4] = ["dimensions", "metric", "index", "quantization"];
 /// With 384 dimensions, a page has 4 MB. The node also ends a page at 16 MiB of points.
 const PAGE_POINTS: usize = 2_000;
-/// The format of [values](vector_node::value) on all nodes.
+/// The format of values on all nodes.
 const VALUE_FORMAT: u8 = 1;
 
 pub(super) struct Vectors;

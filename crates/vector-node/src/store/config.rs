@@ -6,10 +6,10 @@ use clap::ValueEnum;
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde_json::Value;
 
+use super::MAX_DIMENSIONS;
 use super::Quantization;
 use crate::index::Index;
 use crate::metric::Metric;
-use crate::options::MAX_DIMENSIONS;
 
 const FIELDS: [&str; 5] = ["dimensions", "metric", "index", "index_threshold", "quantization"];
 

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use super::*;
 use crate::filter::Filter;
-use crate::query::{Payload, Reply, Request, With};
+use crate::query::{Payload, Reply, Request, Search, With};
 
 const DIMENSIONS: usize = 3;
 
@@ -38,7 +38,11 @@ fn search(store: &Kept<Points>, k: usize) -> Vec<Found> {
 }
 
 fn search_at(store: &Kept<Points>, vector: Vec<f32>, k: usize) -> Vec<Found> {
-    store.try_search(&Nearest { vector, k }.into()).unwrap().into_hits().unwrap()
+    let search = Search { vector, k, filter: None, exact: false, ef: None };
+    let reply = store.try_search(&Query(Request::Search(vec![search]))).unwrap().0;
+    let Reply::Hits(mut hits) = reply else { panic!("{reply:?}") };
+    assert_eq!(hits.len(), 1);
+    hits.remove(0)
 }
 
 /// Options with an index for every shard, and without threads, so that the test decides when vectors are indexed.

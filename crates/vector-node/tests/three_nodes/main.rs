@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's helpers panic as its tests do")]
 
 mod availability;
+mod bodies;
 mod coordinator;
 mod deletes;
 mod estimates;
@@ -24,6 +25,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
+use bodies::{IdPoint, SearchRequest, SearchResponse, WriteRequest};
 use clap::Parser;
 use coordinator::Coordinator;
 use ruvector_cluster_data_node::testing::CoordinatorOptions;
@@ -42,8 +44,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use vector_node::CommandLine;
-use vector_node::api::{IdPoint, SearchRequest, SearchResponse, Stats, WriteRequest};
-use vector_node::node::{self, NodeError};
+use vector_node::node::NodeError;
+use vector_node::unstable::{Stats, serve};
 
 const DIMENSIONS: usize = 8;
 const SHARDS: usize = 4;
@@ -77,13 +79,10 @@ impl Process {
         let line = CommandLine::try_parse_from(["vector-node"].into_iter().chain(flags)).unwrap();
         let shutdown = CancellationToken::new();
         let (report_end, ended) = std::sync::mpsc::channel();
-        let (stop, has_only_released_options) = (shutdown.clone(), more_flags.is_empty());
+        let stop = shutdown.clone();
         runtime.spawn(async move {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            let ended = match has_only_released_options {
-                true => node::run_on(listener, line.options, stop).await,
-                false => node::serve(listener, line, stop).await,
-            };
+            let ended = serve(listener, line, stop).await;
             report_end.send(ended).unwrap_or_default();
         });
         Self { runtime: Some(runtime), shutdown, ended, addr }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use futures::StreamExt;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::Role;
-use vector_node::api::Stats;
+use vector_node::unstable::Stats;
 
 use super::history::History;
 use crate::client::DataClient;

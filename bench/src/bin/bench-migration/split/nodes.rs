@@ -9,7 +9,7 @@ use ruvector_cluster_local::process::binary;
 use ruvector_cluster_local::processes::Processes;
 use serde_json::Value;
 use tokio::time::Instant;
-use vector_node::api::Stats;
+use vector_node::unstable::Stats;
 
 use super::COPIES;
 use crate::keys::DIMENSIONS;

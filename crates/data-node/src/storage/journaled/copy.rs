@@ -55,7 +55,7 @@ use super::names::DATABASE;
 use crate::storage::open_files::check_spare_descriptors;
 use crate::store::content::{Base, Content, Held, Record};
 use crate::store::damage::{Damage, Guarded, guard_file, is_damage, system_fault};
-use crate::store::index::Indexed;
+use crate::store::index;
 use crate::store::row::{Row, StoreFault};
 use crate::store::{ShardStore, View, read_row};
 pub(super) use checks::{STEP_BYTES, findings_of_file};
@@ -424,7 +424,7 @@ impl<S: ShardStore> Copy<S> {
 
     /// Whether the database's searches wait for an index.
     pub(super) fn needs_index(&self) -> bool {
-        self.database().is_ok_and(|database| database.awaited_index_rows().is_some())
+        self.database().is_ok_and(|database| index::awaited_rows(&*database).is_some())
     }
 
     /// Whether there are unflushed changes.

@@ -27,7 +27,7 @@ use crate::replica::partitioning::CutRule;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 use crate::store::ShardStore;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 
 /// The bytes that one step of the walk copies, in addition to the copy's growth since the last step.
 const STEP_BYTES: u64 = 1 << 20;
@@ -183,7 +183,7 @@ impl<S: ShardStore> Division<S> {
         let growth = bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes));
         self.catch_up()?;
         // Such halves index nothing before the end of the walk.
-        let inherits = self.lower.database()?.has_optional_index();
+        let inherits = index::optional(&*self.lower.database()?).is_some();
         if let Walk::After(after) = &self.walk
             && (inherits || self.extra_backlog(idle) < MAX_BACKLOG)
         {
@@ -216,13 +216,13 @@ impl<S: ShardStore> Division<S> {
         let parent = self.whole.database()?;
         for half in self.halves() {
             half.flush_most()?;
-            half.database()?.start_index_from(&*parent);
+            index::start_from(&*half.database()?, &*parent);
         }
         Ok(())
     }
 
     fn extra_backlog(&self, idle: Idle) -> u64 {
-        let backlog = |copy: &Arc<Copy<S>>| copy.database().map_or(0, |database| database.index_backlog());
+        let backlog = |copy: &Arc<Copy<S>>| copy.database().map_or(0, |database| index::backlog(&*database));
         match idle {
             Idle::Yes => self.halves().map(backlog).sum::<u64>().saturating_sub(backlog(&self.whole)),
             Idle::No => 0,
@@ -232,8 +232,8 @@ impl<S: ShardStore> Division<S> {
     /// Returns the rows that keep the halves from being searched, unless the copy can't be searched either.
     /// Fails if writes keep outrunning their indexes, since the split would never end.
     fn search_backlog(&mut self, idle: Idle) -> Result<u64, StoreError> {
-        let is_searchable = || self.whole.database().is_ok_and(|database| database.index_fault().is_none());
-        let backlogs = || self.halves().filter_map(|half| half.database().ok()?.awaited_index_rows());
+        let is_searchable = || self.whole.database().is_ok_and(|database| index::fault(&*database).is_none());
+        let backlogs = || self.halves().filter_map(|half| index::awaited_rows(&*half.database().ok()?));
         let rows = if idle == Idle::Yes && is_searchable() { backlogs().sum() } else { 0 };
         let now_ms = SystemClock.boot_ms();
         let lowest = self.lowest_backlog.filter(|(lowest, _)| *lowest <= rows).unwrap_or((rows, now_ms));

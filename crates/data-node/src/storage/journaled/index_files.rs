@@ -11,7 +11,7 @@ use super::copy::unpoison;
 use super::names::RECEIVED;
 use crate::disk::{self, File, Mode};
 use crate::store::ShardStore;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 use crate::store::row::StoreFault;
 
 /// More unsynced data would delay the syncs of the node's journals.
@@ -58,12 +58,12 @@ impl Incoming {
 impl<S: ShardStore> Kept<S> {
     /// Whether the database is open, and has an index that only speeds searches up.
     pub(crate) fn has_optional_index(&self) -> bool {
-        self.with_database(S::has_optional_index) == Some(true)
+        self.with_database(|database| index::optional(database).is_some()) == Some(true)
     }
 
     /// Returns `None` if the copy has no index file.
     pub(crate) fn export_index(&self) -> Option<Exported> {
-        let path = self.with_database(S::export_index_file)??;
+        let path = self.with_database(|database| index::optional(database)?.export())??;
         let file = File::open(&path, Mode::Read).ok()?;
         Some(Exported { bytes: file.metadata().ok()?.bytes, file })
     }
@@ -72,7 +72,7 @@ impl<S: ShardStore> Kept<S> {
     pub(crate) fn lacks_index(&self) -> bool {
         let Ok(copy) = self.copy() else { return false };
         let lacks_most = |more: u64| {
-            copy.database().is_ok_and(|database| database.index_backlog() + more > copy.size().vectors / 2)
+            copy.database().is_ok_and(|database| index::backlog(&*database) + more > copy.size().vectors / 2)
         };
         // Every copy asks at each start, so the rows are flushed only if they could decide.
         let unflushed = unpoison(copy.content.read()).unflushed_rows();
@@ -118,6 +118,6 @@ impl<S: ShardStore> Kept<S> {
         let database = self.copy()?.database()?;
         // An erasure that begins after this check replaces `database`.
         self.check_fetch(incoming.begun_ms)?;
-        database.import_index_file(&incoming.path)
+        index::import(&*database, &incoming.path)
     }
 }

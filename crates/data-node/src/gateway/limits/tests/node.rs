@@ -257,10 +257,9 @@ async fn oversized_value_is_rejected_without_effect() {
         assert!(refused.to_string().contains(&MAX_VALUE_BYTES.to_string()), "{refused}");
         assert!(refused.to_string().contains("file"), "{refused}");
         let value = Some(Value::from(vec![0; bytes]));
-        #[expect(deprecated, reason = "the superseded method must still name the limit")]
         let refused =
-            running.node.write(vec![("a".into(), Some("1".into())), ("b".into(), value)], None).await;
-        let Err(GatewayError::Unavailable(text)) = refused else { panic!("{refused:?}") };
+            running.node.try_write(vec![("a".into(), Some("1".into())), ("b".into(), value)], None).await;
+        let text = refused.unwrap_err().to_string();
         assert!(text.contains(&MAX_VALUE_BYTES.to_string()), "{text}");
         assert_eq!(running.node.try_read(&"a".into(), None).await.unwrap().1, None, "nothing of it was done");
     }

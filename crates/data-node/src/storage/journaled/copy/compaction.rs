@@ -137,7 +137,7 @@ impl<S: ShardStore> Copy<S> {
         let mut left = self.size();
         check_memory(S::memory_bytes(options, left))?;
         let new = S::open(path, options).map_err(unopened)?;
-        new.expect_index();
+        index::defer(&new, true);
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut stored = stored.into_iter().peekable();
         while let Some((key, position)) = stored.next() {
@@ -158,7 +158,7 @@ impl<S: ShardStore> Copy<S> {
                 return Ok(None);
             }
         }
-        new.start_index_from(&*old);
+        index::start_from(&new, &*old);
         if !self.wait_for_index(&old, &new) {
             return Ok(None);
         }
@@ -170,8 +170,8 @@ impl<S: ShardStore> Copy<S> {
     /// Waits until `new` can be searched, if `old` can. Returns false if the compaction has to abort instead.
     fn wait_for_index(&self, old: &S, new: &S) -> bool {
         let (mut lowest, mut lowest_at_ms) = (u64::MAX, 0);
-        while let Some(rows @ 1..) = new.awaited_index_rows()
-            && old.index_fault().is_none()
+        while let Some(rows @ 1..) = index::awaited_rows(new)
+            && index::fault(old).is_none()
             && !self.needs_rewrite()
         {
             let now_ms = SystemClock.boot_ms();

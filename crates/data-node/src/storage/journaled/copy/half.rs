@@ -20,7 +20,7 @@ use crate::storage::journaled::journal::Journal;
 use crate::store::ShardStore;
 use crate::store::content::{Content, Stage};
 use crate::store::damage::Guarded;
-use crate::store::index::Indexed as _;
+use crate::store::index;
 
 /// A half is flushed once it has this many unflushed bytes. Writes pause while the cut journals them.
 const FLUSH_AT_BYTES: u64 = 256 << 10;
@@ -46,7 +46,7 @@ impl<S: ShardStore> Copy<S> {
         };
         let store = open().inspect_err(|_| remove_database(&path))?;
         store.set_half(true);
-        store.expect_index();
+        index::defer(&store, true);
         let content = Content::empty(Cuts::default());
         Ok(Arc::new(Self::new(dir, (name, store), journal, content)))
     }
