@@ -12,7 +12,6 @@ import uuid
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -296,26 +295,3 @@ class Attach(unittest.TestCase):
         for invalid in ({}, {**poll, "run": ""}, {**poll, "stored": [-1]}, {**poll, "usage": {"0": {"reads_per_s": 1e12}}}):
             self.assertFalse(requests.is_valid(invalid))
             node.call("POST", "/v1/sync", invalid, status=400)
-
-    def test_sidecar_does_not_register_with_an_older_control_node(self) -> None:
-        requests: list[str] = []
-
-        class Older(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                self.send_response(200)
-                self.end_headers()
-                self.wfile.write(b'{"cluster_id": "old", "version": "0.1.15"}')
-
-            def log_request(self, code: int | str = "-", size: int | str = "-") -> None:
-                requests.append(self.requestline)
-
-        cluster = self.cluster("shared")
-        older = HTTPServer(("127.0.0.1", int(cluster.seeds[0].rpartition(":")[2])), Older)
-        threading.Thread(target=older.serve_forever, daemon=True).start()
-        self.addCleanup(older.server_close)
-        self.addCleanup(older.shutdown)
-        server = cluster.add()
-        server.start_server()
-        wait_for("more attempts than fit before a registration", lambda: len(requests) > 12)
-        self.assertEqual({request.split("?")[0] for request in requests}, {"GET /v1/cluster"})
-        self.assertEqual((server.log().count("0.1.16 or later"), server.terminate()), (1, 0))

@@ -7,7 +7,7 @@
 //!
 //! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that the same code runs on a real data node and in a
 //! simulation with an in-memory disk. The node supplies the transport between data nodes. The node passes messages from other
-//! nodes to [`Copies::message_for`] and [`Copies::confirm`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The
+//! nodes to [`Copies::message`] and [`Copies::confirm`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The
 //! [`Agent`](crate::agent::Agent), which talks to the control nodes, delivers assignments through the trait
 //! [`ShardHost`](crate::agent::ShardHost).
 //!
@@ -76,7 +76,7 @@ pub use failing::Failing;
 use handle::{CopyHandle, PendingReply};
 use links::Links;
 pub use outcome::Outcome;
-pub use outside::{Addressee, ConfirmCall, ConfirmError, Messenger, Spawn, TokioSpawn};
+pub use outside::{Addressee, ConfirmCall, Messenger, Spawn, TokioSpawn};
 pub use store::{Carried, CopySize, CopyStore, DiskAge, Halves, Idle, NodeStore, PutOff, group_of};
 pub(crate) use suspects::Suspects;
 use task_input::{Message, TaskInput};
@@ -133,9 +133,6 @@ impl<N: NodeStore> Copies<N> {
         opened: &AtomicU64,
     ) -> Result<Arc<Self>, HostError> {
         let found = store.shards().await?;
-        if !parts.messenger.delivers_addressee() {
-            parts.lease.require_always();
-        }
         let parts = Arc::new(parts);
         let copies = Arc::new(Self {
             links: Links::new(parts.clone(), store.generation()),
@@ -175,12 +172,7 @@ impl<N: NodeStore> Copies<N> {
     }
 
     /// Handles a message from the node of another copy, and returns the response.
-    pub async fn message(&self, shard: ShardId, from: NodeId, request: Request) -> Answer {
-        self.message_for(None, shard, from, request).await
-    }
-
-    /// Like [`Copies::message`], for a message that may name its addressee.
-    pub async fn message_for(
+    pub async fn message(
         &self,
         to: Option<Addressee>,
         shard: ShardId,

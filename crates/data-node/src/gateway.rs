@@ -275,8 +275,7 @@ impl<S: ShardStore> Gateway<S> {
                 let outcome = if at.node == self.node {
                     self.read_here(shard, call, attempts.deadline).await?
                 } else {
-                    let read =
-                        self.peers.read_with_damage(&at.node, &at.addr, shard, &call, attempts.left_ms());
+                    let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
                     let shards = [(shard, call.epoch)];
                     let read = self.forward(at, &shards, AbandonOnce::Superseded, read).await;
                     scope.check(read.as_ref())?;

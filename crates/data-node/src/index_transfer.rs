@@ -14,7 +14,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use http::StatusCode;
 use prometheus_client::metrics::counter::Counter;
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
@@ -26,7 +25,6 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::copies::{Blocking, CopyStore as _};
-use crate::peers::peer_error::PeerError;
 use crate::peers::{Peers, Timeouts};
 use crate::replica::pace::Pace;
 use crate::storage::journaled::Kept;
@@ -241,11 +239,7 @@ impl<S: ShardStore> IndexTransfers<S> {
             }
         };
         tokio::select! {
-            offer = self.peers.post(&source.node, &source.addr, &path, &(), timeouts) => match offer {
-                // A released build doesn't know this call.
-                Err(PeerError::Status(StatusCode::NOT_FOUND)) => Ok(None),
-                offer => Ok(offer?),
-            },
+            offer = self.peers.post(&source.node, &source.addr, &path, &(), timeouts) => Ok(offer?),
             () = obsolete => Err("one of the two copies has left the shard".into()),
         }
     }

@@ -296,7 +296,7 @@ impl<S: ShardStore> DataNode<S> {
     }
 
     /// Deletes each key that still has the given stamp, which a search got from [`View::stamp`]. A key that was written since
-    /// then is left alone. A primary before version 0.1.4 ignores the condition.
+    /// then is left alone.
     ///
     /// # Errors
     /// The same as for [`DataNode::try_delete`].

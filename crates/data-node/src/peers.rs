@@ -4,11 +4,14 @@
 //! requests that a node forwards to another copy. A request goes to that copy directly, or through one [`relay`] if the link is
 //! bad. Every call has a timeout, and its caller decides what a failure means.
 //!
-//! A node's address may later pass to another node. So each call carries the target's cluster id and node name ([`Addressing`]).
-//! If a different node has the address and rejects the call, the caller treats the target as unreachable. A replication message
-//! times out when no bytes are transferred for a while, so a slow link alone doesn't cause a timeout.
+//! Network addresses outlive nodes. Containers and DHCP may give a node's address to another node, which may belong to another
+//! cluster, and may even have the old node's name. So a call has the target's cluster id and node name in its path,
+//! `/peer/v1/at/{cluster}/{node}/...`. Any other data node rejects the call with 421, and the caller treats the target as
+//! unreachable. The names are in the path because this crate gets only the path and the body from the HTTP server. A node omits
+//! them until it knows its cluster.
+//!
+//! A replication message times out when no bytes are transferred for a while, so a slow link alone doesn't cause a timeout.
 
-mod addressing;
 mod idle_timeout;
 mod messenger;
 pub(crate) mod name_fence;
@@ -19,14 +22,12 @@ pub(crate) mod relay;
 mod write_call;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::hashing::{Partition, hash_of_key};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::map::MapCache;
-use ruvector_cluster_protocol::wire::Node;
 
 use crate::authority::{Authority, Caller};
 use crate::copies::{Addressee, Outcome};
@@ -34,7 +35,6 @@ use crate::replica::fork::Fork;
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
 use crate::store::NAMED_ONLY_LAYOUT;
-use addressing::{Addressing, Prefix};
 use http::{StatusCode, header};
 use idle_timeout::IdleTimeout;
 use name_fence::NameFence;
@@ -50,29 +50,26 @@ pub(crate) use write_call::WriteCall;
 pub const PEER_PATH: &str = "/peer/v1/";
 /// The maximum size of a request body, in bytes. Other data nodes send chunks and write batches as JSON with base64 values.
 pub const MAX_PEER_BODY_BYTES: usize = 64 << 20;
-/// The path of a [`ConfirmCall`](crate::copies::ConfirmCall). Released builds respond with 404.
+/// The path of a [`ConfirmCall`](crate::copies::ConfirmCall).
 pub(crate) const CONFIRM_PATH: &str = "confirm";
-/// The ends of the paths for repairs, scrubs and indexes. Released builds may respond with 404.
+/// The ends of the paths for repairs, scrubs and indexes.
 pub(crate) const BACKGROUND_CALLS: [&str; 6] =
     ["/rows", "/versions", "/missing", "/supply", "/index", "/index-part"];
 /// Timeout for connecting, in milliseconds. It usually takes far less.
 const CONNECT_TIMEOUT_MS: u64 = 500;
-/// The timeout for looking up a node in the control cluster, in milliseconds. It is below the 1 s after which a primary drops an
-/// unresponsive copy.
-const LOOK_UP_TIMEOUT_MS: u64 = 500;
 
 /// `POST /peer/v1/shards/{id}/messages`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Message {
     /// The node that sends it.
     pub(crate) from: NodeId,
-    /// The intended receiver; `None` from older builds.
+    /// The intended receiver; `None` if the sender's assignment doesn't list it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) to: Option<Addressee>,
-    /// The layout of its databases; `None` from older builds.
+    /// The layout of its databases; `None` if it holds only named collections.
     #[serde(default)]
     pub(crate) layout: Option<LayoutHash>,
-    /// The sender understands placeholders in a chunk. Older builds would take them for deletes.
+    /// Set with `chunk`. A source of 0.1.17 sends no placeholders without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) placeholders: bool,
     /// The forks of the primary's log, with `adopt`, `align` and `open`. 0.1.17 sends none.
@@ -85,7 +82,7 @@ pub(crate) struct Message {
 /// Outcomes of writes, in their order.
 pub(crate) type WriteOutcomes = Vec<Outcome<Position>>;
 
-/// Which copies may serve a read or a search. Released builds ignore this field, and serve only as the primary.
+/// Which copies may serve a read or a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Consistency {
@@ -125,7 +122,7 @@ pub(crate) struct ReadCall {
 pub(crate) struct SearchCall<Q> {
     /// The query.
     pub(crate) query: Q,
-    /// Limits the query to these keys. Older builds would ignore this field, but hold no partitioned shards.
+    /// Limits the query to these keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partition: Option<Partition>,
     /// The shards, and the epochs that they were routed by.
@@ -136,19 +133,19 @@ pub(crate) struct SearchCall<Q> {
     /// Which copies may serve it.
     #[serde(default, skip_serializing_if = "Consistency::is_default")]
     pub(crate) consistency: Consistency,
-    /// The shards that another copy can serve if this node's is cold. Older builds ignore this field.
+    /// The shards that another copy can serve if this node's is cold.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) if_warm: BTreeSet<ShardId>,
-    /// The search doesn't wait long for a copy that can't serve yet. Older builds ignore this field.
+    /// The search doesn't wait long for a copy that can't serve yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) partial: bool,
-    /// The result decides what a request writes, so only a shard that takes writes may respond. Older builds ignore this field.
+    /// The result decides what a request writes, so only a shard that takes writes may respond.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) for_write: bool,
     /// The name that the client used. Absent for `default`, unless that was an alias.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fence: Option<NameFence>,
-    /// The database layout of the calling node; `None` from older builds.
+    /// The database layout of the calling node; `None` if it holds only named collections.
     #[serde(default)]
     pub(crate) layout: Option<LayoutHash>,
     /// On whose authority the call runs. Absent in an open cluster, and from 0.1.17.
@@ -161,7 +158,7 @@ pub(crate) struct SearchCall<Q> {
 pub(crate) struct Hello {
     /// The node's name.
     pub(crate) node: NodeId,
-    /// The layout of its databases, such as "vectors of 64 dimensions"; `None` from older builds.
+    /// The layout of its databases, such as "vectors of 64 dimensions"; `None` if it holds only named collections.
     #[serde(default)]
     pub(crate) layout: Option<String>,
     /// The request's body, if that is a string. It makes the response as large as the request.
@@ -195,9 +192,10 @@ pub(crate) struct Peers {
     tls: Option<Https>,
     /// Set in a secure cluster.
     pub(crate) credentials: Option<Credentials>,
-    addressing: Arc<Addressing>,
+    /// The cluster that this node belongs to, once it is known.
+    cluster: Arc<RwLock<Option<Arc<str>>>>,
     /// Set by [`Peers::follow`].
-    cluster: Arc<OnceLock<(ControlClient, MapCache)>>,
+    map: Arc<OnceLock<MapCache>>,
     /// Set by [`Peers::send_forks`].
     forks: Arc<OnceLock<messenger::ForkSource>>,
     layout: Arc<str>,
@@ -213,13 +211,12 @@ impl Peers {
     /// # Errors
     /// If HTTP can't be set up.
     pub(crate) fn new(layout: &str) -> Result<Self, reqwest::Error> {
-        let (addressing, cluster) = Default::default();
         Ok(Self {
             http: Self::connections()?,
             tls: None,
             credentials: None,
-            addressing,
-            cluster,
+            cluster: Arc::default(),
+            map: Arc::default(),
             forks: Arc::default(),
             layout: layout.into(),
             relays: None,
@@ -227,30 +224,9 @@ impl Peers {
         })
     }
 
-    /// Gives this client and its clones the control cluster and its map, by which they recognize a downgraded node.
-    pub(crate) fn follow(&self, control: ControlClient, map: MapCache) {
-        self.cluster.get_or_init(|| (control, map));
-    }
-
-    fn map_revision(&self) -> Revision {
-        let version = self.cluster.get().and_then(|(_, map)| map.version());
-        version.map_or(Revision(0), |version| version.revision)
-    }
-
-    /// Whether the last attempt to update the map has failed.
-    fn is_cut_off(&self) -> bool {
-        self.cluster.get().is_some_and(|(_, map)| map.freshness().last_error.is_some())
-    }
-
-    async fn look_up(&self, node: &NodeId) -> Option<Node> {
-        let (control, _) = self.cluster.get()?;
-        let call = Call::get(format!("/v1/nodes/{node}")).query("consistency", "stale");
-        let read = control.send(&call.within(LOOK_UP_TIMEOUT_MS, LOOK_UP_TIMEOUT_MS)).await;
-        read.inspect_err(
-            |error| tracing::debug!(%node, %error, "cannot look up the data node in the control cluster"),
-        )
-        .ok()
-        .map(|answered| answered.body)
+    /// Gives this client and its clones the map, in which a relay finds its targets.
+    pub(crate) fn follow(&self, map: MapCache) {
+        self.map.get_or_init(|| map);
     }
 
     /// Returns a clone for clients' requests. It has a separate connection pool, and uses the relays of `reachability`.
@@ -292,7 +268,7 @@ impl Peers {
 
     /// Sets the cluster that this node belongs to. From then on all calls name it.
     pub(crate) fn set_cluster(&self, cluster_id: &str) {
-        self.addressing.set_cluster(cluster_id);
+        *self.cluster.write().unwrap_or_else(PoisonError::into_inner) = Some(cluster_id.into());
     }
 
     /// Whether a call to `node` in `cluster_id` is addressed to this node, `own`.
@@ -302,7 +278,7 @@ impl Peers {
 
     /// Returns the cluster that this node belongs to, once it is known.
     pub(crate) fn cluster(&self) -> Option<Arc<str>> {
-        self.addressing.cluster()
+        self.cluster.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the layout of this node's databases of `default`. Returns `None` if the node holds only named collections.
@@ -330,23 +306,11 @@ impl Peers {
         self.post(to, addr, &format!("shards/{shard}/writes"), call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Forwards a read.
+    /// Forwards a read. The outcome also says whether the row is damaged.
     ///
     /// # Errors
     /// [`PeerError`].
     pub(crate) async fn read(
-        &self,
-        to: &NodeId,
-        addr: &str,
-        shard: ShardId,
-        call: &ReadCall,
-        timeout_ms: u64,
-    ) -> Result<Outcome<Write>, PeerError> {
-        Ok(self.read_with_damage(to, addr, shard, call, timeout_ms).await?.into_parts().0)
-    }
-
-    /// Like [`Peers::read`], but also learns whether the row is damaged.
-    pub(crate) async fn read_with_damage(
         &self,
         to: &NodeId,
         addr: &str,
@@ -372,8 +336,8 @@ impl Peers {
         self.post_json(to, addr, "search", body, Timeouts::total(timeout_ms)).await
     }
 
-    /// Checks that the node responds at its address. 404 (an older build) and 429 (a busy node) count as success. Other error
-    /// statuses may come from a proxy with no node behind it.
+    /// Checks that the node responds at its address. 429 (a busy node) counts as success. Other error statuses
+    /// may come from a proxy with no node behind it.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -393,7 +357,7 @@ impl Peers {
                 let ours = self.layout.clone();
                 Err(PeerError::NotReached(Cause::OtherLayout { theirs, ours }))
             }
-            Ok(_) | Err(PeerError::Status(StatusCode::NOT_FOUND | StatusCode::TOO_MANY_REQUESTS)) => Ok(()),
+            Ok(_) | Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS)) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -436,30 +400,14 @@ impl Peers {
         body: bytes::Bytes,
         timeouts: Timeouts,
     ) -> Result<bytes::Bytes, PeerError> {
-        // A build that knows named calls may still lack these.
-        let is_optional = path == CONFIRM_PATH
-            || path.starts_with(relay::RELAY_PATH)
-            || BACKGROUND_CALLS.iter().any(|call| path.ends_with(call));
         let response = async {
-            let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
-            let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;
-            if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND && !is_optional {
-                // The call had no effect: it went to an older build, or to another server at that address.
-                let stays_older = self.is_cut_off() && self.addressing.stays_older(to, addr);
-                if !stays_older && !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
-                    return Err(PeerError::NotReached(Cause::Misdirected));
-                }
-                prefix = Prefix::Plain;
-                answer = self.send(&prefix, addr, path, &body, timeouts).await?;
-            }
+            let answer = self.send(to, addr, path, body, timeouts).await?;
             match answer.status() {
-                StatusCode::MISDIRECTED_REQUEST => Err(PeerError::NotReached(Cause::Misdirected)),
-                status if status.is_success() => {
-                    if prefix != Prefix::Plain {
-                        self.addressing.answered_named(to, revision);
-                    }
-                    Ok(answer)
+                // Another data node has the address, or a server that is none.
+                StatusCode::MISDIRECTED_REQUEST | StatusCode::NOT_FOUND => {
+                    Err(PeerError::NotReached(Cause::Misdirected))
                 }
+                status if status.is_success() => Ok(answer),
                 status => Err(PeerError::Status(status)),
             }
         };
@@ -476,19 +424,23 @@ impl Peers {
     /// Sends a call once. Returns when the response headers have arrived.
     async fn send(
         &self,
-        prefix: &Prefix,
+        to: &NodeId,
         addr: &str,
         path: &str,
-        body: &bytes::Bytes,
+        body: bytes::Bytes,
         timeouts: Timeouts,
     ) -> Result<reqwest::Response, PeerError> {
+        let url = match self.cluster() {
+            Some(cluster) => format!("http://{addr}{PEER_PATH}at/{cluster}/{to}/{path}"),
+            None => format!("http://{addr}{PEER_PATH}{path}"),
+        };
         let idle_timeout = IdleTimeout::new(timeouts.idle_ms);
         let request = self
             .http
-            .post(format!("http://{addr}/peer/v1/{prefix}{path}"))
+            .post(url)
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONTENT_LENGTH, body.len())
-            .body(idle_timeout.body(body.clone()));
+            .body(idle_timeout.body(body));
         match idle_timeout.wait_for(self.http.send(self.tls.as_ref(), request)).await {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(error)) if !error.may_be_delivered() => Err(PeerError::NotReached(error.into())),
@@ -503,11 +455,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_stale_reads_differ_from_those_of_released_builds() {
-        let released = r#"{"epoch":3,"key":"a"}"#;
-        let mut call: ReadCall = serde_json::from_str(released).unwrap();
+    fn only_a_stale_read_names_its_consistency() {
+        let json = r#"{"epoch":3,"key":"a"}"#;
+        let mut call: ReadCall = serde_json::from_str(json).unwrap();
         assert_eq!(call.consistency, Consistency::Linearizable);
-        assert_eq!(serde_json::to_string(&call).unwrap(), released);
+        assert_eq!(serde_json::to_string(&call).unwrap(), json);
         call.consistency = Consistency::Stale;
         assert_eq!(serde_json::to_string(&call).unwrap(), r#"{"epoch":3,"key":"a","consistency":"stale"}"#);
     }

@@ -4,8 +4,8 @@
 //! a term with a given path, whose value is in a set or in a range. [`Filter::matches`] evaluates a filter for one point. A shard's
 //! inverted index evaluates it for all points at once, and must give the same result.
 //!
-//! Nodes up to 0.1.10 have another rule for null on a dotted path ([`NullRule`]). A filter that depends on it
-//! travels between nodes inside an array, which those nodes reject. They also reject `$id`.
+//! A filter that compares a dotted path with null travels between nodes inside an array. Without the array, nodes of 0.1.17 would
+//! apply another rule.
 //!
 //! Nodes of 0.1.17 round integers of more than 64 bits. A filter with such an integer travels inside two arrays, which they reject.
 
@@ -46,16 +46,6 @@ struct Parsed {
     has_long_integer: bool,
 }
 
-/// When a path through an array counts as missing, and so equals null.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum NullRule {
-    /// As in MongoDB.
-    #[default]
-    AnyObjectLacks,
-    /// For queries from older nodes, so that all their shards follow one rule.
-    NoElementHas,
-}
-
 /// A point as a filter sees it.
 #[derive(Default)]
 struct Candidate<'a> {
@@ -88,7 +78,7 @@ impl Filter {
     /// # Errors
     /// A message that names the malformed part, or the limit that the filter exceeds.
     pub(crate) fn parse(json: Box<RawValue>) -> Result<Self, String> {
-        parse::parse(json, NullRule::AnyObjectLacks).map(Arc::new).map(Self)
+        parse::parse(json).map(Arc::new).map(Self)
     }
 
     /// Returns the paths whose conditions select a point without that field, as a negation does. A misspelled one would select
@@ -179,10 +169,10 @@ impl<'de> Deserialize<'de> for Filter {
             let [inner] = serde_json::from_str::<[Box<RawValue>; 1]>(json.get()).ok()?;
             Some(inner)
         };
-        let parsed = match unwrap(&json) {
-            Some(inner) => parse::parse(unwrap(&inner).unwrap_or(inner), NullRule::AnyObjectLacks),
-            None => parse::parse(json, NullRule::NoElementHas),
+        let json = match unwrap(&json) {
+            Some(inner) => unwrap(&inner).unwrap_or(inner),
+            None => json,
         };
-        parsed.map(Arc::new).map(Self).map_err(serde::de::Error::custom)
+        Self::parse(json).map_err(serde::de::Error::custom)
     }
 }

@@ -84,8 +84,6 @@ pub enum FencingAction {
     Recover,
     /// A data node's process starts, and does not register yet.
     StartUnregistered(usize),
-    /// A stopped node gets the current build.
-    Upgrade(usize),
 }
 
 /// A transition that only the scenarios with splits enable.
@@ -255,7 +253,6 @@ impl World {
             offer(may_partition, FencingAction::Partition(at));
             let may_start = !node.is_on() && (self.is_outage || left.unregistered_starts > 0);
             offer(may_start, FencingAction::StartUnregistered(at));
-            offer(left.upgrades > 0 && !node.is_on() && !node.is_fenced, FencingAction::Upgrade(at));
         }
         offer(left.heals > 0 && self.apart.is_some(), FencingAction::Heal);
         offer(left.outages > 0 && !self.is_outage, FencingAction::Outage);
@@ -405,10 +402,6 @@ impl World {
             FencingAction::StartUnregistered(at) => {
                 self.left.unregistered_starts -= u8::from(!self.is_outage);
                 self.begin(at);
-            }
-            FencingAction::Upgrade(at) => {
-                self.left.upgrades -= 1;
-                self.node(at).is_fenced = true;
             }
         }
         true

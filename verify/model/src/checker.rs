@@ -16,15 +16,14 @@ pub(crate) const LIVENESS: [&str; 2] = [LIVE, LIVE_IN_OUTAGE];
 /// The state space of one scenario.
 pub struct Space {
     scenario: Scenario,
-    begin: Vec<World>,
+    begin: World,
 }
 
 impl Space {
-    /// Builds a scenario's state space. Returns `None` if an initial state can't be reached, which is itself a bug.
+    /// Builds a scenario's state space. Returns `None` if the initial state can't be reached, which is itself a bug.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Option<Self> {
-        let begin = scenario.builds.combinations().map(|fenced| World::initial(scenario, fenced).ok());
-        Some(Self { scenario: *scenario, begin: begin.collect::<Option<_>>()? })
+        Some(Self { scenario: *scenario, begin: World::initial(scenario).ok()? })
     }
 
     /// Whether this state is sampled for the liveness checks.
@@ -42,7 +41,7 @@ impl Model for Space {
     type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        self.begin.clone()
+        vec![self.begin.clone()]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {

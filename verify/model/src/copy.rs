@@ -47,7 +47,7 @@ pub(crate) struct Caller {
 pub(crate) struct PeerRequest {
     pub(crate) caller: Caller,
     pub(crate) to: CopyId,
-    /// The receiver's incarnation, as the sender knows it. A released build names none.
+    /// The receiver's incarnation, as the sender knows it. A node that is not fenced names none.
     pub(crate) named: Option<Incarnation>,
     /// The epoch of the last cut that the sender has made or closed for.
     pub(crate) cut: Epoch,

@@ -5,8 +5,8 @@
 //! and `Lease`. The model supplies only their environment: the network, time, disks, crashes, and the order of events
 //! (`world`, `actions`). verify/README.md ("Model checker") says what the model leaves out.
 //!
-//! The shard has two or three copies, and two keys. A data node runs either a released build, whose primaries rely on their
-//! leases, or the current build, whose primaries are *fenced* by their other copies. The leader's clock runs 5% fast, the worst
+//! The shard has two or three copies, and two keys. The primaries of a scenario either rely on their leases, as those of a
+//! `ShardHandler` do, or are *fenced* by their other copies. The leader's clock runs 5% fast, the worst
 //! case that the leases allow. In a short clock step, the other data nodes' clocks run 5% faster than a primary's, the worst case
 //! that the copies' promises allow.
 //!
@@ -16,7 +16,7 @@
 //! The checker prints the shortest trace that violates one of these properties:
 //!
 //! - One primary serves the shard in each epoch. Once a primary has served in a newer epoch, no request that starts later is
-//!   served in an older one. A released build does not even finish an earlier request.
+//!   served in an older one. A primary that relies on its lease does not even finish an earlier request.
 //! - No read is stale, and no write is lost once it was acknowledged or read.
 //! - A write is on at least `min_in_sync` disks when it is acknowledged.
 //! - A conditional write directly follows the write that it expected, so two with the same condition never both succeed. A

@@ -31,7 +31,7 @@ pub(crate) enum Splitter {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Node {
     pub(crate) name: NodeId,
-    /// Whether the node runs the current build, whose primaries are fenced by copies. Otherwise it runs a released build.
+    /// Whether the node's primaries are fenced by copies. Otherwise they rely on its lease.
     pub(crate) is_fenced: bool,
     /// How far the node's clock is ahead of the model's time.
     pub(crate) ahead_ms: u64,

@@ -19,8 +19,8 @@ impl World {
     ///
     /// # Errors
     /// The last state reached, if the prefix can't be completed.
-    pub(crate) fn initial(scenario: &Scenario, fenced: [bool; NODES]) -> Result<Self, Box<Self>> {
-        let mut world = Self::new(scenario, fenced);
+    pub(crate) fn initial(scenario: &Scenario) -> Result<Self, Box<Self>> {
+        let mut world = Self::new(scenario);
         let came = catch_unwind(AssertUnwindSafe(|| world.run_prefix(scenario)));
         if came.is_err() {
             world.ghost.violate(Rule::StateHolds, "it panics before the exploration begins");
@@ -94,7 +94,7 @@ impl World {
             matches!(message, Message::Request(PeerRequest { body: Request::Adopt { .. }, .. }))
         };
         while self.deliver_first(is_adopt).is_some() {}
-        // Reject the report, as an older control node that doesn't support yielding would.
+        // Reject the report.
         let index = self.net.iter().position(|message| matches!(**message, Message::Report { .. }))?;
         let Message::Report { from, run, id, .. } = *self.net.remove(index) else { return None };
         self.reported(from, run, id, ReportOutcome::Refused("invalid".to_owned()));

@@ -9,8 +9,6 @@ mod splits;
 
 use ruvector_cluster_protocol::wire::{MinInSync, WithoutQuorum};
 
-use crate::node::NODES;
-
 /// The maximum number of each kind of fault and request in one execution.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Bounds {
@@ -56,8 +54,6 @@ pub struct Bounds {
     pub recoveries: u8,
     /// Processes that start without registering, although the control cluster is up.
     pub unregistered_starts: u8,
-    /// Released builds that are replaced by the current build while their node is stopped.
-    pub upgrades: u8,
     /// Splits of any shard. The model's keys suffice for two, including those of the prefix.
     pub splits: u8,
     /// Moves of any copy to the node without one.
@@ -115,28 +111,13 @@ impl AtOnce {
     };
 }
 
-/// The builds that the data nodes run.
+/// What keeps a replaced primary from serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Builds {
-    /// All nodes run a released build, whose primaries rely on their leases.
-    Released,
-    /// All nodes run the current build, whose primaries are fenced by their other copies.
-    Fenced,
-    /// Both builds run. Each way to distribute them over the nodes is an initial state.
-    Mixed,
-}
-
-impl Builds {
-    /// Returns, for each initial state, which nodes are fenced by copies.
-    pub(crate) fn combinations(self) -> impl Iterator<Item = [bool; NODES]> {
-        let all = (1_u8 << NODES) - 1;
-        let masks = match self {
-            Self::Released => 0..=0,
-            Self::Fenced => all..=all,
-            Self::Mixed => 1..=all - 1,
-        };
-        masks.map(|mask| std::array::from_fn(|at| mask & (1 << at) != 0))
-    }
+pub enum FencedBy {
+    /// Its node's lease, as with a `ShardHandler`.
+    Leases,
+    /// The shard's other copies.
+    Copies,
 }
 
 /// A named part of the state space.
@@ -150,8 +131,8 @@ pub struct Scenario {
     pub copies: u32,
     /// The setting `min_in_sync`.
     pub min_in_sync: MinInSync,
-    /// The builds that the data nodes run.
-    pub builds: Builds,
+    /// What keeps a replaced primary from serving.
+    pub fenced_by: FencedBy,
     /// What a node that is fenced by copies does once its lease has expired.
     pub without_quorum: WithoutQuorum,
     /// The budget of faults and requests.
@@ -257,7 +238,6 @@ const NONE: Bounds = Bounds {
     outages: 0,
     recoveries: 0,
     unregistered_starts: 0,
-    upgrades: 0,
     splits: 0,
     moves: 0,
 };
@@ -268,7 +248,7 @@ const BASE: Scenario = Scenario {
     about: "",
     copies: 2,
     min_in_sync: MinInSync::Fixed(1),
-    builds: Builds::Released,
+    fenced_by: FencedBy::Leases,
     without_quorum: WithoutQuorum::Serve,
     bounds: NONE,
     at_once: AtOnce::ALL,
@@ -316,10 +296,6 @@ pub const ALL: &[Scenario] = &[
     fencing::OUTAGE_HAND_OVER,
     fencing::OUTAGE_MIGRATION,
     fencing::STOP,
-    fencing::MIXED_PROMOTIONS,
-    fencing::MIXED_FAILOVER,
-    fencing::MIXED_CONFIRMATIONS,
-    fencing::MIXED_HAND_OVER,
     min_in_sync::SHRINKING,
     min_in_sync::RESTARTS,
     min_in_sync::MOVE,

@@ -6,7 +6,7 @@ mod splits;
 
 use crate::actions::{Action, FencingAction};
 use crate::key::KEY;
-use crate::node::{NODES, SHARD};
+use crate::node::SHARD;
 use crate::run::{Extent, explore};
 use crate::scenario::{ALL, named};
 use crate::world::World;
@@ -14,12 +14,10 @@ use crate::world::World;
 #[test]
 fn every_initial_state_is_safe_and_live() {
     for scenario in ALL {
-        for fenced in scenario.builds.combinations() {
-            let world = World::initial(scenario, fenced)
-                .unwrap_or_else(|world| panic!("{} begins:\n{}", scenario.name, world.describe()));
-            assert!(world.ghost.violation.is_none(), "{}: {}", scenario.name, world.describe());
-            assert!(world.is_live(), "{}: {}", scenario.name, world.describe());
-        }
+        let world = World::initial(scenario)
+            .unwrap_or_else(|world| panic!("{} begins:\n{}", scenario.name, world.describe()));
+        assert!(world.ghost.violation.is_none(), "{}: {}", scenario.name, world.describe());
+        assert!(world.is_live(), "{}: {}", scenario.name, world.describe());
     }
 }
 
@@ -35,7 +33,7 @@ fn short_explorations_find_no_violation() {
 
 #[test]
 fn in_sync_replica_that_was_declared_down_serves_again_during_outage() {
-    let mut world = World::initial(named("outage").unwrap(), [true; NODES]).ok().unwrap();
+    let mut world = World::initial(named("outage").unwrap()).ok().unwrap();
     let replica = world.control.metadata.shard(SHARD).unwrap().replicas[0].clone();
     let crash = Action::Crash(world.number_of(&replica).unwrap(), false);
     for action in [crash, Action::Tick, Action::Tick, Action::Fencing(FencingAction::Outage)] {

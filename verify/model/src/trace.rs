@@ -60,7 +60,7 @@ impl World {
         for (at, node) in self.nodes.iter().enumerate() {
             text.push_str(&format!(
                 "      n{at} {} {} run {} store {} lease until {} installed {}{}{}\n",
-                if node.is_fenced { "fenced" } else { "released" },
+                if node.is_fenced { "fenced" } else { "leased" },
                 if node.is_on() { "on" } else { "off" },
                 node.run,
                 node.store,

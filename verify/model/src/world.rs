@@ -23,7 +23,7 @@ use crate::copy::{Caller, CopyId, LocalCopy, PeerRequest};
 use crate::ghost::{Ghost, History};
 use crate::key::Key;
 use crate::node::{NODES, Node, SHARD};
-use crate::scenario::{AtOnce, Bounds, Scenario};
+use crate::scenario::{AtOnce, Bounds, FencedBy, Scenario};
 
 /// One clock tick: half a lease.
 pub(crate) const TICK_MS: u64 = 1_000;
@@ -121,7 +121,7 @@ impl IndexMut<CopyId> for World {
 
 impl World {
     /// Creates a bootstrapped cluster whose data nodes have never run. `fenced` says which of them run the current build.
-    pub(crate) fn new(scenario: &Scenario, fenced: [bool; NODES]) -> Self {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
         let limits = Limits {
             chunk_bytes: 4,
             writers: 1,
@@ -134,7 +134,8 @@ impl World {
             ..Limits::default()
         };
         let name = |at: usize| NodeId::new(&format!("n{at}")).ok();
-        let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at), fenced[at], 1 + scenario.splits())));
+        let is_fenced = scenario.fenced_by == FencedBy::Copies;
+        let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at), is_fenced, 1 + scenario.splits())));
         Self {
             now_ms: 100_000,
             control: Arc::new(Control::founded(scenario.copies, scenario.min_in_sync, 100_000)),

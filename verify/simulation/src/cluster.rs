@@ -109,7 +109,6 @@ impl Cluster {
             zone: None,
             rack: Some(format!("r{}", number % 3)),
             net: self.world.net.clone(),
-            transport: self.world.plan.transport(number),
             holds_collections: self.world.plan.has_collections(),
             served: self.served.clone(),
             disk: DataDisk::new(rng.fork()),

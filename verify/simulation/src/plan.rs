@@ -8,7 +8,6 @@ use ruvector_cluster::metadata::Settings;
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use ruvector_cluster_raft::Compaction;
 
-use crate::data::service::Transport;
 use crate::fault_kind::FaultKind;
 use crate::net::Quality;
 use ruvector_cluster_witness::{SharedRng, hash_of};
@@ -72,8 +71,6 @@ pub struct Plan {
     pub settings: Settings,
     /// What data nodes do once their leases have expired.
     pub without_quorum: WithoutQuorum,
-    /// Whether about half of the data nodes have a [minimal](Transport::Minimal) transport.
-    pub mixes_transports: bool,
     /// How often snapshots are made.
     pub compaction: Compaction,
     /// The numbers of metadata clients, data clients and watchers.
@@ -115,17 +112,11 @@ impl Plan {
         ];
         faults.retain(|kind| !recent_kinds.contains(kind) || is_recent(seed));
         let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
-        let mixes_transports = comes("mixed-transports", 300);
-        if mixes_transports && without_quorum == WithoutQuorum::Serve {
-            // A primary with a full transport serves without a lease. A replica with a minimal one confirms it even from an older disk.
-            faults.retain(|kind| *kind != FaultKind::DataSetBack);
-        }
         if faults.is_empty() {
             faults.push(FaultKind::ControlPowerLoss);
         }
         let may_resize = seed > LAST_FIXED_SIZE_SEED && !REGRESSIONS.contains(&seed);
-        // A node with a minimal transport can't split.
-        let splits = may_resize && !mixes_transports && comes("splits", 800);
+        let splits = may_resize && comes("splits", 800);
         let changes_factor = may_resize && comes("replication-factor", 350);
         let resizing =
             [splits.then_some(FaultKind::Split), changes_factor.then_some(FaultKind::ReplicationFactor)];
@@ -152,7 +143,6 @@ impl Plan {
                 heartbeat_interval_ms,
             },
             without_quorum,
-            mixes_transports,
             compaction: Compaction {
                 snapshot_every_entries: rng.between(60, 300),
                 keep_entries: rng.between(10, 100),
@@ -174,11 +164,10 @@ impl Plan {
         self.resizing.contains(&FaultKind::Split)
     }
 
-    /// Whether the run checks availability while links between data nodes stay broken. A minimal transport can't probe, so it
-    /// reports no broken link.
+    /// Whether the run checks availability while links between data nodes stay broken.
     #[must_use]
     pub fn breaks_links(&self) -> bool {
-        is_recent(self.seed) && !self.mixes_transports
+        is_recent(self.seed)
     }
 
     /// Whether the run ends by losing a disk while two other nodes are away. Collections may have fewer than three copies.
@@ -231,18 +220,10 @@ impl Plan {
         comes(self.seed, "secure", 400)
     }
 
-    /// Returns the transport of the data node with this number.
-    #[must_use]
-    pub fn transport(&self, number: usize) -> Transport {
-        let is_minimal = self.mixes_transports && comes(self.seed, &format!("minimal-{number}"), 500);
-        if is_minimal { Transport::Minimal } else { Transport::Full }
-    }
-
-    /// Whether a client keeps working while backups are restored. A minimal transport does not deliver the sender's generation, so
-    /// it can't refuse a primary from before a restore.
+    /// Whether a client keeps working while backups are restored.
     #[must_use]
     pub fn works_during_restores(&self) -> bool {
-        !self.mixes_transports && comes(self.seed, "works-during-restores", 700)
+        comes(self.seed, "works-during-restores", 700)
     }
 
     /// Returns the number of restores in a run that has any: 1 to 3.

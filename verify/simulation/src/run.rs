@@ -122,7 +122,7 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     if plan.restores {
         trace.note(&[&format!("planned restores: {}, secure: {}", plan.restore_count(), plan.is_secure())]);
     }
-    trace.note(&[&format!("{:?}, mixed transports: {}", plan.without_quorum, plan.mixes_transports)]);
+    trace.note(&[&format!("{:?}", plan.without_quorum)]);
     let net = Net::new(rng.fork(), trace.clone());
     let world = World {
         net,

@@ -6,7 +6,7 @@
 //!
 //! 1. No request that arrives after a newer epoch has begun to serve is served under an older epoch. Stale reads are exempt.
 //! 2. Only one node serves under each epoch.
-//! 3. With `without_quorum=stop`, a node serves no request without a lease. A node with a minimal transport never does.
+//! 3. With `without_quorum=stop`, a node serves no request without a lease.
 //! 4. A node that is declared down has no lease under which it could act as a replaced primary.
 
 use std::collections::BTreeMap;
@@ -22,8 +22,6 @@ use crate::data::store::DataDisk;
 
 /// Rule 3.
 const STOPS: &str = "with without_quorum=stop, no request is served without a lease";
-/// Rule 3, for a minimal transport.
-const NEEDS_LEASE: &str = "a node with a minimal transport serves no request without a lease";
 
 /// The number of polls within which a copy must stop serving. A replica updates its status only on each tick.
 const TICK_LOOKS: u32 = 4;
@@ -102,12 +100,6 @@ impl Served {
     /// Counts a request whose node had no lease from the arrival until the response.
     pub(crate) fn count_without_lease(&self) {
         self.state().without_lease += 1;
-    }
-
-    /// Records that `node` served a request without a lease, although its transport is minimal.
-    pub(crate) fn report_missing_lease(&self, node: &NodeId) {
-        let detail = format!("{node} served a request without a lease");
-        self.state().violations.push(Violation { rule: NEEDS_LEASE, detail });
     }
 
     /// Returns the number of requests that were served without a lease.
@@ -211,13 +203,6 @@ mod tests {
         served.count_without_lease();
         assert_eq!(served.violations(WithoutQuorum::Serve), []);
         assert_eq!(rules(&served, WithoutQuorum::Stop), [STOPS]);
-    }
-
-    #[test]
-    fn request_without_lease_over_a_minimal_transport_is_reported_with_serve() {
-        let served = Served::default();
-        served.report_missing_lease(&NodeId::new("d1").unwrap());
-        assert_eq!(rules(&served, WithoutQuorum::Serve), [NEEDS_LEASE]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::FailingCopy;
 /// The leader's verdict on the fault of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Another node does better, or the leader is too old to say.
+    /// Another node does better.
     Own,
     /// The shard's other nodes have a fault in the same collection.
     Shared,

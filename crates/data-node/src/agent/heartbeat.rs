@@ -126,9 +126,7 @@ impl Session<'_> {
             tracing::info!(%node, "the lease was renewed, and this node serves again");
             return;
         }
-        let reason = if self.agent.lease.is_always_required() {
-            "this node's `Messenger::delivers_addressee` returns false"
-        } else if self.agent.host.is_fenced_by_copies() {
+        let reason = if self.agent.host.is_fenced_by_copies() {
             "`without_quorum` is `stop`"
         } else {
             "this node is not fenced by copies"
@@ -213,7 +211,7 @@ impl Session<'_> {
     }
 
     /// Builds a heartbeat that lists all copies. Every heartbeat starts from this one, including the last:
-    /// the leader takes a missing field as a sign of an older build.
+    /// the leader takes a missing field for a missing capability.
     pub(super) fn describe_node(&self) -> HeartbeatRequest {
         // Read the revision first, so that the state of the copies reflects at least these assignments.
         let installed = self.installer.revision();

@@ -95,7 +95,6 @@ pub struct LeaseWatch {
     clock: Arc<dyn Clock>,
     held: Arc<Mutex<(Incarnation, Lease)>>,
     renewal: Arc<Notify>,
-    is_always_required: Arc<AtomicBool>,
     /// The node has ended its lease to shut down, and still forwards the requests that it has queued.
     is_leaving: Arc<AtomicBool>,
     /// The length of the last grant.
@@ -122,7 +121,6 @@ impl LeaseWatch {
             clock,
             held: Arc::default(),
             renewal: Arc::default(),
-            is_always_required: Arc::default(),
             is_leaving: Arc::default(),
             length_ms: Arc::default(),
             min_in_sync: Arc::new(AtomicU32::new(1)),
@@ -190,17 +188,7 @@ impl LeaseWatch {
     /// Returns the lease expiry, and what the node does after it.
     pub(crate) fn terms(&self) -> (u64, WithoutQuorum) {
         let lease = &self.held().1;
-        (lease.until_ms, if self.is_always_required() { WithoutQuorum::Stop } else { lease.without_quorum })
-    }
-
-    /// Makes the node stop serving whenever its lease expires, in all sessions and whatever the cluster's setting is.
-    pub(crate) fn require_always(&self) {
-        self.is_always_required.store(true, Ordering::Release);
-    }
-
-    /// Whether [`LeaseWatch::require_always`] was called.
-    pub(crate) fn is_always_required(&self) -> bool {
-        self.is_always_required.load(Ordering::Acquire)
+        (lease.until_ms, lease.without_quorum)
     }
 
     pub(crate) fn set_without_quorum(&self, without_quorum: WithoutQuorum) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, Revision};
-use ruvector_cluster_protocol::wire::{AssignedCollection, Checkpoints, Problem};
+use ruvector_cluster_protocol::wire::{AssignedCollection, Checkpoints};
 use serde::Deserialize;
 
 use super::{Agent, AgentError};
@@ -23,9 +23,6 @@ pub(super) struct Registered {
     pub(super) collections: Vec<AssignedCollection>,
     /// After an accepted data loss: the address of the node's previous process, if that process may still serve.
     must_stop_addr: Option<String>,
-    /// The fields of the request that the control node doesn't know.
-    #[serde(default)]
-    ignored: Vec<String>,
     node: Option<RegisteredNode>,
 }
 
@@ -57,9 +54,6 @@ impl Agent {
     /// returned, it knows which other nodes to wait for.
     async fn enter(&self, registration: &Call) -> Result<Registered, ControlError> {
         let mut registered = self.control.send::<Registered>(registration).await?.body;
-        if registered.ignored.iter().any(|field| field == "named_only") {
-            return Err(self.named_only_is_unsupported());
-        }
         registered.node.iter().for_each(|node| self.warn_of_labels(node));
         if let Some(addr) = &registered.must_stop_addr {
             tracing::warn!(
@@ -112,24 +106,6 @@ impl Agent {
             tracing::warn!(node = %self.config.node, error, "registration failed, retrying");
             tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }
-    }
-
-    /// Returns the refusal that an older control node can't make itself. It would assign shards of `default` to this node.
-    fn named_only_is_unsupported(&self) -> ControlError {
-        ControlError::Refused(Box::new(Problem {
-            r#type: "urn:ruvector-cluster:problem:invalid".to_owned(),
-            title: "invalid".to_owned(),
-            status: 422,
-            detail: format!(
-                "this data node holds only named collections, which need all control nodes to run 0.1.12 or later: upgrade \
-                 them, or configure {} for the collection `default`; they list the node until it is removed",
-                self.config.node
-            ),
-            code: "invalid".to_owned(),
-            retryable: false,
-            leader_url: None,
-            request_id: String::new(),
-        }))
     }
 }
 

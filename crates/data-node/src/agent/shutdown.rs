@@ -65,8 +65,7 @@ impl Session<'_> {
         while self.report_stop().await && timeout(REPORT_AGAIN, self.until_unfollowed()).await.is_err() {}
     }
 
-    /// Reports the end of the lease. Returns whether the control nodes accepted that. Older builds don't, and wait for the lease
-    /// to expire.
+    /// Reports the end of the lease. Returns whether the control nodes accepted that.
     async fn report_stop(&self) -> bool {
         // The final positions of the copies become checkpoints.
         let mut request = self.describe_node();

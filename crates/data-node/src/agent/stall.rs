@@ -108,10 +108,10 @@ impl Detector {
         self.peers_ms = peers_ms.unwrap_or(0);
         let is_lasting =
             self.slow_since_ms.is_some_and(|since_ms| self.now_ms >= since_ms + DiskReport::HUNG_MS);
-        // Every node that measures reports at least 1 ms. So 0 means that the others are older builds, unless there are none.
+        // Every node that measures reports at least 1 ms. So 0 means that the others don't measure, unless there are none.
         let has_stalled = match peers_ms.filter(|ms| *ms > 0 || self.last.is_alone) {
             Some(peers_ms) => is_lasting && self.latency_ms() >= peers_ms.saturating_mul(FAR_SLOWER),
-            // The leader is new, or of an older build.
+            // The leader is new, or has no figure.
             None => self.last.wait_ms >= DEAD_MS,
         };
         if has_stalled && self.stall.is_none() {

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::deletions::Deletions;
 use super::fills::Fills;
-use super::outside::{Addressee, ConfirmCall, ConfirmError};
+use super::outside::{Addressee, ConfirmCall};
 use super::pacing::MAX_PACED;
 use super::suspects::Suspects;
 use super::task_input::TaskInput;
@@ -81,18 +81,17 @@ impl Links {
         request: Request,
     ) -> Option<Answer> {
         let addressee = incarnation.map(|incarnation| Addressee { cut, ..self.addressee(incarnation) });
-        let call = self.parts.messenger.message_to(to, addressee, shard, &self.parts.node, request);
+        let call = self.parts.messenger.message(to, addressee, shard, &self.parts.node, request);
         self.suspects.watch(to, call, Option::is_some).await
     }
 
-    /// Measures the round trip to a node, with a request that confirms no shard. [`Messenger::probe`](super::Messenger::probe) would
-    /// not do, since by default it succeeds at once.
+    /// Measures the round trip to a node, with a request that confirms no shard.
     pub(super) async fn probe_round_trip(self: Arc<Self>, to: NodeAddr) {
         let Parts { node, clock, lease, messenger, .. } = &*self.parts;
         let (incarnation, addressee) = (lease.incarnation(), self.addressee(Incarnation(0)));
         let call = ConfirmCall { from: node.clone(), incarnation, to: addressee, shards: Vec::new() };
         let sent_ms = clock.boot_ms();
-        if let Ok(Ok(_)) = tokio::time::timeout(CONFIRM_TIMEOUT, messenger.confirm(&to, call)).await {
+        if let Ok(Some(_)) = tokio::time::timeout(CONFIRM_TIMEOUT, messenger.confirm(&to, call)).await {
             let now_ms = clock.boot_ms();
             lease.slow_peers().on_round_trip(&to.node, now_ms.saturating_sub(sent_ms), now_ms);
         }
@@ -161,17 +160,16 @@ impl Links {
         let sent_ms = self.parts.clock.boot_ms();
         let sending = async {
             let sending = tokio::time::timeout(CONFIRM_TIMEOUT, self.parts.messenger.confirm(&to, call));
-            sending.await.unwrap_or(Err(ConfirmError::NoResponse))
+            sending.await.ok().flatten()
         };
-        let response = self.suspects.watch(&to, sending, |sent| *sent != Err(ConfirmError::NoResponse)).await;
+        let response = self.suspects.watch(&to, sending, Option::is_some).await;
         let count = requests.len();
         for (index, (request, task)) in requests.into_values().enumerate() {
             let result = match &response {
-                Ok(all) if all.len() == count => {
+                Some(all) if all.len() == count => {
                     ConfirmationResult::Response { sent_ms, confirmation: all[index] }
                 }
-                Ok(_) | Err(ConfirmError::NoResponse) => ConfirmationResult::Failed,
-                Err(ConfirmError::Unsupported) => ConfirmationResult::Unsupported,
+                Some(_) | None => ConfirmationResult::Failed,
             };
             if task.send(TaskInput::Replica(Input::Confirmed { call: request.call, result })).is_err() {
                 tracing::trace!("a confirmation arrived after the shard's task exited");

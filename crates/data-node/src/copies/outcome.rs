@@ -67,7 +67,7 @@ impl Outcome<Position> {
         match reply {
             Reply::Written { position } => Self::Done { epoch: position.epoch, body: position },
             Reply::Repeated { epoch, position } => Self::Done { epoch, body: position },
-            // Released nodes know no other outcome for a skipped write.
+            // Nodes of 0.1.17 know no other outcome for a skipped write.
             Reply::ConditionFailed { epoch } => Self::Done { epoch, body: Position::default() },
             Reply::Refused(refusal) => refusal.into(),
             Reply::ReadAt { .. } => {

@@ -42,62 +42,32 @@ pub struct ConfirmCall {
     pub shards: Vec<(ShardId, Epoch)>,
 }
 
-/// Why a [`ConfirmCall`] returned no confirmations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfirmError {
-    /// The call failed.
-    #[error("the called data node did not respond")]
-    NoResponse,
-    /// The receiver or the transport does not know this call.
-    #[error("the called data node or the transport does not support requests to confirm a primary's epoch")]
-    Unsupported,
-}
-
-/// The transport to other data nodes. Only `message` is required. The other methods make reads and failovers faster, and let
-/// the node serve without a lease.
+/// The transport to other data nodes.
 #[async_trait]
 pub trait Messenger: Send + Sync + 'static {
-    /// Sends a message about `shard` from `from` to the node `to`, and returns the response. Returns `None` if there is no
-    /// response; the message may still have arrived. The protocol tolerates lost, duplicated and delayed messages.
+    /// Delivers a message about `shard` from `from` to [`Copies::message`](super::Copies::message) on the node `to`, and returns
+    /// the response. Returns `None` if there is no response; the message may still have arrived. The protocol tolerates lost,
+    /// duplicated and delayed messages.
     ///
-    /// To ensure correctness, a response must belong to this message, and come from a node with that name. To ensure progress,
-    /// the call must return within a bounded time: a few times the 1 s after which a primary stops waiting for a response.
-    async fn message(&self, to: &NodeAddr, shard: ShardId, from: &NodeId, request: Request)
-    -> Option<Answer>;
-
-    /// Like `message`, but delivers `addressee` too. The receiver passes it to [`Copies::message_for`](super::Copies::message_for).
-    async fn message_to(
+    /// To ensure correctness, `addressee` must be delivered too. A response must belong to this message, and come from a node with
+    /// that name. To ensure progress, the call must return within a bounded time: a few times the 1 s after which a primary stops
+    /// waiting for a response.
+    async fn message(
         &self,
         to: &NodeAddr,
-        _addressee: Option<Addressee>,
+        addressee: Option<Addressee>,
         shard: ShardId,
         from: &NodeId,
         request: Request,
-    ) -> Option<Answer> {
-        self.message(to, shard, from, request).await
-    }
+    ) -> Option<Answer>;
 
-    /// Whether this transport implements `message_to`. If not, a copy on an older disk or in a restored cluster can't tell that it
-    /// must refuse this node's messages. The node then stops serving when its lease expires, even if `without_quorum` is `serve`.
-    fn delivers_addressee(&self) -> bool {
-        false
-    }
-
-    /// Delivers `call` to [`Copies::confirm`](super::Copies::confirm) on the node `to`, and returns the result. Without this
-    /// method, each read costs a message to every other copy.
-    ///
-    /// # Errors
-    /// [`ConfirmError`].
-    async fn confirm(&self, _to: &NodeAddr, _call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
-        Err(ConfirmError::Unsupported)
-    }
+    /// Delivers `call` to [`Copies::confirm`](super::Copies::confirm) on the node `to`, and returns the result. Returns `None` if
+    /// there is no response.
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Option<Vec<Confirmation>>;
 
     /// Sends a cheap request to the node `to`, and returns whether that node responded. A refused connection must fail at once. The
-    /// caller sets the timeout. Without this method, the node suspects no other node, and failovers wait for leases.
-    async fn probe(&self, _to: &NodeAddr) -> bool {
-        true
-    }
+    /// caller sets the timeout.
+    async fn probe(&self, to: &NodeAddr) -> bool;
 }
 
 /// A runtime for tasks.

@@ -89,7 +89,7 @@ struct Division {
 
 impl<N: NodeStore> Copies<N> {
     pub(super) fn can_split(&self) -> bool {
-        self.store.can_split() && self.parts.messenger.delivers_addressee()
+        self.store.can_split()
     }
 
     fn local(&self, shard: ShardId) -> Local {

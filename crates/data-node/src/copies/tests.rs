@@ -281,7 +281,7 @@ async fn unknown_shard_is_refused() {
     let node = Node::start(1, &Net::default(), Arc::new(TokioSpawn)).await;
     assert_eq!(node.write("k", None).await, Outcome::NotPrimary { epoch: Epoch(0), primary: None });
     let request = Request::Adopt { epoch: Epoch(1), marks: Vec::new() };
-    assert_eq!(node.copies.message(SHARD, world::name(2), request).await, Answer::NoCopy);
+    assert_eq!(node.copies.message(None, SHARD, world::name(2), request).await, Answer::NoCopy);
     assert_eq!(node.copies.size(SHARD), None);
 }
 
@@ -400,7 +400,7 @@ async fn conditional_write_sees_a_write_whose_outcome_was_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn position_is_no_condition_for_the_released_write() {
+async fn position_is_no_condition_for_a_plain_write() {
     let (node, position) = (alone().await, Position { epoch: Epoch(9), n: 9 });
     node.copies.write(SHARD, None, vec![Write { position, key: "first".into(), value: None }]).await;
     assert!(node.disk().await.writes.is_empty());

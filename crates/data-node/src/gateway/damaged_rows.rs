@@ -4,8 +4,6 @@
 //! lost. If they wait for their repair, the gateway retries as usual, and names them if the deadline passes.
 //!
 //! A lost row can come back, so nothing here outlasts a request, and the error is retryable.
-//!
-//! Caveat: a released build names no rows. The gateway then knows only what its own copy shows, if it has one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

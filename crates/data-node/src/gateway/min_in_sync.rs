@@ -1,7 +1,7 @@
 //! Explains a write that failed because its shard has fewer in-sync copies than the setting `min_in_sync`.
 //!
-//! Only the primary enforces the setting. Its refusal carries no reason, because released nodes must be able
-//! to decode it. So the gateway looks for the reason in its map, after the write has failed.
+//! Only the primary enforces the setting. Its refusal carries no reason,
+//! so the gateway looks for the reason in its map, after the write has failed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

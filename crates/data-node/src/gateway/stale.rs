@@ -2,8 +2,7 @@
 //! node, so a stale read needs neither a primary nor a control node.
 //!
 //! The node that received the read from the client (the *gateway*) prefers its own copy, and then those in its zone. It
-//! tries equally near copies in random order, and skips nodes that are down or suspected. A node of a build before 0.1.3 treats
-//! the read as linearizable, and so may refuse or delay the read. The gateway then tries the next copy.
+//! tries equally near copies in random order, and skips nodes that are down or suspected.
 
 use std::time::Duration;
 
@@ -113,14 +112,14 @@ impl<S: ShardStore> Gateway<S> {
         key: &Key,
         attempts: &Attempts,
     ) -> Result<(NodeId, ReadOutcome<Write>), RequestError> {
-        // The call names no epoch, since a released build would hold or refuse it if its own epoch differs.
+        // The call names no epoch, since any in-sync copy may serve it.
         let (fence, consistency) = (attempts.scope.fence().cloned(), Consistency::Stale);
         let authority = self.peers.authority_of(&attempts.scope.caller);
         let call = ReadCall { epoch: None, key: key.clone(), fence, consistency, authority };
         let outcome = if at.node == self.node {
             self.read_here(shard, call, attempts.deadline).await?
         } else {
-            let read = self.peers.read_with_damage(&at.node, &at.addr, shard, &call, attempts.left_ms());
+            let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
             let read = self.forward(&at, &[], AbandonOnce::Suspected, read).await;
             attempts.scope.check(read.as_ref())?;
             read.and_then(Result::ok).unwrap_or(ReadOutcome::NO_RESPONSE)

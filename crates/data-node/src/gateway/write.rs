@@ -118,7 +118,7 @@ impl<S: ShardStore> Gateway<S> {
         })
     }
 
-    /// Executes writes that another node forwarded. Rejects oversized values again, because nodes of older builds accept them.
+    /// Executes writes that another node forwarded. Rejects oversized values again, since the sender may have another limit.
     pub(crate) async fn write_here(
         &self,
         shard: ShardId,
@@ -220,7 +220,7 @@ impl<S: ShardStore> Gateway<S> {
             let tried = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
             let outcomes = match tried {
                 Ok(outcomes) => outcomes,
-                Err(refusal @ (RequestError::Unsupported(_) | RequestError::TokenRefused)) => {
+                Err(refusal @ RequestError::TokenRefused) => {
                     pending.extend(later);
                     break refusal;
                 }
@@ -353,9 +353,6 @@ impl<S: ShardStore> Gateway<S> {
             Some(Ok(_)) if call.is_marker() => Ok(vec![Outcome::Done { epoch, body: Position::default() }]),
             Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
                 Err(Throttling(target.at.node.clone()))
-            }
-            Some(Err(PeerError::Status(StatusCode::BAD_REQUEST))) if call.is_for_missing_rows() => {
-                return Err(RequestError::Unsupported(target.at.node.clone()));
             }
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),

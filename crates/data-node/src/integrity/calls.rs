@@ -1,15 +1,11 @@
 //! Sends and handles the calls for repairs and scrubs (crates/data-node/PROTOCOL.md, "Damaged rows").
 
-use futures::future::join_all;
-use http::StatusCode;
 use ruvector_cluster_protocol::ids::{Position, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Integrity;
-use crate::copies::Outcome;
-use crate::peers::peer_error::PeerError;
-use crate::peers::{Consistency, ReadCall, Timeouts};
+use crate::peers::Timeouts;
 use crate::replica::Key;
 use crate::replica::digest::Digest;
 use crate::replica::fork::Fork;
@@ -20,8 +16,6 @@ use crate::store::content::{Stage, Version};
 
 /// The same as for replication messages.
 const TIMEOUTS: Timeouts = Timeouts { idle_ms: 3_000, total_ms: 60_000 };
-/// The number of concurrent reads at a released build.
-const MAX_SINGLE_READS: usize = 32;
 
 /// `POST /peer/v1/shards/{id}/rows`.
 #[derive(Serialize, Deserialize)]
@@ -33,10 +27,9 @@ pub(crate) struct RowsCall {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Rows {
     /// The copy's last position before the read.
-    pub(super) at: Option<Position>,
+    pub(super) at: Position,
     /// The number of cuts that it had made after the read.
-    #[serde(default)]
-    pub(super) cuts: Option<usize>,
+    pub(super) cuts: usize,
     pub(super) rows: Vec<Write>,
     /// Its disk has failed to read some rows, which it may still supply later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -50,10 +43,10 @@ pub(crate) struct MissingCall {
 }
 
 /// The first damaged and lost rows after the key of a [`MissingCall`], in order. The list is empty at the end.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Missing {
-    /// The number of cuts that the copy has made. `None` stands for a released build, which says nothing about its copy.
-    pub(super) cuts: Option<usize>,
+    /// The number of cuts that the copy has made.
+    pub(super) cuts: usize,
     pub(super) rows: Vec<Version>,
     /// The forks of the copy's log. 0.1.17 sends none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -99,16 +92,15 @@ impl<S: ShardStore> Integrity<S> {
     pub(crate) async fn answer_rows(&self, shard: ShardId, call: RowsCall) -> Option<Rows> {
         let store = self.copies.store(shard)?;
         let (at, rows) = store.run(move |kept| kept.read_for_repair(&call.keys)).await??;
-        let (cuts, has_read_errors) =
-            (store.inner().inspect(|content| content.cuts.len()), store.inner().may_have_unreadable_rows());
-        Some(Rows { at: Some(at), cuts, rows, has_read_errors })
+        let cuts = store.inner().inspect(|content| content.cuts.len())?;
+        Some(Rows { at, cuts, rows, has_read_errors: store.inner().may_have_unreadable_rows() })
     }
 
     /// Returns `None` if this node has no full copy.
     pub(crate) fn answer_missing(&self, shard: ShardId, call: &MissingCall) -> Option<Missing> {
         let store = self.copies.store(shard)?;
         let (cuts, rows) = store.inner().missing_rows(call.after.as_ref())?;
-        Some(Missing { cuts: Some(cuts), rows, forks: store.inner().current_forks() })
+        Some(Missing { cuts, rows, forks: store.inner().current_forks() })
     }
 
     /// Durably stores the rows that the copy lacks. Returns the number of cuts that it has made by then, or `None` if it fails.
@@ -127,10 +119,7 @@ impl<S: ShardStore> Integrity<S> {
         after: Option<Key>,
     ) -> Option<Missing> {
         let path = format!("shards/{shard}/missing");
-        match self.peers.post(&at.node, &at.addr, &path, &MissingCall { after }, TIMEOUTS).await {
-            Err(PeerError::Status(StatusCode::NOT_FOUND)) => Some(Missing::default()),
-            missing => missing.ok()?,
-        }
+        self.peers.post(&at.node, &at.addr, &path, &MissingCall { after }, TIMEOUTS).await.ok()?
     }
 
     /// Returns whether the rows are durable at `to`. After more than `cut_count` cuts, some may belong to another shard instead.
@@ -159,19 +148,21 @@ impl<S: ShardStore> Integrity<S> {
     }
 
     /// Holds back a chunk that has a placeholder for a row that an in-sync copy may still have, since a move may delete that copy
-    /// next. A released build accepts no placeholders at all.
-    pub(crate) fn screen(&self, shard: ShardId, answer: Answer, accepts_placeholders: bool) -> Answer {
+    /// next.
+    pub(crate) fn screen(&self, shard: ShardId, answer: Answer) -> Answer {
         let Answer::Chunk { epoch, chunk, .. } = &answer else { return answer };
         let stage = |key: &Key| self.copies.store(shard)?.inner().inspect(|content| content.stage(key))?;
+        let mut placeholders = chunk.writes.iter().filter(|write| write.is_placeholder()).peekable();
+        if placeholders.peek().is_none() {
+            return answer;
+        }
         // A replica that is out of sync may have the row, so its fill must not wait. If there is none, the row waits for read
         // errors to pass. The target of a move would know nothing of those, and take it for lost.
-        let needed = || match self.members(shard) {
+        let needed = match self.members(shard) {
             Some(members) if members.is_complete => Stage::Lost,
             Some(_) | None => Stage::Waiting,
         };
-        let mut placeholders = chunk.writes.iter().filter(|write| write.is_placeholder()).peekable();
-        let needed = placeholders.peek().filter(|_| accepts_placeholders).map(|_| needed());
-        if placeholders.all(|write| needed.is_some() && stage(&write.key) >= needed) {
+        if placeholders.all(|write| stage(&write.key) >= Some(needed)) {
             return answer;
         }
         self.copies.node_store().repairs.alarm.notify_one();
@@ -184,29 +175,11 @@ impl<S: ShardStore> Integrity<S> {
         match self.peers.post(&from.node, &from.addr, &format!("shards/{shard}/rows"), &call, TIMEOUTS).await
         {
             Ok(rows) => rows,
-            Err(PeerError::Status(StatusCode::NOT_FOUND)) => {
-                // A released build returns the stamp with a client's read.
-                let reads =
-                    call.keys.into_iter().take(MAX_SINGLE_READS).map(|key| self.read(from, shard, key));
-                Some(Rows {
-                    at: None,
-                    cuts: None,
-                    has_read_errors: false,
-                    rows: join_all(reads).await.into_iter().map_while(|row| row).collect(),
-                })
-            }
             Err(error) => {
                 tracing::debug!(%shard, from = %from.node, %error, "cannot fetch rows for a repair");
                 None
             }
         }
-    }
-
-    async fn read(&self, from: &NodeAddr, shard: ShardId, key: Key) -> Option<Write> {
-        let call =
-            ReadCall { epoch: None, key, fence: None, consistency: Consistency::Stale, authority: None };
-        let read = self.peers.read(&from.node, &from.addr, shard, &call, TIMEOUTS.idle_ms).await;
-        if let Ok(Outcome::Done { body, .. }) = read { Some(body) } else { None }
     }
 
     /// Returns another copy's versions of the range of `own`, which starts after `after`.

@@ -23,7 +23,7 @@ impl<S: ShardStore> Integrity<S> {
             // A copy that restarted from an older disk stays in the in-sync set until its primary notices.
             let mut needed = Position::default();
             for other in &members.others {
-                needed = needed.max(self.fetch(other, shard, &[]).await?.at?);
+                needed = needed.max(self.fetch(other, shard, &[]).await?.at);
             }
             Some(needed)
         };

@@ -120,8 +120,7 @@ impl<S: ShardStore> Integrity<S> {
     /// Whether another in-sync copy is open, and lacks no row.
     async fn has_whole_peer(&self, shard: ShardId) -> bool {
         for peer in self.members(shard).into_iter().flat_map(|members| members.others) {
-            if matches!(self.missing_at(&peer, shard, None).await, Some(missing) if missing.cuts.is_some() && missing.rows.is_empty())
-            {
+            if self.missing_at(&peer, shard, None).await.is_some_and(|missing| missing.rows.is_empty()) {
                 return true;
             }
         }
@@ -197,7 +196,7 @@ impl<S: ShardStore> Integrity<S> {
                     good.push(row);
                     continue;
                 }
-                if verdict::is_in_doubt(version.position, row.position, fetched.at.zip(fetched.cuts), own) {
+                if verdict::is_in_doubt(version.position, row.position, (fetched.at, fetched.cuts), own) {
                     doubts.keys.insert(version.key.clone());
                 }
                 doubts.has_unreadable_source |= fetched.has_read_errors;

@@ -7,8 +7,6 @@
 //! which shards now have the copy's keys, so the rows also reach the halves of later splits.
 //!
 //! The same responses have the forks of the in-sync copies. Rows beyond one of those are saved as displaced rows.
-//!
-//! Caveat: an in-sync copy of a release before 0.1.14 can't be supplied. If the shard has no other, the deletion proceeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -165,16 +163,14 @@ impl<S: ShardStore> Integrity<S> {
         loop {
             let after = wanted.last().map(|row| row.key.clone());
             let missing = self.missing_at(target, part, after).await.ok_or(Pending::Unreachable(part))?;
-            match missing.cuts {
-                // A released build says nothing about its copy.
-                None => return Ok(Supplied::AllThatWeHave),
-                Some(cuts) if cuts > cut_count => return Err(Pending::Map),
-                Some(_) if missing.rows.is_empty() => {
-                    forks.extend(missing.forks);
-                    break;
-                }
-                Some(_) => wanted.extend(missing.rows),
+            if missing.cuts > cut_count {
+                return Err(Pending::Map);
             }
+            if missing.rows.is_empty() {
+                forks.extend(missing.forks);
+                break;
+            }
+            wanted.extend(missing.rows);
         }
         if wanted.is_empty() {
             return Ok(Supplied::NothingMissing);

@@ -9,17 +9,12 @@ use crate::store::content::Stage;
 pub(super) type Level = (Position, usize);
 
 /// Whether a write in flight may explain why a source has `found` instead of the `wanted` stamp. The key then gets a new value, or
-/// the source is about to get the wanted one. `source` is `None` for a released build, which does not say.
-pub(super) fn is_in_doubt(
-    wanted: Position,
-    found: Position,
-    source: Option<Level>,
-    own: Option<Level>,
-) -> bool {
+/// the source is about to get the wanted one.
+pub(super) fn is_in_doubt(wanted: Position, found: Position, source: Level, own: Option<Level>) -> bool {
     // A copy that has made another cut lacks the keys of the split-off shard, at the same position.
-    let is_level = source.is_some() && source == own;
+    let is_level = Some(source) == own;
     // The source notes its position before it reads.
-    let was_written_meanwhile = source.is_some_and(|(at, _)| found > at);
+    let was_written_meanwhile = found > source.0;
     found != wanted && (!is_level || was_written_meanwhile)
 }
 
@@ -73,13 +68,12 @@ mod tests {
     fn another_stamp_is_evidence_only_from_a_source_at_the_same_level() {
         let at = |n| Position::from((1, n));
         for (found, source, expected) in [
-            (3, Some((at(9), 0)), false),
-            (3, Some((at(4), 0)), false),
-            (2, Some((at(9), 0)), false),
-            (2, Some((at(2), 0)), true),
-            (0, Some((at(9), 1)), true),
-            (10, Some((at(9), 0)), true),
-            (2, None, true),
+            (3, (at(9), 0), false),
+            (3, (at(4), 0), false),
+            (2, (at(9), 0), false),
+            (2, (at(2), 0), true),
+            (0, (at(9), 1), true),
+            (10, (at(9), 0), true),
         ] {
             assert_eq!(
                 is_in_doubt(at(3), at(found), source, Some((at(9), 0))),

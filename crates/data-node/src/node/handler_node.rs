@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::clock::SystemClock;
-use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::ShardId;
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
@@ -23,7 +22,6 @@ pub struct HandlerNode {
     handled: Arc<HandlerHost>,
     agent: Mutex<Agent>,
     restart: Arc<Notify>,
-    control: ControlClient,
     lease: LeaseWatch,
     /// Renews the certificate, also while the node is not registered.
     _renewing: Option<AbortOnDropHandle<()>>,
@@ -64,11 +62,11 @@ impl HandlerNode {
         handled.never_infer_copies();
         let host = Arc::new(PersistingHost::new(handled.clone(), dir.clone()).without_disk());
         let config = AgentConfig::new(id, config.registration(dir.identity().store_id));
-        let agent = Agent::new(config, control.clone(), host, Arc::new(SystemClock), lease.clone(), outbox)
+        let agent = Agent::new(config, control, host, Arc::new(SystemClock), lease.clone(), outbox)
             .remembering_in(dir.path())
             .of_kind(kind.to_owned());
         let restart = agent.restart_signal();
-        Ok(Self { handled, agent: Mutex::new(agent), restart, control, lease, _renewing: renewing })
+        Ok(Self { handled, agent: Mutex::new(agent), restart, lease, _renewing: renewing })
     }
 
     /// Like [`Agent::run`]. After `Ok`, another call registers the node again.
@@ -97,10 +95,5 @@ impl HandlerNode {
     /// Returns the length of the last lease that was granted, or 0 before the first.
     pub fn lease_ms(&self) -> u64 {
         self.lease.length_ms()
-    }
-
-    /// Returns the client of the control nodes.
-    pub fn control(&self) -> &ControlClient {
-        &self.control
     }
 }

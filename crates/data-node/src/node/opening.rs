@@ -113,7 +113,7 @@ impl<S: ShardStore> DataNode<S> {
         send_forks(&peers, &copies);
         let stop = CancellationToken::new();
         let router = Router::start(control.clone(), stop.clone());
-        peers.follow(control.clone(), router.cache().clone());
+        peers.follow(router.cache().clone());
         let (node_id, reachability, server_state) =
             (config.node_id.clone(), Reachability::default(), ServerState::default());
         // Use separate connections, so that replication messages never queue behind client requests.

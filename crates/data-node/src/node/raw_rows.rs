@@ -27,8 +27,7 @@ pub fn search_options_of(piece: Piece) -> SearchOptions {
 /// Writes the rows that are still missing. Returns the keys of the others, in no particular order.
 ///
 /// # Errors
-/// Those of [`DataNode::try_write`], and [`RequestError::Unsupported`] if a primary doesn't know such writes. The rows of other
-/// shards may be written even then.
+/// Those of [`DataNode::try_write`]. The rows of other shards may be written even then.
 pub async fn write_missing<S: ShardStore>(
     node: &DataNode<S>,
     rows: Vec<MissingRow>,

@@ -116,7 +116,7 @@ impl<S: ShardStore> Inner<S> {
         shard: ShardId,
         message: Message,
     ) -> Result<Vec<u8>, BadRequest> {
-        let Message { from, to, layout, placeholders, forks, mut request } = message;
+        let Message { from, to, layout, placeholders: _, forks, mut request } = message;
         check_sender(sender, &from)?;
         self.check_layout(Some(shard), layout)?;
         if let Some(store) = self.copies.store(shard)
@@ -126,8 +126,8 @@ impl<S: ShardStore> Inner<S> {
             // On another branch, equal positions are different writes.
             marks.retain(|mark| mark.epoch < branch.epoch);
         }
-        let answer = self.copies.message_for(to, shard, from, request).await;
-        to_json(&self.for_agent.integrity.screen(shard, answer, placeholders))
+        let answer = self.copies.message(to, shard, from, request).await;
+        to_json(&self.for_agent.integrity.screen(shard, answer))
     }
 }
 

@@ -2,11 +2,10 @@
 //! detector's probes.
 
 use async_trait::async_trait;
-use http::StatusCode;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
-use crate::copies::{Addressee, ConfirmCall, ConfirmError, Messenger};
+use crate::copies::{Addressee, ConfirmCall, Messenger};
 use crate::peers::peer_error::{Cause, PeerError};
 use crate::peers::reachability::Reachability;
 use crate::peers::{CONFIRM_PATH, Message, Peers, Timeouts};
@@ -44,16 +43,6 @@ impl Messenger for Peers {
     async fn message(
         &self,
         to: &NodeAddr,
-        shard: ShardId,
-        from: &NodeId,
-        request: Request,
-    ) -> Option<Answer> {
-        self.message_to(to, None, shard, from, request).await
-    }
-
-    async fn message_to(
-        &self,
-        to: &NodeAddr,
         addressee: Option<Addressee>,
         shard: ShardId,
         from: &NodeId,
@@ -75,24 +64,17 @@ impl Messenger for Peers {
         answer.inspect_err(log).ok()
     }
 
-    fn delivers_addressee(&self) -> bool {
-        true
-    }
-
-    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Option<Vec<Confirmation>> {
         // A request without shards measures the round trip. On a busy connection, it would wait behind the most delayed packet, so
         // a jittery link would look like a long one.
         let idle = call.shards.is_empty().then(|| {
             self.for_round_trips.get_or_init(|| self.for_clients(Reachability::default()).ok()).as_ref()
         });
         let peers = idle.flatten().unwrap_or(self);
-        peers.post(&to.node, &to.addr, CONFIRM_PATH, &call, TIMEOUTS).await.map_err(|error| match error {
-            PeerError::Status(StatusCode::NOT_FOUND) => ConfirmError::Unsupported,
-            error => {
-                tracing::debug!(to = %to.node, %error, "a request for confirmations failed");
-                ConfirmError::NoResponse
-            }
-        })
+        let confirmations = peers.post(&to.node, &to.addr, CONFIRM_PATH, &call, TIMEOUTS).await;
+        let log =
+            |error: &PeerError| tracing::debug!(to = %to.node, %error, "a request for confirmations failed");
+        confirmations.inspect_err(log).ok()
     }
 
     async fn probe(&self, to: &NodeAddr) -> bool {

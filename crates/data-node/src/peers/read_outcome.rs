@@ -20,7 +20,7 @@ pub(crate) struct DamagedRows {
     pub(crate) are_lost: bool,
 }
 
-/// Mirrors [`Outcome`], which is released and can't get a field. Flattening it would copy each result once more while decoding.
+/// Extends [`Outcome`], which writes use too. Flattening it would copy each result once more while decoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub(crate) enum ReadOutcome<T> {
@@ -43,7 +43,7 @@ pub(crate) enum ReadOutcome<T> {
         damaged: Option<DamagedRows>,
     },
     Unknown,
-    /// The copy's index is not ready. Only for a search that has asked for a warm copy, which no released build does.
+    /// The copy's index is not ready. Only for a search that has asked for a warm copy.
     Cold,
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_builds_share_the_encoding_and_ignore_damaged_rows() {
+    fn encoding_extends_that_of_an_outcome() {
         let epoch = Epoch(3);
         for outcome in [
             Outcome::Done { epoch, body: 7 },
@@ -109,9 +109,9 @@ mod tests {
             Outcome::Unavailable,
             Outcome::Unknown,
         ] {
-            let released = to_string(&outcome).unwrap();
-            assert_eq!(to_string(&ReadOutcome::new(outcome.clone(), || None)).unwrap(), released);
-            assert_eq!(from_str::<ReadOutcome<u8>>(&released).unwrap().into_parts(), (outcome, None));
+            let json = to_string(&outcome).unwrap();
+            assert_eq!(to_string(&ReadOutcome::new(outcome.clone(), || None)).unwrap(), json);
+            assert_eq!(from_str::<ReadOutcome<u8>>(&json).unwrap().into_parts(), (outcome, None));
         }
         let damaged = Some(DamagedRows { keys: vec!["k".into()], count: 1, are_lost: true });
         let current = to_string(&ReadOutcome::<u8>::Unavailable { damaged }).unwrap();

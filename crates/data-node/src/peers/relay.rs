@@ -13,9 +13,9 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
 use super::{Hello, Peers, Timeouts};
-use crate::peers::peer_error::{Cause, PeerError};
+use crate::peers::peer_error::PeerError;
 
-/// The first word of a relayed call's path. Builds without relays respond with 404.
+/// The first word of a relayed call's path.
 pub(crate) const RELAY_PATH: &str = "relay";
 /// The relay's timeout. It is longer than any caller's, and a caller that gives up cancels the call.
 const TIMEOUT_MS: u64 = 15_000;
@@ -42,10 +42,7 @@ impl Peers {
         timeouts: Timeouts,
     ) -> Result<Bytes, PeerError> {
         let path = format!("{RELAY_PATH}/{to}/{path}");
-        match self.post_directly(&relay.node, &relay.addr, &path, body, timeouts).await {
-            Err(PeerError::Status(StatusCode::NOT_FOUND)) => Err(PeerError::NotReached(Cause::Misdirected)),
-            result => result,
-        }
+        self.post_directly(&relay.node, &relay.addr, &path, body, timeouts).await
     }
 
     /// Whether `to` responds through `relay`, and can take this node's requests.
@@ -71,8 +68,8 @@ impl Peers {
 
     /// Looks a node up in the map. Returns `None` if this node's own link to it is bad, so that the caller tries another.
     fn relay_target(&self, name: &str) -> Option<NodeAddr> {
-        let ((_, map), node) = (self.cluster.get()?, NodeId::new(name).ok()?);
-        let addr = map.load()?.node(&node)?.addr()?.to_owned();
+        let node = NodeId::new(name).ok()?;
+        let addr = self.map.get()?.load()?.node(&node)?.addr()?.to_owned();
         let to = NodeAddr { node, addr };
         self.relays.as_ref()?.may_relay_to(&to).then_some(to)
     }

@@ -1,7 +1,6 @@
 //! Defines the call by which a node forwards its clients' writes to a primary.
 //!
-//! Released builds ignore unknown fields, so they would apply a write whose condition they don't know. A call with writes of
-//! missing rows therefore lacks the field `writes`, which they require. They respond with 400, and their relays pass that on.
+//! Writes of missing rows travel in the field `if_missing` instead of `writes`.
 //!
 //! A marker travels as a call without writes, so a node of 0.1.17 does nothing, and returns no outcome.
 
@@ -19,7 +18,7 @@ use crate::replica::origins::Origin;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "WireCall", into = "WireCall")]
 pub(crate) struct WriteCall {
-    /// The database layout of the forwarding node; `None` from older builds.
+    /// The database layout of the forwarding node; `None` if it holds only named collections.
     pub(crate) layout: Option<LayoutHash>,
     /// The kind of the forwarding node, if it has one.
     pub(crate) kind: Option<String>,
@@ -61,7 +60,7 @@ impl WriteCall {
         self.writes.first().is_some_and(|write| write.marker_cuts.is_some())
     }
 
-    pub(crate) fn is_for_missing_rows(&self) -> bool {
+    fn is_for_missing_rows(&self) -> bool {
         self.writes.iter().any(|write| write.if_missing)
     }
 }
@@ -124,9 +123,9 @@ mod tests {
     use crate::replica::wire::Write;
 
     #[test]
-    fn released_nodes_decode_all_writes_but_those_of_missing_rows() {
+    fn writes_of_missing_rows_have_a_field_of_their_own() {
         #[derive(Deserialize)]
-        struct ReleasedCall {
+        struct PlainCall {
             writes: Vec<Write>,
         }
         for if_missing in [false, true] {
@@ -134,8 +133,8 @@ mod tests {
             let call =
                 WriteCall { layout: None, kind: None, epoch: None, writes, fence: None, authority: None };
             let json = serde_json::to_string(&call).unwrap();
-            let released = serde_json::from_str::<ReleasedCall>(&json).ok().map(|call| call.writes.len());
-            assert_eq!(released, (!if_missing).then_some(1), "{json}");
+            let plain = serde_json::from_str::<PlainCall>(&json).ok().map(|call| call.writes.len());
+            assert_eq!(plain, (!if_missing).then_some(1), "{json}");
             assert_eq!(serde_json::from_str::<WriteCall>(&json).unwrap().writes, call.writes);
         }
     }

@@ -212,8 +212,7 @@ pub(super) fn answer(epoch: Epoch, have: Option<&OwnRange>, mut chunk: Chunk) ->
         chunk.writes.retain(|_| is_missing.next().unwrap_or(true));
         same = runs(indexes.into_iter().flatten());
     }
-    let digest = Some(Digest::of_chunk(&chunk, &same));
-    Answer::Chunk { epoch, chunk, same, digest }
+    Answer::chunk(epoch, chunk, same)
 }
 
 /// Combines consecutive indices into runs.

@@ -99,8 +99,6 @@ pub enum ConfirmationResult {
     },
     /// There was no response.
     Failed,
-    /// The node or the transport does not support confirmations. The primary uses an empty `forward` instead.
-    Unsupported,
 }
 
 /// The fencing state of a copy, in any role.
@@ -136,7 +134,6 @@ pub(super) struct Confirmations {
     /// When the first request that failed since the last confirmation was issued.
     silent_since_ms: Option<u64>,
     quiet_until_ms: u64,
-    is_unsupported: bool,
     /// The copy should be sent a `forward`, even an empty one.
     pub(super) needs_forward: bool,
 }
@@ -273,9 +270,6 @@ impl Replica {
             ConfirmationResult::Failed => {
                 waiting.fail(issued_ms, now_ms.saturating_add(self.limits.retry_ms))
             }
-            ConfirmationResult::Unsupported => {
-                (waiting.is_unsupported, waiting.silent_since_ms) = (true, None)
-            }
         }
     }
 
@@ -374,11 +368,6 @@ impl Replica {
         for (node, peer) in lead.peers.iter_mut().filter(|(_, peer)| !peer.down) {
             let (known, is_required) = (&mut peer.confirmations, lead.in_sync.requires(node));
             let is_needed = is_required && reads.waiting.is_some_and(|after| !known.cover(after, now_ms));
-            // A node without confirmations confirms the epoch by responding to a forward, and promises nothing.
-            if known.is_unsupported {
-                known.needs_forward |= is_needed;
-                continue;
-            }
             let left_ms = known.promised_until_ms.saturating_sub(now_ms);
             // No read waits for a copy that is set aside. Its responses show when its node has recovered.
             let renews = (is_required || peer.is_set_aside) && reads.any_started && left_ms < RENEW_BELOW_MS;

@@ -260,9 +260,9 @@ impl Replica {
         }
     }
 
-    fn take_chunk(&mut self, chunk: Chunk, same: &[SameRun], digest: Option<Digest>) -> Result<(), Damaged> {
+    fn take_chunk(&mut self, chunk: Chunk, same: &[SameRun], digest: Digest) -> Result<(), Damaged> {
         let Some(fill) = &mut self.fill else { return Ok(()) };
-        let is_intact = digest.is_none_or(|digest| digest == Digest::of_chunk(&chunk, same));
+        let is_intact = digest == Digest::of_chunk(&chunk, same);
         let is_asked_for = chunk.after == fill.after && (fill.is_compared || same.is_empty());
         if !is_intact || !is_asked_for || !is_range(&chunk) {
             return Err(Damaged);

@@ -154,7 +154,7 @@ impl Replica {
         })
     }
 
-    /// Resumes serving after a rejected yield, as with older control nodes. `stale_epoch` is the exception, since it may be the
+    /// Resumes serving after a rejected yield. `stale_epoch` is the exception, since it may be the
     /// response to a repeat of an accepted report. An unverified primary repeats the report.
     pub(super) fn on_yield_refused(&mut self, code: &str) {
         if let Some(lead) = self.lead.as_mut().filter(|lead| lead.is_verified && code != "stale_epoch") {

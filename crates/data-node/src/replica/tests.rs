@@ -484,10 +484,11 @@ fn late_duplicate_alignment_changes_nothing() {
 #[test]
 fn messages_round_trip_as_json() {
     let write = wire::Write { position: position(1, 2), key: "k".into(), value: Some(Value::from("\u{0}v")) };
-    let request =
-        Request::Forward { epoch: Epoch(1), prev: position(1, 1), writes: vec![write.into()], digest: None };
+    let request = Request::forward(Epoch(1), position(1, 1), vec![write.into()]);
+    let Request::Forward { digest, .. } = &request else { panic!("{request:?}") };
     let text = serde_json::to_string(&request).unwrap();
-    let expected = r#"{"type":"forward","epoch":1,"prev":{"epoch":1,"n":1},"writes":[{"position":{"epoch":1,"n":2},"key":"k","value":"AHY="}]}"#;
+    let expected = r#"{"type":"forward","epoch":1,"prev":{"epoch":1,"n":1},"writes":[{"position":{"epoch":1,"n":2},"key":"k","value":"AHY="}],"digest":DIGEST}"#;
+    let expected = expected.replace("DIGEST", &serde_json::to_string(digest).unwrap());
     assert_eq!(text, expected);
     assert_eq!(serde_json::from_str::<Request>(&text).unwrap(), request);
 }

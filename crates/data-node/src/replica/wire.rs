@@ -41,9 +41,8 @@ pub enum Request {
         epoch: Epoch,
         /// The changes to apply.
         alignment: Alignment,
-        /// [`Digest::of_alignment`]. Verified if present.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        digest: Option<Digest>,
+        /// [`Digest::of_alignment`].
+        digest: Digest,
     },
     /// Sent by the primary to start a fill. The copy adopts the epoch and marks itself as not full. The primary forwards every
     /// write after `base`.
@@ -64,9 +63,8 @@ pub enum Request {
         prev: Position,
         /// Ascending, gapless.
         writes: Vec<LogEntry>,
-        /// [`Digest::of_forward`]. Verified if present.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        digest: Option<Digest>,
+        /// [`Digest::of_forward`].
+        digest: Digest,
     },
     /// Sent by a copy that is being filled, to request a key range from an in-sync copy.
     Chunk {
@@ -109,28 +107,22 @@ impl Request {
 
     /// Builds a `forward` with its digest.
     pub(super) fn forward(epoch: Epoch, prev: Position, writes: Vec<LogEntry>) -> Self {
-        let digest = Some(Digest::of_forward(prev, &writes));
+        let digest = Digest::of_forward(prev, &writes);
         Self::Forward { epoch, prev, writes, digest }
     }
 
     /// Builds an `align` with its digest.
-    pub(super) fn align(epoch: Epoch, alignment: Alignment) -> Self {
-        let digest = Some(Digest::of_alignment(&alignment));
+    pub(crate) fn align(epoch: Epoch, alignment: Alignment) -> Self {
+        let digest = Digest::of_alignment(&alignment);
         Self::Align { epoch, alignment, digest }
     }
 
-    /// Whether the payload matches its digest. A request without a digest counts as intact.
+    /// Whether the payload matches its digest.
     pub(super) fn is_intact(&self) -> bool {
         match self {
-            Self::Forward { prev, writes, digest: Some(digest), .. } => {
-                *digest == Digest::of_forward(*prev, writes)
-            }
-            Self::Align { alignment, digest: Some(digest), .. } => *digest == Digest::of_alignment(alignment),
-            Self::Adopt { .. }
-            | Self::Open { .. }
-            | Self::Chunk { .. }
-            | Self::Forward { digest: None, .. }
-            | Self::Align { digest: None, .. } => true,
+            Self::Forward { prev, writes, digest, .. } => *digest == Digest::of_forward(*prev, writes),
+            Self::Align { alignment, digest, .. } => *digest == Digest::of_alignment(alignment),
+            Self::Adopt { .. } | Self::Open { .. } | Self::Chunk { .. } => true,
         }
     }
 }
@@ -177,9 +169,8 @@ pub enum Answer {
         /// The entries of the request's `have.entries` that are identical at the source, in ascending order.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         same: Vec<SameRun>,
-        /// [`Digest::of_chunk`]. Verified if present.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        digest: Option<Digest>,
+        /// [`Digest::of_chunk`].
+        digest: Digest,
     },
     /// Response to a `chunk` with `have`: the source's range is identical.
     Same {
@@ -212,4 +203,12 @@ pub enum Answer {
     NoCopy,
     /// Response to `align` and `forward`: the payload does not match its digest. Nothing was done. Send the request again.
     Damaged,
+}
+
+impl Answer {
+    /// Builds a `chunk` with its digest.
+    pub(crate) fn chunk(epoch: Epoch, chunk: Chunk, same: Vec<SameRun>) -> Self {
+        let digest = Digest::of_chunk(&chunk, &same);
+        Self::Chunk { epoch, chunk, same, digest }
+    }
 }

@@ -37,7 +37,7 @@ impl Share {
     }
 
     /// Returns the limit for a round whose rows are known to fit. It defers none, so it makes progress even if they have grown.
-    /// A shard gets at most four shares, since a node of an older build doesn't stop at the last requested row.
+    /// A shard gets at most four shares, which bounds what it reads in vain.
     #[must_use]
     pub fn of_known_sizes(shards: usize) -> Self {
         Self { max_bytes: ROUND_BYTES / shards.div_ceil(4), defers: false }

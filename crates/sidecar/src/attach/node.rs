@@ -6,11 +6,8 @@ use std::time::Duration;
 
 use ruvector_cluster_data_node::agent::AgentError;
 use ruvector_cluster_data_node::unstable::HandlerNode;
-use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::CopyFault;
-use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +18,7 @@ use super::machine::Machine;
 use super::shell::{ON_CHANGE, Shell};
 use crate::now_ms;
 
-/// The pause after a failed request or write.
+/// The pause after a failed write.
 const RETRY: Duration = Duration::from_millis(250);
 /// The interval at which the log repeats that no server polls.
 const REMIND_EVERY: Duration = Duration::from_secs(60);
@@ -29,13 +26,6 @@ const REMIND_EVERY: Duration = Duration::from_secs(60);
 const ADDRESS_CHECK: Duration = Duration::from_secs(10);
 /// The timeout of such a connection, and the pause after a failure.
 const ADDRESS_RETRY: Duration = Duration::from_secs(1);
-
-/// The field of `GET /v1/cluster` that matters here. Control nodes before 0.1.16 omit it.
-#[derive(Deserialize)]
-struct Cluster {
-    #[serde(default)]
-    command_version: u32,
-}
 
 /// Runs the node until `shutdown`, or until the control nodes refuse it.
 pub(super) async fn run(
@@ -58,7 +48,6 @@ async fn follow_server(
     node: &HandlerNode,
     shutdown: &CancellationToken,
 ) -> Result<(), AgentError> {
-    shutdown.run_until_cancelled(until_supported(node.control())).await;
     // The first heartbeat must list all that the server has stored, so the node registers only after a poll.
     while !shutdown.is_cancelled() && shutdown.run_until_cancelled(until_polled(shell)).await.is_some() {
         shell.update(|machine, _| machine.resume());
@@ -74,24 +63,6 @@ async fn follow_server(
         }
     }
     Ok(())
-}
-
-/// Waits until no control node can lead that would ignore the node's kind, and place empty shards on it. The command version
-/// never falls, so any control node may answer.
-async fn until_supported(control: &ControlClient) {
-    let (call, waits) = (Call::get("/v1/cluster").query("consistency", "stale"), Recurring::default());
-    loop {
-        let reason = match control.send::<Cluster>(&call).await {
-            Ok(answered) if answered.body.command_version >= AttachedStorage::COMMAND_VERSION => return,
-            Ok(_) => "attached servers need all control nodes to run 0.1.16 or later".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        if waits.came(now_ms()).is_some() {
-            tracing::warn!(reason, "waiting for the control nodes");
-        }
-        control.prefer(control.preferred() + 1);
-        sleep(RETRY).await;
-    }
 }
 
 async fn until_polled(shell: &Shell) {

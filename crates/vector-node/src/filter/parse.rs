@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::number::is_long_integer;
 use super::terms::{MAX_PATH_BYTES, MAX_PATH_KEYS, Term};
-use super::{Candidate, Condition, NullRule, Parsed};
+use super::{Candidate, Condition, Parsed};
 use crate::json::in_order;
 
 const MAX_BYTES: usize = 1 << 20;
@@ -38,11 +38,11 @@ fn hint_for(path: &str) -> Option<&'static str> {
     }
 }
 
-pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, String> {
+pub(super) fn parse(json: Box<RawValue>) -> Result<Parsed, String> {
     if json.get().len() > MAX_BYTES {
         return Err(format!("`filter` has {} bytes, more than the limit of {MAX_BYTES}", json.get().len()));
     }
-    let mut parser = Parser { null_rule, ..Parser::default() };
+    let mut parser = Parser::default();
     let root = parser.filter(&json, "filter", 0)?;
     let Parser { paths, doubtful_paths, has_lacks, has_long_integer, .. } = parser;
     Ok(Parsed { json, root, paths, doubtful_paths, has_lacks, has_long_integer })
@@ -50,7 +50,6 @@ pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, 
 
 #[derive(Default)]
 struct Parser {
-    null_rule: NullRule,
     paths: BTreeSet<String>,
     doubtful_paths: BTreeMap<String, Option<&'static str>>,
     has_lacks: bool,
@@ -244,8 +243,8 @@ impl Parser {
         if !has_null {
             return present;
         }
-        // Without a dot, a path passes through no array, so both rules agree.
-        let needs_lacks = path.contains('.') && self.null_rule == NullRule::AnyObjectLacks;
+        // Without a dot, a path passes through no array.
+        let needs_lacks = path.contains('.');
         self.has_lacks |= needs_lacks;
         let missing = if needs_lacks { Condition::Lacks(path.to_owned()) } else { not(exists(path)) };
         Condition::Any(vec![present, missing])

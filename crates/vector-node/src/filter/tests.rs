@@ -131,13 +131,13 @@ fn null_matches_an_array_in_which_any_object_lacks_the_field() {
 }
 
 #[test]
-fn null_rule_of_the_sending_node_applies() {
+fn null_on_a_dotted_path_travels_inside_an_array() {
     let sent = |json| serde_json::to_string(&parse(json).unwrap()).unwrap();
     let matches = |wire: &str| serde_json::from_str::<Filter>(wire).unwrap().matches("p1", br#"{"a":[]}"#);
     let (same, changed) = (r#"{"a":null,"a.b":1}"#, r#"{"a.b":null}"#);
     assert_eq!(sent(same), same);
-    assert!(parse(&sent(changed)).is_err(), "an older node takes only an object");
-    assert_eq!((matches(&sent(changed)), matches(changed)), (false, true));
+    assert_eq!(sent(changed), format!("[{changed}]"), "0.1.17 has another rule without the array");
+    assert_eq!((matches(&sent(changed)), matches(changed)), (false, false));
 }
 
 #[test]

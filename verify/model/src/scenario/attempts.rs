@@ -1,9 +1,9 @@
 //! The scenarios with repeated and given-up writes.
 
-use super::{AtOnce, BASE, Bounds, Builds, NONE, Scenario};
+use super::{AtOnce, BASE, Bounds, FencedBy, NONE, Scenario};
 use crate::attempts::Attempt;
 
-const ATTEMPTS: Scenario = Scenario { builds: Builds::Fenced, states: 2_500, ..BASE };
+const ATTEMPTS: Scenario = Scenario { fenced_by: FencedBy::Copies, states: 2_500, ..BASE };
 const TWICE: u8 = Attempt::First.bit() | Attempt::Repeat.bit();
 const FORWARDS: u8 = Attempt::GivenUp.bit() | Attempt::NextForward.bit();
 

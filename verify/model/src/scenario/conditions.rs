@@ -1,10 +1,10 @@
 //! The scenarios with conditional writes. A client may expect the key's initial stamp, or any stamp that a disk
 //! has for the key, as after a stale read.
 
-use super::{AtOnce, BASE, Before, Bounds, Builds, NONE, Scenario};
+use super::{AtOnce, BASE, Before, Bounds, FencedBy, NONE, Scenario};
 
 /// The defaults of these scenarios. The state limit keeps a run of `all` short.
-const CONDITIONS: Scenario = Scenario { builds: Builds::Fenced, states: 2_500, ..BASE };
+const CONDITIONS: Scenario = Scenario { fenced_by: FencedBy::Copies, states: 2_500, ..BASE };
 
 pub(super) const RACES: Scenario = Scenario {
     name: "conditions",

@@ -3,14 +3,14 @@
 
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 
-use super::{AtOnce, BASE, Before, Bounds, Builds, NONE, Scenario, leases};
+use super::{AtOnce, BASE, Before, Bounds, FencedBy, NONE, Scenario, leases};
 
 /// The defaults of these scenarios. The state limit keeps a run of `all` short.
-const FENCED: Scenario = Scenario { builds: Builds::Fenced, states: 3_000, ..BASE };
+const FENCED: Scenario = Scenario { fenced_by: FencedBy::Copies, states: 3_000, ..BASE };
 
 /// Returns a scenario of `leases.rs` with nodes that are fenced by copies.
 const fn fenced(name: &'static str, scenario: Scenario) -> Scenario {
-    Scenario { name, builds: FENCED.builds, states: FENCED.states, ..scenario }
+    Scenario { name, fenced_by: FENCED.fenced_by, states: FENCED.states, ..scenario }
 }
 
 pub(super) const REPLICATION: Scenario = fenced("fenced-replication", leases::REPLICATION);
@@ -161,44 +161,5 @@ pub(super) const STOP: Scenario = Scenario {
         outages: 1,
         ..NONE
     },
-    ..FENCED
-};
-
-pub(super) const MIXED_PROMOTIONS: Scenario = Scenario {
-    name: "mixed-promotions",
-    about: "three copies with released nodes in every role, and a leader that promotes twice at any moment",
-    copies: 3,
-    builds: Builds::Mixed,
-    bounds: Bounds { ticks: 1, writes: 1, reads: 1, promotions: 2, suspicions: 1, partitions: 1, ..NONE },
-    prefix: &[Before::Promised, Before::NoAssignments],
-    ..FENCED
-};
-
-pub(super) const MIXED_FAILOVER: Scenario = Scenario {
-    name: "mixed-failover",
-    about: "released nodes in every role, a primary that is cut off until its lease expires, and an upgrade",
-    builds: Builds::Mixed,
-    bounds: Bounds { ticks: 2, writes: 1, reads: 1, crashes: 1, promotions: 1, upgrades: 1, ..NONE },
-    prefix: &[Before::SilentPrimary, Before::DeafPrimary, Before::PrimaryCutOff],
-    ..FENCED
-};
-
-pub(super) const MIXED_CONFIRMATIONS: Scenario = Scenario {
-    name: "mixed-confirmations",
-    about: "released nodes in every role, and empty forwards that confirm reads while the leader promotes",
-    builds: Builds::Mixed,
-    bounds: Bounds { writes: 1, reads: 2, promotions: 1, suspicions: 1, ..NONE },
-    at_once: AtOnce { requests: false, answers: false, ..AtOnce::ALL },
-    prefix: &[Before::NoAssignments],
-    ..FENCED
-};
-
-pub(super) const MIXED_HAND_OVER: Scenario = Scenario {
-    name: "mixed-hand-over",
-    about: "released nodes in every role of a hand-over, and an outage",
-    builds: Builds::Mixed,
-    bounds: Bounds { ticks: 3, writes: 1, reads: 1, outages: 1, recoveries: 1, ..NONE },
-    at_once: AtOnce { reports: false, ..AtOnce::ALL },
-    prefix: &[Before::HandOver],
     ..FENCED
 };

@@ -1,4 +1,4 @@
-//! The scenarios in which every data node is a released build, so that only leases fence a replaced primary.
+//! The scenarios in which only leases fence a replaced primary.
 
 use super::{AtOnce, BASE, Before, Bounds, NONE, Scenario};
 

@@ -2,10 +2,10 @@
 
 use ruvector_cluster_protocol::wire::MinInSync;
 
-use super::{AtOnce, BASE, Before, Bounds, Builds, NONE, Scenario};
+use super::{AtOnce, BASE, Before, Bounds, FencedBy, NONE, Scenario};
 
 const BOTH: Scenario =
-    Scenario { min_in_sync: MinInSync::Fixed(2), builds: Builds::Fenced, states: 3_000, ..BASE };
+    Scenario { min_in_sync: MinInSync::Fixed(2), fenced_by: FencedBy::Copies, states: 3_000, ..BASE };
 
 pub(super) const SHRINKING: Scenario = Scenario {
     name: "min-in-sync",

@@ -1,12 +1,12 @@
 //! The scenarios in which the shard splits. All nodes are fenced. A client may send a key to any shard that ever had it.
 
-use super::{AtOnce, BASE, Before, Bounds, Builds, NONE, Scenario};
+use super::{AtOnce, BASE, Before, Bounds, FencedBy, NONE, Scenario};
 
 /// A node's three steps of a cut are interleaved: closing the copy, and the two disk steps.
 const STEPWISE: AtOnce = AtOnce { splitter: false, ..AtOnce::ALL };
 
 /// The defaults of these scenarios. The state limit keeps a run of `all` short.
-const SPLITS: Scenario = Scenario { builds: Builds::Fenced, at_once: STEPWISE, states: 2_500, ..BASE };
+const SPLITS: Scenario = Scenario { fenced_by: FencedBy::Copies, at_once: STEPWISE, states: 2_500, ..BASE };
 
 pub(super) const SPLIT: Scenario = Scenario {
     name: "split",

@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::Role;
 use crate::actions::{Action, FencingAction, SplitAction};
 use crate::copy::CopyId;
 use crate::key::{KEY, Key};
-use crate::node::{NODES, SHARD};
+use crate::node::SHARD;
 use crate::scenario::named;
 use crate::world::World;
 
@@ -17,7 +17,7 @@ const STAYING: Key = Key(1);
 
 /// Returns the scenario's initial state, and the primary and the replica of the bootstrap shard.
 fn begin(name: &str) -> (World, CopyId, CopyId) {
-    let world = World::initial(named(name).unwrap(), [true; NODES]).ok().unwrap();
+    let world = World::initial(named(name).unwrap()).ok().unwrap();
     let row = world.control.metadata.shard(SHARD).unwrap();
     let [primary, replica] = [row.primary.as_ref().unwrap(), &row.replicas[0]]
         .map(|name| CopyId { node: world.number_of(name).unwrap(), shard: SHARD });

@@ -24,7 +24,7 @@ impl World {
         (0..NODES).for_each(|at| self.tick_node(at));
     }
 
-    /// Does what accompanies a heartbeat of the current build. The node persists its incarnation, unless its disk is rolled
+    /// Does what accompanies a heartbeat of a fenced node. The node persists its incarnation, unless its disk is rolled
     /// back. The leader commits that this incarnation is fenced by copies.
     pub(super) fn declare_fenced(&mut self, at: usize) {
         if !self.nodes[at].is_fenced {
@@ -66,21 +66,17 @@ impl World {
         let Some(at) = self.number_of(&request.to.node).filter(|at| self.reaches(from.node, *at)) else {
             return self.confirmed(from, run, request.call, ConfirmationResult::Failed);
         };
-        let result = if self.nodes[at].is_fenced {
-            let to = CopyId { node: at, ..from };
-            let primary = (self.nodes[from.node].name.clone(), request.from_incarnation);
-            let confirmation = if self.may_respond(to, request.to_incarnation) {
-                match self.handle(to, Input::Confirm { from: primary, epoch: request.epoch })[..] {
-                    [Output::Confirmation(confirmation)] => confirmation,
-                    ref other => unreachable!("a request to confirm has the outputs {other:?}"),
-                }
-            } else {
-                Confirmation::Refused
-            };
-            ConfirmationResult::Response { sent_ms, confirmation }
+        let to = CopyId { node: at, ..from };
+        let primary = (self.nodes[from.node].name.clone(), request.from_incarnation);
+        let confirmation = if self.may_respond(to, request.to_incarnation) {
+            match self.handle(to, Input::Confirm { from: primary, epoch: request.epoch })[..] {
+                [Output::Confirmation(confirmation)] => confirmation,
+                ref other => unreachable!("a request to confirm has the outputs {other:?}"),
+            }
         } else {
-            ConfirmationResult::Unsupported
+            Confirmation::Refused
         };
+        let result = ConfirmationResult::Response { sent_ms, confirmation };
         self.send(Message::Confirmed { to: from, run, call: request.call, result });
     }
 

@@ -17,7 +17,7 @@ pub enum Message {
     Peer {
         /// The intended recipient.
         to: NodeId,
-        /// What the sender knows about the recipient, if the sender's transport delivers that.
+        /// What the sender knows about the recipient.
         addressee: Option<Addressee>,
         /// The shard.
         shard: ShardId,
@@ -114,8 +114,6 @@ pub enum Reply {
     Peer(Answer),
     /// To a request for confirmations.
     Confirmations(Vec<Confirmation>),
-    /// To a request for confirmations, if the node's transport doesn't know that request.
-    Unsupported,
     /// To a probe.
     Alive,
     /// To a put or a delete.

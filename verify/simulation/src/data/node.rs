@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::clock::SimClock;
 use super::collections::Collections;
 use super::failures::Failures;
-use super::service::{HostSpawn, Service, Shards, Transport, Wire};
+use super::service::{HostSpawn, Service, Shards, Wire};
 use super::store::{DataDisk, OpenDisk};
 use crate::host::Host;
 use crate::net::Net;
@@ -38,8 +38,6 @@ pub struct DataMachine {
     pub rack: Option<String>,
     /// The network.
     pub net: Net,
-    /// The node's transport to other data nodes.
-    pub transport: Transport,
     /// Whether the node offers to hold named collections.
     pub holds_collections: bool,
     /// Checks the requests that all data nodes serve.
@@ -90,7 +88,6 @@ impl DataNode {
         let service = Service {
             node: machine.node.clone(),
             who: format!("{}: answering", machine.node),
-            transport: machine.transport,
             shards: shards.clone(),
             disk: machine.disk.clone(),
             collections: collections.clone(),
@@ -189,7 +186,7 @@ impl DataMachine {
             clock: self.clock.clone(),
             lease,
             reporter,
-            messenger: Wire { net: self.net.clone(), host: host.clone() }.into_messenger(self.transport),
+            messenger: Arc::new(Wire { net: self.net.clone(), host: host.clone() }),
             spawn: Arc::new(HostSpawn { host: host.clone(), failures: self.failures.clone() }),
         };
         // A simulated disk opens instantly, so this needs no task that a kill would have to abort.

@@ -8,9 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use ruvector_cluster_data_node::agent::LeaseWatch;
-use ruvector_cluster_data_node::copies::{
-    Addressee, ConfirmCall, ConfirmError, Copies, Messenger, Outcome, Spawn,
-};
+use ruvector_cluster_data_node::copies::{Addressee, ConfirmCall, Copies, Messenger, Outcome, Spawn};
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_data_node::replica::fencing::Confirmation;
 use ruvector_cluster_data_node::replica::wire::{Answer, Request, Write};
@@ -32,21 +30,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The node's copies.
 pub(crate) type Shards = Copies<OpenDisk>;
 
-/// The methods of [`Messenger`] that a node's transport implements.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
-    /// All methods.
-    Full,
-    /// Only `message`. The other methods keep the trait's defaults.
-    Minimal,
-}
-
 /// Handles messages from nodes and clients.
 pub(crate) struct Service {
     pub(crate) node: NodeId,
     /// The label for panic reports, such as `d1: answering`.
     pub(crate) who: String,
-    pub(crate) transport: Transport,
     pub(crate) shards: Arc<Shards>,
     pub(crate) disk: DataDisk,
     pub(crate) collections: Arc<Collections>,
@@ -68,14 +56,10 @@ impl Service {
             {
                 Reply::Refused { epoch: None, primary: None }
             }
-            Message::Peer { addressee, shard, from, request, .. } => Reply::Peer(match self.transport {
-                Transport::Full => self.shards.message_for(addressee, shard, from, request).await,
-                Transport::Minimal => self.shards.message(shard, from, request).await,
-            }),
-            Message::Confirm { call, .. } => match self.transport {
-                Transport::Full => Reply::Confirmations(self.shards.confirm(call).await),
-                Transport::Minimal => Reply::Unsupported,
-            },
+            Message::Peer { addressee, shard, from, request, .. } => {
+                Reply::Peer(self.shards.message(addressee, shard, from, request).await)
+            }
+            Message::Confirm { call, .. } => Reply::Confirmations(self.shards.confirm(call).await),
             Message::Probe { .. } => Reply::Alive,
             Message::Client { shard, epoch, key, act, sender, timeout_ms, .. } => {
                 let acting = self.act_and_record(shard, epoch, &key, act, sender);
@@ -120,10 +104,7 @@ impl Service {
             self.served.observe_response(arrival, keys_served(&self.disk, shard, *epoch), *epoch, &self.node);
         }
         if !had_lease && self.lease.until_ms() == until_ms {
-            match self.transport {
-                Transport::Full => self.served.count_without_lease(),
-                Transport::Minimal => self.served.report_missing_lease(&self.node),
-            }
+            self.served.count_without_lease();
         }
         reply
     }
@@ -183,14 +164,6 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
-    /// Returns a messenger with the methods that `transport` selects.
-    pub(crate) fn into_messenger(self, transport: Transport) -> Arc<dyn Messenger> {
-        match transport {
-            Transport::Full => Arc::new(self),
-            Transport::Minimal => Arc::new(MinimalWire(self)),
-        }
-    }
-
     /// Returns the reply of the node `to`, or `None` if that node did not reply. A refused connection fails after one round trip.
     async fn request(&self, to: &NodeAddr, message: &Message) -> Option<Reply> {
         // The protocol makes duplicates of all these requests harmless.
@@ -209,16 +182,6 @@ impl Messenger for Wire {
     async fn message(
         &self,
         to: &NodeAddr,
-        shard: ShardId,
-        from: &NodeId,
-        request: Request,
-    ) -> Option<Answer> {
-        self.message_to(to, None, shard, from, request).await
-    }
-
-    async fn message_to(
-        &self,
-        to: &NodeAddr,
         addressee: Option<Addressee>,
         shard: ShardId,
         from: &NodeId,
@@ -231,37 +194,15 @@ impl Messenger for Wire {
         }
     }
 
-    fn delivers_addressee(&self) -> bool {
-        true
-    }
-
-    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
-        match self.request(to, &Message::Confirm { to: to.node.clone(), call }).await {
-            Some(Reply::Confirmations(confirmations)) => Ok(confirmations),
-            Some(Reply::Unsupported) => Err(ConfirmError::Unsupported),
-            Some(other) => panic!("{} replied to a request for confirmations with {other:?}", to.node),
-            None => Err(ConfirmError::NoResponse),
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Option<Vec<Confirmation>> {
+        match self.request(to, &Message::Confirm { to: to.node.clone(), call }).await? {
+            Reply::Confirmations(confirmations) => Some(confirmations),
+            other => panic!("{} replied to a request for confirmations with {other:?}", to.node),
         }
     }
 
     async fn probe(&self, to: &NodeAddr) -> bool {
         self.request(to, &Message::Probe { to: to.node.clone() }).await.is_some()
-    }
-}
-
-/// A transport that implements only the required method.
-struct MinimalWire(Wire);
-
-#[async_trait]
-impl Messenger for MinimalWire {
-    async fn message(
-        &self,
-        to: &NodeAddr,
-        shard: ShardId,
-        from: &NodeId,
-        request: Request,
-    ) -> Option<Answer> {
-        self.0.message(to, shard, from, request).await
     }
 }
 

@@ -11,7 +11,6 @@ use super::client::Mix;
 use super::message::{Act, Message, Reply, decode, encode};
 use super::node::AgentState;
 use super::record::{Recorded, WriteOutcome};
-use super::service::Transport;
 use crate::host::Host;
 use crate::net::{Quality, Repeatable};
 
@@ -27,21 +26,7 @@ async fn operations_succeed_and_copies_converge() {
 
 #[tokio::test(start_paused = true)]
 async fn killed_primary_fails_over_before_its_lease_expires() {
-    let waited = fail_over(Transport::Full).await;
-    assert!(waited < Duration::from_secs(1), "{waited:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn without_probes_killed_primary_fails_over_after_its_lease() {
-    let waited = fail_over(Transport::Minimal).await;
-    // The last grant was at most one heartbeat before the kill, and the leader waits 1.05 times the lease.
-    assert!(waited >= Duration::from_millis(3_100), "{waited:?}: the lease may still have run");
-    assert!(waited < Duration::from_secs(15), "{waited:?}");
-}
-
-/// Kills a primary, and checks that its successor takes writes. Returns how long the shard had no primary.
-async fn fail_over(transport: Transport) -> Duration {
-    let mut cluster = Cluster::start_with(2, Mix::default(), transport).await;
+    let mut cluster = Cluster::start(2, Mix::default()).await;
     cluster.until("writes are answered", 60, Cluster::has_answered(100, 50)).await;
     let (at, epoch) = cluster.primary(SHARD).unwrap();
     let before = cluster.records().len();
@@ -60,7 +45,7 @@ async fn fail_over(transport: Transport) -> Duration {
     cluster.until("a write under the new epoch", 30, acknowledged).await;
     cluster.nodes[at] = cluster.nodes[at].restart();
     cluster.finish().await;
-    waited
+    assert!(waited < Duration::from_secs(1), "{waited:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,8 +4,7 @@
 //!
 //! - With `without_quorum=serve`, the primary must serve reads and writes if all in-sync copies run, and must not otherwise. Each
 //!   running copy must serve stale reads. A restarted process responds to its primaries, but serves no client.
-//! - With `without_quorum=stop`, no node may serve any request once the leases have expired. That also holds with `serve` for
-//!   a node with a minimal transport, which still responds to its primaries.
+//! - With `without_quorum=stop`, no node may serve any request once the leases have expired.
 //!
 //! Unless a data node was restarted, no shard may fail over when the control nodes return.
 
@@ -26,7 +25,6 @@ use super::{Run, repair};
 use crate::cluster::Cluster;
 use crate::data::client::DirectClient;
 use crate::data::node::DataNode;
-use crate::data::service::Transport;
 use crate::data::store::Stall;
 use crate::faults::outage::Outage;
 
@@ -83,8 +81,6 @@ pub(super) struct Requests {
     shard: ShardId,
     pub(super) primary: NodeAddr,
     in_sync: Vec<NodeAddr>,
-    /// The in-sync nodes with a minimal transport. They serve no client without a lease.
-    need_lease: Vec<NodeId>,
     pub(super) client: DirectClient,
 }
 
@@ -106,9 +102,7 @@ impl Requests {
         (node, victim): (&NodeId, Victim),
     ) -> Vec<String> {
         let serves_clients = |at: &NodeAddr| {
-            without_quorum == WithoutQuorum::Serve
-                && !self.need_lease.contains(&at.node)
-                && (at.node != *node || victim == Victim::Running)
+            without_quorum == WithoutQuorum::Serve && (at.node != *node || victim == Victim::Running)
         };
         let lacks_copy = victim == Victim::Away && self.in_sync.iter().any(|at| at.node == *node);
         let must_serve = serves_clients(&self.primary) && !lacks_copy;
@@ -198,17 +192,10 @@ impl Run {
         let at = |node: &NodeId| Some(NodeAddr { node: node.clone(), addr: state.node(node)?.addr.clone() });
         let keys = KeySet::of_shard(row.id, &state.cuts_of(row.id));
         let key = self.keys.iter().find(|key| key.is_in(keys) && key.owner.is_none())?.clone();
-        let is_minimal = |node: &&NodeId| {
-            let index = self.cluster.data_at(node);
-            let transport =
-                index.and_then(|index| self.cluster.with_data(index, |data| data.machine().transport));
-            transport == Some(Transport::Minimal)
-        };
         Some(Requests {
             shard: row.id,
             primary: at(row.primary.as_ref()?)?,
             in_sync: row.in_sync.iter().filter_map(at).collect(),
-            need_lease: row.in_sync.iter().filter(is_minimal).cloned().collect(),
             client: DirectClient::new(
                 first_client + row.id.0,
                 &self.data,

@@ -112,7 +112,6 @@ fn plan(cell: Cell, seed: u64) -> Plan {
             heartbeat_interval_ms: 150,
         },
         without_quorum: WithoutQuorum::Serve,
-        mixes_transports: false,
         compaction: Compaction { snapshot_every_entries: 100, keep_entries: 50 },
         clients: (0, 0, 0),
         unsafe_time: Duration::ZERO,

@@ -63,7 +63,7 @@ async fn read_stale(node: &Node) -> Outcome<()> {
 
 #[tokio::test(start_paused = true)]
 async fn primary_serves_without_a_lease_only_if_the_setting_allows_it() {
-    let (primary, replica) = pair(&Net::complete()).await;
+    let (primary, replica) = pair(&Net::probing()).await;
     sleep(ms(10 * LEASE_MS)).await;
     assert_eq!(primary.lease.expired_for_ms().map(|expired_ms| expired_ms / LEASE_MS), Some(9));
     assert!(is_done(&primary.write("k", None).await) && is_done(&primary.read("k").await));
@@ -75,20 +75,8 @@ async fn primary_serves_without_a_lease_only_if_the_setting_allows_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_whose_transport_drops_the_addressee_needs_its_lease() {
-    let (primary, replica) = pair(&Net::default()).await;
-    sleep(ms(2 * LEASE_MS)).await;
-    assert!(!primary.lease.may_serve());
-    assert_eq!(primary.write("k", None).await, Outcome::Unavailable);
-    assert_eq!(primary.read("k").await, Outcome::Unavailable);
-    assert_eq!(read_stale(&replica).await, Outcome::Unavailable);
-    primary.grant(LEASE_MS);
-    assert!(is_done(&primary.write("k", None).await) && is_done(&primary.read("k").await));
-}
-
-#[tokio::test(start_paused = true)]
 async fn new_session_serves_nothing_before_its_first_lease() {
-    let (primary, _replica) = pair(&Net::complete()).await;
+    let (primary, _replica) = pair(&Net::probing()).await;
     primary.end().await;
     primary.begin(2).await;
     primary.lease.set_without_quorum(WithoutQuorum::Serve);
@@ -97,7 +85,7 @@ async fn new_session_serves_nothing_before_its_first_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn replaced_primary_serves_nothing_although_its_lease_runs() {
-    for net in [Net::complete(), Net::default()] {
+    for net in [Net::probing(), Net::default()] {
         let (primary, mut replica) = pair(&net).await;
         net.refuse(1);
         replica.install(Some(promoted(&[2]))).await.unwrap();
@@ -109,7 +97,7 @@ async fn replaced_primary_serves_nothing_although_its_lease_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn steady_reads_never_wait_and_an_idle_shard_sends_nothing() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (primary, _replica) = pair(&net).await;
     assert!(is_done(&primary.read("k").await));
     let before = net.calls.load(Ordering::SeqCst);
@@ -129,7 +117,7 @@ async fn steady_reads_never_wait_and_an_idle_shard_sends_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn read_under_a_promise_is_discarded_if_the_session_ends_meanwhile() {
-    let (primary, _replica) = pair(&Net::complete()).await;
+    let (primary, _replica) = pair(&Net::probing()).await;
     assert!(is_done(&primary.read("k").await));
     let read_at = |epoch| primary.copies.read_with(SHARD, Some(Epoch(epoch)), |_| async { Some(()) });
     assert!(is_done(&read_at(1).await) && !is_done(&read_at(0).await));
@@ -142,7 +130,7 @@ async fn read_under_a_promise_is_discarded_if_the_session_ends_meanwhile() {
 
 #[tokio::test(start_paused = true)]
 async fn successor_waits_for_the_end_of_its_promise() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (primary, mut replica) = pair(&net).await;
     assert!(is_done(&primary.read("k").await));
     let promised = Instant::now();
@@ -156,7 +144,7 @@ async fn successor_waits_for_the_end_of_its_promise() {
 
 #[tokio::test(start_paused = true)]
 async fn successor_does_not_wait_once_its_predecessor_has_adopted_the_epoch() {
-    let (primary, mut replica) = pair(&Net::complete()).await;
+    let (primary, mut replica) = pair(&Net::probing()).await;
     assert!(is_done(&primary.read("k").await));
     let promised = Instant::now();
     replica.install(Some(promoted(&[1, 2]))).await.unwrap();
@@ -165,7 +153,7 @@ async fn successor_does_not_wait_once_its_predecessor_has_adopted_the_epoch() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_copy_assumes_that_it_has_just_promised() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (_primary, replica) = pair(&net).await;
     let (disk, started) = (replica.disk().await, Instant::now());
     let mut replica = Node::restart(2, &net, Arc::new(TokioSpawn), Some(disk)).await;
@@ -177,7 +165,7 @@ async fn restarted_copy_assumes_that_it_has_just_promised() {
 #[tokio::test(start_paused = true)]
 async fn unregistered_replica_responds_only_from_the_disk_that_the_primary_knows() {
     for (incarnation, serves) in [(1, true), (0, false), (2, false)] {
-        let net = Net::complete();
+        let net = Net::probing();
         let (primary, replica) = pair(&net).await;
         sleep(ms(2 * LEASE_MS)).await;
         let mut disk = TestDisk::left(replica.disk().await);
@@ -191,7 +179,7 @@ async fn unregistered_replica_responds_only_from_the_disk_that_the_primary_knows
 
 #[tokio::test(start_paused = true)]
 async fn copy_that_has_seen_a_restore_refuses_its_old_primary() {
-    let (primary, replica) = pair(&Net::complete()).await;
+    let (primary, replica) = pair(&Net::probing()).await;
     replica.copies.save_generation(2).await.unwrap();
     assert_eq!(primary.read("k").await, Outcome::Unavailable);
     assert_eq!(primary.write("late", None).await, Outcome::Unknown);
@@ -200,7 +188,7 @@ async fn copy_that_has_seen_a_restore_refuses_its_old_primary() {
 
 #[tokio::test(start_paused = true)]
 async fn primary_resumes_after_a_hand_over_that_does_not_end() {
-    let (mut primary, _replica) = pair(&Net::complete()).await;
+    let (mut primary, _replica) = pair(&Net::probing()).await;
     let began = Instant::now();
     primary.install(Some(handing_over(assignment(1, 2, 1, false)))).await.unwrap();
     assert!(primary.report().await.2.done);
@@ -212,7 +200,7 @@ async fn primary_resumes_after_a_hand_over_that_does_not_end() {
 /// A move's target has failed right after its promotion, and the source is primary again.
 #[tokio::test(start_paused = true)]
 async fn new_primary_drops_a_failed_target_instead_of_handing_over_to_it() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (mut primary, _replica) = pair(&net).await;
     net.refuse(2);
     primary.install(Some(handing_over(assignment(1, 2, 3, false)))).await.unwrap();
@@ -221,7 +209,7 @@ async fn new_primary_drops_a_failed_target_instead_of_handing_over_to_it() {
 
 #[tokio::test(start_paused = true)]
 async fn primary_without_a_lease_proposes_nothing() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (mut primary, _replica) = pair(&net).await;
     sleep(ms(LEASE_MS)).await;
     net.set_frozen(2, true);
@@ -232,7 +220,7 @@ async fn primary_without_a_lease_proposes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_refuses_connections_is_dropped_and_reported_at_once() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (mut primary, _replica) = pair(&net).await;
     net.refuse(2);
     let (copies, began) = (primary.copies.clone(), Instant::now());
@@ -246,7 +234,7 @@ async fn replica_that_refuses_connections_is_dropped_and_reported_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_suspects_a_primary_that_falls_silent_until_it_responds() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (_primary, replica) = pair(&net).await;
     net.set_frozen(1, true);
     sleep(ms(950)).await;
@@ -260,7 +248,7 @@ async fn replica_suspects_a_primary_that_falls_silent_until_it_responds() {
 
 #[tokio::test(start_paused = true)]
 async fn successor_drops_a_predecessor_that_the_leader_suspects_without_a_timeout() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (_primary, mut replica) = pair(&net).await;
     sleep(ms(1_000)).await;
     net.set_frozen(1, true);
@@ -274,7 +262,7 @@ async fn successor_drops_a_predecessor_that_the_leader_suspects_without_a_timeou
 
 #[tokio::test(start_paused = true)]
 async fn only_an_in_sync_copy_serves_stale_reads() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (_primary, mut replica) = pair(&net).await;
     net.refuse(1);
     assert_eq!(read_stale(&replica).await, Outcome::Done { epoch: Epoch(1), body: () });
@@ -285,7 +273,7 @@ async fn only_an_in_sync_copy_serves_stale_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn shard_is_initialized_with_a_replica_that_is_suspected_while_it_starts() {
-    let net = Net::complete();
+    let net = Net::probing();
     let mut primary = Node::start(1, &net, Arc::new(TokioSpawn)).await;
     primary.grant(LEASE_MS);
     primary.install(Some(assignment(1, 2, 1, true))).await.unwrap();
@@ -298,7 +286,7 @@ async fn shard_is_initialized_with_a_replica_that_is_suspected_while_it_starts()
 
 #[tokio::test(start_paused = true)]
 async fn incoming_messages_do_not_hide_a_link_that_loses_calls() {
-    let net = Net::complete();
+    let net = Net::probing();
     let (primary, _replica) = pair(&net).await;
     net.set_frozen(2, true);
     let messages = async {
@@ -314,7 +302,7 @@ async fn incoming_messages_do_not_hide_a_link_that_loses_calls() {
 #[tokio::test(start_paused = true)]
 async fn replica_behind_a_lossy_link_rejoins_only_if_it_is_needed() {
     for count in [2, 3] {
-        let (net, mut nodes) = (Net::complete(), Vec::new());
+        let (net, mut nodes) = (Net::probing(), Vec::new());
         for n in 1..=count {
             let mut node = Node::start(n, &net, Arc::new(TokioSpawn)).await;
             node.install(Some(assignment(n, count, 1, true))).await.unwrap();

@@ -20,7 +20,7 @@ struct Shard {
 
 impl Shard {
     async fn open(copies: u64) -> Self {
-        let mut shard = Self { net: Net::complete(), nodes: Vec::new(), version: 1, started: Instant::now() };
+        let mut shard = Self { net: Net::probing(), nodes: Vec::new(), version: 1, started: Instant::now() };
         for n in 1..=copies {
             let mut node = Node::start(n, &shard.net, Arc::new(TokioSpawn)).await;
             node.install(Some(assignment(n, copies, 1, true))).await.unwrap();

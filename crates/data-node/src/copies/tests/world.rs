@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::agent::{AssignmentUpdate, HostError, LeaseWatch, Outbox, ShardHost};
 use crate::copies::{
-    Addressee, Blocking, BlockingStore, ConfirmCall, ConfirmError, Copies, CopySize, DiskAge, Failing,
-    Messenger, NodeStore, Outcome, Parts, Spawn,
+    Addressee, Blocking, BlockingStore, ConfirmCall, Copies, CopySize, DiskAge, Failing, Messenger,
+    NodeStore, Outcome, Parts, Spawn,
 };
 use crate::replica::fencing::Confirmation;
 use crate::replica::memory::{MemoryCopy, MemoryStore};
@@ -184,20 +184,20 @@ impl NodeStore for TestDisk {
     }
 }
 
-/// The nodes by address. By default, the transport implements only the method that released transports have.
+/// The nodes by address. By default, every probe succeeds, so that no node suspects another.
 #[derive(Clone, Default)]
 pub(crate) struct Net {
     nodes: Arc<Mutex<BTreeMap<String, Weak<Copies<TestDisk>>>>>,
-    is_complete: bool,
+    delivers_probes: bool,
     frozen: Arc<Mutex<BTreeSet<String>>>,
     /// The number of calls of any kind.
     pub(super) calls: Arc<AtomicU64>,
 }
 
 impl Net {
-    /// A transport that implements all methods.
-    pub(super) fn complete() -> Self {
-        Self { is_complete: true, ..Self::default() }
+    /// A transport whose probes fail if their node is unreachable.
+    pub(super) fn probing() -> Self {
+        Self { delivers_probes: true, ..Self::default() }
     }
 
     /// Routes the calls to node `n` to `copies`.
@@ -230,38 +230,20 @@ impl Messenger for Net {
     async fn message(
         &self,
         to: &NodeAddr,
-        shard: ShardId,
-        from: &NodeId,
-        request: Request,
-    ) -> Option<Answer> {
-        Some(self.reach(to).await?.message(shard, from.clone(), request).await)
-    }
-
-    async fn message_to(
-        &self,
-        to: &NodeAddr,
         addressee: Option<Addressee>,
         shard: ShardId,
         from: &NodeId,
         request: Request,
     ) -> Option<Answer> {
-        let addressee = addressee.filter(|_| self.is_complete);
-        Some(self.reach(to).await?.message_for(addressee, shard, from.clone(), request).await)
+        Some(self.reach(to).await?.message(addressee, shard, from.clone(), request).await)
     }
 
-    fn delivers_addressee(&self) -> bool {
-        self.is_complete
-    }
-
-    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
-        if !self.is_complete {
-            return Err(ConfirmError::Unsupported);
-        }
-        Ok(self.reach(to).await.ok_or(ConfirmError::NoResponse)?.confirm(call).await)
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Option<Vec<Confirmation>> {
+        Some(self.reach(to).await?.confirm(call).await)
     }
 
     async fn probe(&self, to: &NodeAddr) -> bool {
-        !self.is_complete || self.reach(to).await.is_some()
+        !self.delivers_probes || self.reach(to).await.is_some()
     }
 }
 

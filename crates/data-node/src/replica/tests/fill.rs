@@ -26,8 +26,6 @@ const EPOCH: Epoch = Epoch(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
     Well,
-    /// Like an older build that does not compare ranges.
-    Plainly,
     /// The response is corrupted in transit.
     Damaged,
     /// There is no answer.
@@ -210,15 +208,11 @@ impl Filling {
         if self.source.state().unwrap().unwrap().tail.last().n < base.n {
             return Answer::NotYet { epoch };
         }
-        let have = have.filter(|_| how != How::Plainly);
         let until = have.as_ref().and_then(|have| have.upto.clone());
         let chunk = self.source.read_chunk(after.as_ref(), until.as_ref(), max_bytes).unwrap();
         let mut answer = compare::answer(epoch, have.as_deref(), chunk);
         if let (Answer::Chunk { chunk, .. }, How::Damaged) = (&mut answer, how) {
             flip(chunk);
-        }
-        if let (Answer::Chunk { digest, .. }, How::Plainly) = (&mut answer, how) {
-            *digest = None;
         }
         answer
     }
@@ -319,7 +313,7 @@ fn fill_converges_from_any_content() {
                     filling.answer(How::Well);
                 }
                 18 => filling.answer(How::Lost),
-                19 => filling.answer(How::Plainly),
+                19 => filling.answer(How::Well),
                 20 => filling.answer(How::Damaged),
                 21..25 => filling.apply_at_source(),
                 25..30 => filling.forward(),
@@ -422,12 +416,8 @@ fn mismatched_response_is_rejected() {
         writes,
         total_bytes: None,
     };
-    let chunk = |after, first, writes| Answer::Chunk {
-        epoch: EPOCH,
-        chunk: chunk(after, writes),
-        same: vec![SameRun { first, count: 1 }],
-        digest: None,
-    };
+    let chunk =
+        |after, first, writes| Answer::chunk(EPOCH, chunk(after, writes), vec![SameRun { first, count: 1 }]);
     for wrong in [
         same(Some("k00004".into())),
         chunk(None, 0, Vec::new()),

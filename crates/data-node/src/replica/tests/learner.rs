@@ -65,7 +65,7 @@ impl Learner {
     /// Delivers the source's response with these writes.
     pub(super) fn answer(&mut self, call: CallId, upto: Option<Key>, at: Position, writes: Vec<wire::Write>) {
         let chunk = wire::Chunk { after: None, upto, at, writes, total_bytes: None };
-        let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
+        let answer = Answer::chunk(Epoch(1), chunk, Vec::new());
         self.step(Input::Answer { call, answer });
     }
 

@@ -19,7 +19,7 @@ type Conditions = BTreeMap<Key, Option<Position>>;
 /// Serves `POST raw/write-missing`.
 ///
 /// # Errors
-/// Those of an ordinary write, and 501 if a primary is too old. Rows that exist are skipped, so no error lists what was written.
+/// Those of an ordinary write. Rows that exist are skipped, so no error lists what was written.
 pub async fn write_missing<P: RawService>(
     service: P,
     uri: Uri,

@@ -21,7 +21,6 @@ use crate::data::failures::Failures;
 use crate::data::keys::{self, PlacedKey};
 use crate::data::node::{DataMachine, DataNode};
 use crate::data::record::{Events, Record, Recorded, Recorder, WriteOutcome, wrong_reads_of_own_keys};
-use crate::data::service::Transport;
 use crate::data::store::DataDisk;
 use crate::host::Host;
 use crate::net::Net;
@@ -107,10 +106,6 @@ impl Control {
 
 impl Cluster {
     pub(super) async fn start(seed: u64, mix: Mix) -> Self {
-        Self::start_with(seed, mix, Transport::Full).await
-    }
-
-    pub(super) async fn start_with(seed: u64, mix: Mix, transport: Transport) -> Self {
         let (trace, rng) = (Trace::new(std::env::var_os("SIMULATION_TRACE").is_some()), SharedRng::new(seed));
         let net = Net::new(rng.fork(), trace.clone());
         let clock = Arc::new(SimClock::new(1_000, 77));
@@ -118,8 +113,7 @@ impl Cluster {
         control.start(&net, rng.bits()).await;
         let (failures, recorder) = (Failures::default(), Recorder::new(Events::default()));
         let served = Served::default();
-        let machine =
-            |n| DataMachine { transport, served: served.clone(), ..machine(n, &net, &rng, &failures) };
+        let machine = |n| DataMachine { served: served.clone(), ..machine(n, &net, &rng, &failures) };
         let nodes = (1..=3).map(|n| DataNode::start(&machine(n))).collect();
         let parts = ClientParts {
             net: net.clone(),
@@ -253,7 +247,6 @@ fn machine(n: u64, net: &Net, rng: &SharedRng, failures: &Failures) -> DataMachi
         zone: None,
         rack: Some(format!("r{n}")),
         net: net.clone(),
-        transport: Transport::Full,
         served: Served::default(),
         disk: DataDisk::new(rng.fork()),
         clock: Arc::new(SimClock::new(rng.between(976, 1_024), rng.between(0, 1_000_000))),

@@ -40,10 +40,7 @@ fn cut_back(store: &Kept<Plain>, forks: &[Fork]) -> Vec<Write> {
     let writes = vec![write(1, 1, "a", Some(1)), write(0, 0, "b", None)];
     let alignment =
         Alignment { expect: at(1, 3), common: at(1, 1), tail: Vec::new(), writes, last: at(1, 1) };
-    store.observe_primary(
-        &Request::Align { epoch: Epoch(2), alignment: alignment.clone(), digest: None },
-        forks.to_vec(),
-    );
+    store.observe_primary(&Request::align(Epoch(2), alignment.clone()), forks.to_vec());
     store.align(&alignment).unwrap();
     assert_eq!(store.get("b").unwrap(), None);
     let files = store.repairs.shared.displaced.list();
@@ -116,10 +113,7 @@ fn primary_that_yields_leaves_no_fork() {
     let tail = vec![TailEntry { position: at(1, 2), key: "b".into(), id: None }];
     let writes = vec![write(1, 2, "b", Some(2))];
     let alignment = Alignment { expect: at(1, 1), common: at(1, 1), tail, writes, last: at(1, 2) };
-    yielding.observe_primary(
-        &Request::Align { epoch: Epoch(3), alignment: alignment.clone(), digest: None },
-        Vec::new(),
-    );
+    yielding.observe_primary(&Request::align(Epoch(3), alignment.clone()), Vec::new());
     yielding.align(&alignment).unwrap();
     assert_eq!(forks_in(&yielding, 4), []);
 }

@@ -30,30 +30,19 @@ pub(super) struct Node {
     pub(super) node: DataNode<Plain>,
     /// The node responds to other nodes with 502.
     is_cut_off: Arc<AtomicBool>,
-    /// The node knows only the calls of 0.1.12.
-    is_released: Arc<AtomicBool>,
     pub(super) shutdown: CancellationToken,
     pub(super) tasks: JoinSet<()>,
     pub(super) disk: Option<SimDisk>,
     dir: TempDir,
 }
 
-async fn serve(
-    listener: TcpListener,
-    node: DataNode<Plain>,
-    is_cut_off: Arc<AtomicBool>,
-    is_released: Arc<AtomicBool>,
-) {
+async fn serve(listener: TcpListener, node: DataNode<Plain>, is_cut_off: Arc<AtomicBool>) {
     let mut connections = JoinSet::new();
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (node, is_cut_off, (head, body)) =
             (node.clone(), is_cut_off.load(Ordering::SeqCst), request.into_parts());
-        let is_released = is_released.load(Ordering::SeqCst);
         async move {
             let body = body.collect().await?.to_bytes();
-            if is_released && head.uri.path().ends_with("/missing") {
-                return Ok(http::Response::builder().status(404).body(Full::default()).unwrap());
-            }
             if is_cut_off {
                 return Ok(http::Response::builder().status(502).body(Full::default()).unwrap());
             }
@@ -89,13 +78,12 @@ impl Node {
                 .await
                 .unwrap();
         let (mut tasks, is_cut_off) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
-        let is_released = Arc::new(AtomicBool::new(false));
-        tasks.spawn(serve(listener, node.clone(), is_cut_off.clone(), is_released.clone()));
+        tasks.spawn(serve(listener, node.clone(), is_cut_off.clone()));
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone();
         tasks.spawn(async { task.run(stop, std::future::pending()).await.unwrap() });
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
-        Self { id, node, is_cut_off, is_released, shutdown, tasks, disk, dir }
+        Self { id, node, is_cut_off, shutdown, tasks, disk, dir }
     }
 
     pub(super) fn store(&self) -> Arc<Kept<Plain>> {
@@ -110,10 +98,10 @@ impl Node {
     }
 
     /// Whether a copy that is being filled would get all rows now.
-    fn sends_chunk(&self, accepts_placeholders: bool) -> bool {
+    fn sends_chunk(&self) -> bool {
         let chunk = self.store().read_chunk(None, None, u64::MAX).unwrap();
-        let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
-        self.node.inner.for_agent.integrity.screen(SHARD, answer.clone(), accepts_placeholders) == answer
+        let answer = Answer::chunk(Epoch(1), chunk, Vec::new());
+        self.node.inner.for_agent.integrity.screen(SHARD, answer.clone()) == answer
     }
 
     async fn verify(&self) -> IntegrityReport {
@@ -183,9 +171,8 @@ async fn row_waits_for_the_only_good_copy_and_survives_its_fill() {
     }
     let store = nodes[0].store();
     corrupt(&store, "b");
-    assert!(!nodes[0].sends_chunk(true), "no other copy was asked yet");
-    until("the first attempt", || nodes[0].sends_chunk(true)).await;
-    assert!(!nodes[0].sends_chunk(false), "a released build would delete the row");
+    assert!(!nodes[0].sends_chunk(), "no other copy was asked yet");
+    until("the first attempt", || nodes[0].sends_chunk()).await;
     assert!(store.get("b").is_err() && store.try_search(&()).is_err() && store.integrity().lost_rows == 0);
     nodes[1].is_cut_off.store(false, Ordering::SeqCst);
     until("the repair", || store.get("b").is_ok()).await;
@@ -203,10 +190,10 @@ async fn move_waits_for_read_errors_to_pass() {
     while store.tend(Idle::Yes).unwrap() {}
     let is_waiting = || store.inspect(|content| content.count_at(Stage::Waiting)) == Some(1);
     until("the first attempt", is_waiting).await;
-    assert!(!node.sends_chunk(true), "the target would take the row for lost");
+    assert!(!node.sends_chunk(), "the target would take the row for lost");
 
     *store.options.unreadable.lock().unwrap() = None;
-    until("the repair", || node.sends_chunk(true)).await;
+    until("the repair", || node.sends_chunk()).await;
     assert_eq!(store.get("b").unwrap(), Some("b".into()));
 }
 
@@ -223,7 +210,7 @@ async fn row_without_a_good_copy_is_lost_alone_until_it_is_written() {
         let Err(error) = node.node.try_search(()).await else { panic!("the lost row was skipped silently") };
         assert!(error.to_string().contains(r#"such as "b""#), "{error}");
     }
-    assert!(nodes[0].sends_chunk(true), "a lost row delays no move");
+    assert!(nodes[0].sends_chunk(), "a lost row delays no move");
     assert_eq!(nodes[1].verify().await.copies[0].lost_ids, ["b"]);
     nodes[0].put(["b"]).await;
     until("the write", || nodes.iter().all(|node| !node.store().integrity().is_unresolved())).await;
@@ -251,17 +238,6 @@ async fn copy_is_deleted_only_after_it_has_supplied_what_the_others_lack() {
     assert_eq!(store.integrity().lost_ids, ["c"], "the leaving copy had only an older value");
 }
 
-#[tokio::test]
-async fn copy_is_deleted_although_its_peer_is_a_released_build() {
-    let (coordinator, nodes) = cluster_on(2, false).await;
-    // After this call, the node knows that its peer accepts calls that name it.
-    nodes[1].put(["d"]).await;
-    nodes[0].is_released.store(true, Ordering::SeqCst);
-    coordinator.remove(SHARD, &nodes[1].id).unwrap();
-    until("the deletion", || nodes[1].store().last().is_none()).await;
-}
-
-/// Such a row was damaged before its first checksum was computed.
 #[tokio::test]
 async fn scrub_replaces_a_row_that_the_majority_contradicts() {
     let nodes = cluster(3).await;
