@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode};
 use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_protocol::ids::CollectionId;
@@ -241,22 +240,6 @@ impl Client {
             Err(RequestError::PartlyFenced { .. }) => binary.write(&path, body).await,
             result => result,
         }
-    }
-
-    /// Whether a node lacks the raw routes, and no node that responds has them.
-    pub(crate) async fn lacks_raw_rows(&self) -> bool {
-        let probe = |address: String| async move { self.at_node(&address).serves_raw_rows().await };
-        let mut others = self.gateways.in_turn();
-        let first = stream::once(probe(others.remove(0)));
-        let others = stream::iter(others).map(probe).buffer_unordered(PARALLEL_PROBES);
-        let (mut responses, mut is_lacking) = (std::pin::pin!(first.chain(others)), false);
-        while let Some(serves) = responses.next().await {
-            if serves == Some(true) {
-                return false;
-            }
-            is_lacking |= serves.is_some();
-        }
-        is_lacking
     }
 
     pub(crate) async fn request(

@@ -38,8 +38,6 @@ pub(crate) struct Cluster {
 
 #[derive(Deserialize)]
 struct Versioned {
-    /// Absent before 0.1.16.
-    #[serde(default)]
     command_version: u32,
 }
 

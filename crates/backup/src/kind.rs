@@ -19,21 +19,6 @@ pub trait Kind: Sync {
     /// Takes a collection's response to `GET info`. Returns its layout, and the config that would create one like it. Returns
     /// `None` if the response is that of another kind of node.
     fn describe(&self, info: CollectionConfig) -> Option<(Layout, CollectionConfig)>;
-
-    /// Returns the body of a request to `scroll`, for nodes that are too old to serve pieces.
-    fn scroll_request(&self, cursor: Option<&str>) -> Value;
-
-    /// Converts the response to that request into rows, with their values as the nodes store them.
-    ///
-    /// # Errors
-    /// If it is not a page of this kind's rows.
-    fn rows_of_scroll(&self, body: &[u8]) -> anyhow::Result<Page>;
-
-    /// Returns the operation and the JSON body of an ordinary write of `rows`, for the same nodes.
-    ///
-    /// # Errors
-    /// If a value is not of this kind.
-    fn write_request(&self, rows: &[Row]) -> anyhow::Result<(&'static str, Vec<u8>)>;
 }
 
 /// What must be equal in a backup and its target. Each field is named like the data node's flag that sets it.
@@ -42,22 +27,22 @@ pub struct Layout(pub BTreeMap<String, Value>);
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub(crate) struct Row {
     /// The key, which `vector-node` calls the id.
-    pub key: String,
+    pub(crate) key: String,
     /// The bytes that the nodes store.
-    pub value: Bytes,
+    pub(crate) value: Bytes,
 }
 
 /// The rows in a range of keys.
 #[derive(Debug, Default)]
-pub struct Page {
+pub(crate) struct Page {
     /// In ascending order of their keys.
-    pub rows: Vec<Row>,
+    pub(crate) rows: Vec<Row>,
     /// The keys whose rows no copy has intact.
-    pub lost: Vec<String>,
+    pub(crate) lost: Vec<String>,
     /// The cursor of the next page, or `None` in the last one.
-    pub next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 impl Layout {

@@ -14,8 +14,7 @@
 //! collection is in use, so a resume continues with the first run's list.
 //!
 //! Caveat: a delete leaves no trace. A listed row comes back even if a client writes and deletes it before the restore reaches
-//! it, or deletes it before an unacknowledged request is sent again. Nodes of 0.1.12 or older have no conditional write, so a
-//! plain restore gives them ordinary ones, and only for a new or empty collection.
+//! it, or deletes it before an unacknowledged request is sent again.
 
 mod compare;
 mod destination;
@@ -51,7 +50,7 @@ use crate::progress::{counted, print_line};
 use crate::store::{self, Store, StoreOptions};
 use crate::{UsageError, until_signal};
 use compare::{OtherData, OtherRows};
-use destination::{Nodes, TooOld};
+use destination::Nodes;
 use list::List;
 use obstacles::Obstacles;
 use source::Source;
@@ -263,7 +262,7 @@ async fn list_rows(
         Some(&Target::Existing { id, .. }) if options.missing => {
             list_missing(cluster, id, source, options).await.map(Some)
         }
-        Some(&Target::Existing { id, .. }) => list_rest(cluster, id, source, options).await,
+        Some(&Target::Existing { id, .. }) => list_rest(cluster, id, source, options).await.map(Some),
         Some(Target::New(_)) | None => {
             if target.is_some() && source.has_spread_partition().await? {
                 print_line(&format!(
@@ -340,7 +339,7 @@ async fn list_rest(
     id: CollectionId,
     source: &Source<'_>,
     options: &Options,
-) -> anyhow::Result<Option<List>> {
+) -> anyhow::Result<List> {
     let (choice, nodes) = (&source.choice, Nodes::of(cluster, id).await?);
     let is_pinned = options.filter.backup.is_some();
     let mut list = List::temporary(options.work_dir.as_deref(), source.origin());
@@ -349,9 +348,6 @@ async fn list_rest(
     let mut earlier = Vec::from_iter(choice.earlier.iter().rev());
     earlier.retain(|one| identity(one.record) == identity(saved) || one.record.name == saved.name);
     match compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await {
-        Err(error) if error.is::<TooOld>() && nodes.is_empty().await? => {
-            return source.verify().await.map(|()| None);
-        }
         Err(error) if error.is::<OtherData>() && !is_pinned && !earlier.is_empty() => {
             // A restore creates its collection, so the backups that list it are newer than the one that the restore began with.
             let target = cluster.find(&choice.name);
@@ -372,7 +368,7 @@ async fn list_rest(
     if is_original && !is_pinned && list.is_empty() {
         unfinished::check_unchanged(cluster, choice, options)?;
     }
-    Ok(Some(list))
+    Ok(list)
 }
 
 /// Lists the rows that the collection `id` lacks, or opens the list of an unfinished `--missing`. Either verifies the files.
@@ -424,7 +420,6 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>], options: &Options) -
     let mut complete = BTreeSet::new();
     for (Job { source, list, aliases, .. }, id) in jobs.iter_mut().zip(&ids) {
         let nodes = Nodes::of(cluster, *id).await?;
-        let nodes = if list.is_some() { nodes } else { nodes.found_empty() };
         let written = write::write_rows(source, &nodes, list.as_mut()).await;
         let tally = written.with_context(|| format!("cannot write to {}", source.choice.name))?;
         let rows = source.choice.totals.rows;

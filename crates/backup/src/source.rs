@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
-use http::{Method, StatusCode};
+use anyhow::{Context, ensure};
+use http::Method;
 use parking_lot::Mutex;
 use ruvector_cluster_protocol::hashing::Lineage;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::NodeStatus;
 use ruvector_cluster_server::raw::{Key, PRIMARY_ADDR, Piece, READ, ReadPiece, RowPage};
 
-use crate::client::{Client, RequestError};
+use crate::client::Client;
 use crate::kind::{Kind, Page, Row};
 
 /// The size of a page of a piece. A node exceeds it by at most a row.
@@ -42,14 +42,10 @@ impl Source {
         Self { page_bytes, ..self }
     }
 
-    /// Returns the page at the cursor `after`, or the first one. Without a `piece`, it scrolls the whole collection.
-    pub(crate) async fn page(&self, piece: Option<&Piece>, after: Option<&str>) -> anyhow::Result<Page> {
-        let page = match piece {
-            Some(piece) => self.read(piece, after).await?,
-            None => self.scroll(after).await?,
-        };
-        // Only the cursor of a piece is a key.
-        let keys = piece.and(after).into_iter().chain(page.rows.iter().map(|row| row.key.as_str()));
+    /// Returns the page at the cursor `after`, or the first one.
+    pub(crate) async fn page(&self, piece: &Piece, after: Option<&str>) -> anyhow::Result<Page> {
+        let page = self.read(piece, after).await?;
+        let keys = after.into_iter().chain(page.rows.iter().map(|row| row.key.as_str()));
         let advances = page.next.is_none() || page.next.as_deref() != after;
         ensure!(
             advances && keys.is_sorted_by(|a, b| a < b),
@@ -87,29 +83,6 @@ impl Source {
             next: next.map(text),
         })
     }
-
-    async fn scroll(&self, cursor: Option<&str>) -> anyhow::Result<Page> {
-        let request = self.kind.scroll_request(cursor).to_string().into_bytes();
-        let body = match self.client.post(&self.client.path("scroll"), request).await {
-            // Only nodes without the raw routes are scrolled. The first request is always valid, unless they lack one of its fields.
-            Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail, .. })
-                if cursor.is_none() =>
-            {
-                bail!(
-                    "a data node is too old for backups ({detail}): upgrade it, or pass an upgraded one in --url"
-                )
-            }
-            body => body?,
-        };
-        self.kind
-            .rows_of_scroll(&body)
-            .with_context(|| format!("the response is not a page of {}s", self.kind.noun()))
-    }
-}
-
-/// Returns false if all data nodes that respond are too old to serve pieces. A single newer one serves all of them.
-pub(crate) async fn serves_pieces(client: &Client) -> bool {
-    !client.lacks_raw_rows().await
 }
 
 /// Returns a piece for each of a collection's shards.

@@ -8,12 +8,11 @@ use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_protocol::write_id;
 use ruvector_cluster_security::{SendError, send};
-use ruvector_cluster_server::raw::{BINARY, CAPABILITY, PIECES};
 use ruvector_cluster_server::refusal::Refusal;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::retry::{Failure, Retry, classify};
-use super::{CONNECT_TIMEOUT, Client, RequestError, Served};
+use super::{Client, RequestError, Served};
 
 /// Allows for the node's deadline of 12.5 s, and for a body of 16 MiB on a slow link.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,32 +70,8 @@ impl Client {
         body: Bytes,
         limit: Duration,
     ) -> Result<Served, Failure> {
-        let (mut status, served) = self.exchange(method, path, body, limit).await?;
-        // A node without the raw routes rejects a binary body as JSON before it finds that it lacks them.
-        let is_invalid = matches!(status.as_u16(), 400 | 415 | 422);
-        if is_invalid && self.content_type == BINARY && self.serves_raw_rows().await == Some(false) {
-            status = StatusCode::NOT_FOUND;
-        }
+        let (status, served) = self.exchange(method, path, body, limit).await?;
         self.interpret(status, path, served)
-    }
-
-    /// Whether this node has the raw routes, or `None` if it doesn't say.
-    pub(super) async fn serves_raw_rows(&self) -> Option<bool> {
-        #[derive(serde::Deserialize)]
-        struct Info {
-            capabilities: Vec<String>,
-        }
-        let info = self.path("info");
-        let (_, (body, _)) = self.exchange(Method::GET, &info, Bytes::new(), CONNECT_TIMEOUT).await.ok()?;
-        if let Ok(Info { capabilities }) = serde_json::from_slice(&body) {
-            return Some(capabilities.iter().any(|name| name == CAPABILITY));
-        }
-        // Nodes up to 0.1.15 list no capabilities.
-        match self.status_of(&self.path(PIECES), CONNECT_TIMEOUT).await? {
-            StatusCode::OK => Some(true),
-            StatusCode::NOT_FOUND => Some(false),
-            _ => None,
-        }
     }
 
     /// Returns the status of `GET path`, or `None` without a response.
@@ -191,8 +166,6 @@ impl Client {
         let retry = match status {
             // The node has asked the leader for the name.
             _ if lacks_collection && self.collection.is_some() => Retry::Never,
-            // A node that predates the raw routes demands the role `writer` before it finds that it lacks them.
-            StatusCode::FORBIDDEN if path.rsplit('/').nth(1) == Some("raw") => Retry::WrongNode,
             _ => classify(status, headers, problem.as_ref()),
         };
         let detail = problem.map(|problem| problem.detail);
@@ -213,7 +186,7 @@ impl Client {
                 format!("{} holds only named collections: pass --collection", self.address)
             }
             (404, _) => {
-                format!("{summary}: pass the address of a node in --url, and upgrade it if it is older")
+                format!("{summary}: pass the address of a node in --url")
             }
             (_, Some(detail)) => format!("{summary}: {detail}"),
             (_, None) => format!("{summary}: check that --url is the address of a data node"),

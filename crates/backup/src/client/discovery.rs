@@ -48,7 +48,7 @@ impl Client {
     pub async fn find_data_nodes(&mut self) -> anyhow::Result<()> {
         let mut found = match self.identify_given().await {
             Ok(found) => found,
-            // An old node or a proxy may lack only these routes. Later requests report any other error, with its context.
+            // A proxy may lack only these routes. Later requests report any other error, with its context.
             Err(RequestError::Rejected { .. }) => return Ok(()),
             Err(error) => return Err(error.into()),
         };

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Json, Router};
 use ruvector_cluster_protocol::control::CLUSTER_ID;
 use serde_json::{Value, json};
@@ -93,7 +93,6 @@ async fn node_that_does_not_respond_costs_no_retry() {
     let gateway = client_of(responding(&[200]), 0).await;
     let client = client_at(&[gateway.address, broken.clone()], 0);
     client.preferring(Some(&broken)).get("/").await.unwrap();
-    assert!(client.lacks_raw_rows().await);
 }
 
 #[tokio::test]
@@ -114,28 +113,6 @@ async fn unknown_collection_is_final_although_another_node_is_unavailable() {
     let named = client.of_collection(CollectionId(7)).get("/").await;
     assert!(matches!(named, Err(RequestError::Rejected { status, .. }) if status == 404));
     assert!(matches!(client.get("/").await, Err(RequestError::Transient(_))), "it may hold `default`");
-}
-
-#[tokio::test]
-async fn old_node_is_recognized_by_its_capabilities_or_its_routes() {
-    for (info, has_pieces, is_old) in [
-        (r#"{"capabilities":["raw"]}"#, false, false),
-        (r#"{"capabilities":[]}"#, true, true),
-        ("{}", true, false),
-        ("{}", false, true),
-    ] {
-        let node = Router::new()
-            .route("/v1/info", get(async move || info))
-            .route(if has_pieces { "/v1/raw/pieces" } else { "/" }, get(async || "{}"))
-            .route("/v1/raw/write-missing", post(async || problem(400, "malformed")));
-        let client = client_of(node, 0).await;
-        assert_eq!(client.lacks_raw_rows().await, is_old, "{info} {has_pieces}");
-        let written = client
-            .write_missing(&MissingRows { collection_id: CollectionId::DEFAULT, rows: Vec::new() })
-            .await;
-        let expected: u16 = if is_old { 404 } else { 400 };
-        assert!(matches!(written, Err(RequestError::Rejected { status, .. }) if status == expected));
-    }
 }
 
 #[test]

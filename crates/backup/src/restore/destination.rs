@@ -14,18 +14,9 @@ use ruvector_cluster_server::raw::{
 
 use crate::client::{Client, RequestError};
 use crate::cluster::Cluster;
-use crate::kind::Row;
-use crate::progress::print_line;
 use crate::source::live_primary;
 
 const UNEXPECTED: &str = "the data node's response is invalid";
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{0}; data nodes of 0.1.12 or older take only a plain restore into a new or empty collection: upgrade any such nodes, or \
-     restore it under a new name with --as"
-)]
-pub(super) struct TooOld(RequestError);
 
 /// The collection that is restored into.
 pub(super) trait Destination {
@@ -51,33 +42,12 @@ pub(super) struct Nodes<'a> {
     id: CollectionId,
     /// The number of requests so far. The live nodes take turns, so that no single one parses and forwards all rows.
     turn: Cell<usize>,
-    writes: Cell<Writes>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Writes {
-    Conditional,
-    ConditionalIfSupported,
-    Ordinary,
 }
 
 impl<'a> Nodes<'a> {
     pub(super) async fn of(cluster: &'a Cluster, id: CollectionId) -> anyhow::Result<Self> {
         let client = cluster.client_of(id).await?;
-        Ok(Self { cluster, client, id, turn: Cell::new(0), writes: Cell::new(Writes::Conditional) })
-    }
-
-    /// Allows ordinary writes on nodes that have no others. Only a new or empty collection has nothing to protect.
-    pub(super) fn found_empty(self) -> Self {
-        Self { writes: Cell::new(Writes::ConditionalIfSupported), ..self }
-    }
-
-    /// Uses a request that released nodes have too.
-    pub(super) async fn is_empty(&self) -> anyhow::Result<bool> {
-        let request = self.cluster.kind.scroll_request(None).to_string().into_bytes();
-        let body = self.client.post(&self.client.path("scroll"), request).await?;
-        let page = self.cluster.kind.rows_of_scroll(&body).context(UNEXPECTED)?;
-        Ok(page.rows.is_empty() && page.lost.is_empty() && page.next.is_none())
+        Ok(Self { cluster, client, id, turn: Cell::new(0) })
     }
 
     fn next_client(&self) -> Client {
@@ -87,24 +57,10 @@ impl<'a> Nodes<'a> {
             .preferring(node.filter(|node| node.status == NodeStatus::Alive).map(|node| node.addr.as_str()))
     }
 
-    async fn write_ordinarily(&self, rows: Vec<MissingRow>) -> anyhow::Result<()> {
-        let rows: Vec<Row> =
-            rows.into_iter().map(|row| Row { key: row.key.to_string(), value: row.value }).collect();
-        let (operation, body) = self.cluster.kind.write_request(&rows)?;
-        self.next_client().write(&self.client.path(operation), body.into()).await?;
-        if self.writes.replace(Writes::Ordinary) != Writes::Ordinary {
-            print_line(
-                "warning: data nodes of 0.1.12 or older have no conditional writes: don't write to the collection during its \
-                 restore, and drop or empty it before you repeat an interrupted one",
-            );
-        }
-        Ok(())
-    }
-
     /// Returns the pieces that can have rows of `partition`, or all pieces, with the addresses of their primaries.
     async fn pieces(&self, partition: Option<&Partition>) -> anyhow::Result<Vec<(Piece, Option<String>)>> {
         let Some(partition) = partition else {
-            let body = self.client.get(&self.client.path(PIECES)).await.map_err(explain)?;
+            let body = self.client.get(&self.client.path(PIECES)).await?;
             let Pieces { pieces, .. } = serde_json::from_slice(&body).context(UNEXPECTED)?;
             return Ok(pieces
                 .into_iter()
@@ -135,8 +91,7 @@ impl<'a> Nodes<'a> {
             max_bytes: None,
         };
         loop {
-            let body =
-                client.post(&client.path(READ), serde_json::to_vec(&request)?).await.map_err(explain)?;
+            let body = client.post(&client.path(READ), serde_json::to_vec(&request)?).await?;
             let page = RowPage::decode(body).context(UNEXPECTED)?;
             visit(&page).await?;
             if page.next.is_none() {
@@ -151,7 +106,7 @@ impl<'a> Nodes<'a> {
 impl Destination for Nodes<'_> {
     async fn states(&self, keys: Vec<Key>) -> anyhow::Result<Vec<RowState>> {
         let (request, path) = (StatesRequest { collection_id: self.id, keys }, self.client.path(STATES));
-        let body = self.next_client().post(&path, serde_json::to_vec(&request)?).await.map_err(explain)?;
+        let body = self.next_client().post(&path, serde_json::to_vec(&request)?).await?;
         let States { states } = serde_json::from_slice(&body).context(UNEXPECTED)?;
         ensure!(states.len() == request.keys.len(), UNEXPECTED);
         Ok(states)
@@ -159,16 +114,8 @@ impl Destination for Nodes<'_> {
 
     async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>> {
         let request = MissingRows { collection_id: self.id, rows };
-        if self.writes.get() != Writes::Ordinary {
-            match self.next_client().write_missing(&request).await {
-                Ok(body) => {
-                    return Ok(serde_json::from_slice::<WrittenRows>(&body).context(UNEXPECTED)?.skipped);
-                }
-                Err(error) if may_be_too_old(&error) && self.writes.get() != Writes::Conditional => {}
-                Err(error) => return Err(explain(error)),
-            }
-        }
-        self.write_ordinarily(request.rows).await.map(|()| Vec::new())
+        let body = self.next_client().write_missing(&request).await?;
+        Ok(serde_json::from_slice::<WrittenRows>(&body).context(UNEXPECTED)?.skipped)
     }
 
     async fn scan(
@@ -185,19 +132,10 @@ impl Destination for Nodes<'_> {
     }
 }
 
-/// A released node lacks the routes, and a current one responds with 501 for a released primary. A dropped collection gets 404 too.
-fn may_be_too_old(error: &RequestError) -> bool {
-    matches!(error, RequestError::Rejected { status, .. } if matches!(status.as_u16(), 404 | 501))
-}
-
 /// Whether a write was refused because of the rows in it. A node may also refuse the whole collection.
 pub(super) fn is_invalid(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
         Some(RequestError::Rejected { status, refusal, .. }) if status.as_u16() == 422 && refusal.is_of_items()
     )
-}
-
-fn explain(error: RequestError) -> anyhow::Error {
-    if may_be_too_old(&error) { TooOld(error).into() } else { error.into() }
 }

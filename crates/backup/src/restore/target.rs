@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::unstable::{Labelled, broken_rule};
 use ruvector_cluster_protocol::wire::{
@@ -116,10 +115,7 @@ impl Target {
             }
             Self::New(request) => request,
         };
-        let record = create_collection(cluster, request).await?;
-        if saved.collection.split_auto && !record.split_auto {
-            print_line(&format!("warning: {name} has no split_auto, since the control nodes are too old"));
-        }
+        let record = cluster.control.create_collection(request).await?.record;
         let eligible = count_eligible(&cluster.nodes, &record);
         if eligible < record.replication_factor {
             print_line(&format!(
@@ -225,25 +221,6 @@ fn differences(present: &CollectionRecord, saved: &CollectionRecord) -> Vec<Stri
         (value != *original).then(|| format!("{name} is {value} instead of {original}"))
     };
     settings(present).into_iter().filter_map(describe).collect()
-}
-
-/// Creates a collection. Omits `split_auto` if the control nodes are too old for it, so that they can still take the backup.
-async fn create_collection(
-    cluster: &Cluster,
-    request: &CreateCollectionRequest,
-) -> Result<CollectionRecord, ControlError> {
-    let created = match cluster.control.create_collection(request).await {
-        // An unknown field gets 400, and a command that is too new gets 409. Any other cause fails the second request too.
-        Err(ControlError::Refused(problem))
-            if request.split_auto.is_some() && matches!(problem.status, 400 | 409) =>
-        {
-            let mut older = request.clone();
-            older.split_auto = None;
-            cluster.control.create_collection(&older).await
-        }
-        other => other,
-    };
-    Ok(created?.record)
 }
 
 /// Waits until a new collection takes writes.

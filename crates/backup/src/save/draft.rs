@@ -20,8 +20,7 @@ use crate::store::{Store, StoreError};
 const PARALLEL_FILES: usize = 2;
 const PARALLEL_INDEXES: usize = 32;
 
-/// A single `None` stands for the whole collection, which is scrolled if the nodes are too old to serve pieces.
-pub(super) type Pieces = Vec<Option<Piece>>;
+pub(super) type Pieces = Vec<Piece>;
 
 pub(super) struct Draft<'a> {
     pub(super) store: &'a Store,
@@ -41,15 +40,17 @@ impl<'a> Draft<'a> {
         if store.create(&folder.path(&name), text.clone()).await? {
             return Ok(Self { store, folder, plan: new, is_resumed: false });
         }
-        let old: Plan<Pieces> = folder.read(store, &name).await?;
+        // A plan of an earlier release may have `[null]`, for a collection that was scrolled.
+        let old: Plan<Vec<Option<Piece>>> = folder.read(store, &name).await?;
         let cause = if old.generation != new.generation {
             "the control plane was restored"
         } else if old.saved.layout != new.saved.layout {
             "its layout has changed"
-        } else if new.pieces == [None] && old.pieces != [None] {
-            "the data nodes are too old to continue it"
+        } else if let Some(pieces) = old.pieces.into_iter().collect() {
+            let plan = Plan { saved: old.saved, generation: old.generation, pieces, lineages: old.lineages };
+            return Ok(Self { store, folder, plan, is_resumed: true });
         } else {
-            return Ok(Self { store, folder, plan: old, is_resumed: true });
+            "it was begun without pieces"
         };
         print_line(&format!(
             "warning: the backup of {} starts again, since {cause}",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Time, UnfinishedRestore};
+use ruvector_cluster_protocol::wire::{CollectionRecord, Time, UnfinishedRestore};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::draft::{Draft, Pieces};
@@ -21,7 +21,7 @@ use crate::folder::{Entry, Folder};
 use crate::manifest::{Header, Plan, Saved, Totals, new_token};
 use crate::pace::Pace;
 use crate::progress::{Progress, counted, print_line};
-use crate::source::{Source, lineages_of, live_primary, pieces_of, serves_pieces};
+use crate::source::{Source, lineages_of, live_primary, pieces_of};
 use crate::store::{Store, StoreError};
 
 /// An older map is read again before the next collection. A map may be large, and the collections many.
@@ -53,8 +53,6 @@ pub(super) struct Run {
     has_waited: bool,
     /// Whether no data node could describe the previous collection. The next one then waits only briefly for that.
     is_cut_off: bool,
-    /// False once the control nodes have proved too old to record backups.
-    can_report: bool,
     /// The values of `--collection`.
     requested: Vec<String>,
     complete: BTreeMap<CollectionId, Totals>,
@@ -76,7 +74,6 @@ impl Run {
             sizes: cluster.collections.iter().filter_map(|one| Some((one.record.id, one.vectors?))).collect(),
             has_waited: false,
             is_cut_off: false,
-            can_report: true,
             requested: header.requested.clone(),
             complete: BTreeMap::new(),
             failed: Vec::new(),
@@ -258,11 +255,7 @@ impl Run {
             collection.config = config;
         }
         let saved = Saved { collection, shards: pieces.len() as u64, layout, token: new_token()? };
-        let (lineages, pieces) = if serves_pieces(&client).await {
-            (lineages_of(&self.map, record.id, &pieces), pieces.into_iter().map(Some).collect())
-        } else {
-            (Vec::new(), vec![None])
-        };
+        let lineages = lineages_of(&self.map, record.id, &pieces);
         Ok((client, Plan { saved, generation: self.map.generation, pieces, lineages }))
     }
 
@@ -273,30 +266,16 @@ impl Run {
     }
 
     /// Reports a complete backup to the cluster, unless it lacks rows. A repeated report changes nothing.
-    pub(super) async fn report(&mut self, record: &CollectionRecord, began_at: Time, totals: Totals) {
-        if totals.lost > 0 || !self.can_report || !self.exists(record) {
+    pub(super) async fn report(&self, record: &CollectionRecord, began_at: Time, totals: Totals) {
+        if totals.lost > 0 || !self.exists(record) {
             return;
         }
         let cause = match timeout(BRIEF_WAIT, self.cluster.control.record_backup(record.id, began_at)).await {
             Ok(Ok(_)) => return,
-            Ok(Err(error)) => {
-                // A 404 for a collection that exists can only be about the route.
-                if error.status() == Some(404) && self.still_exists(record.id).await {
-                    self.can_report = false;
-                    return print_line("note: the control nodes are too old to record the time of a backup");
-                }
-                error.to_string()
-            }
+            Ok(Err(error)) => error.to_string(),
             Err(_) => "the control nodes did not respond".to_owned(),
         };
         print_line(&format!("warning: the cluster has not recorded the backup of {}: {cause}", record.name));
-    }
-
-    /// Asks the control nodes, since the map may be older than a drop. Returns false if they don't respond.
-    async fn still_exists(&self, id: CollectionId) -> bool {
-        let reference = format!("@{id}");
-        let found = timeout(BRIEF_WAIT, self.cluster.control.collection(&reference, 0)).await;
-        matches!(found, Ok(Ok(found)) if found.record.state != CollectionState::Dropped)
     }
 
     /// Describes what is saved. Fails if a collection is incomplete.

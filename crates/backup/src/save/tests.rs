@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{CollectionConfig, CollectionRecord, Time};
 use ruvector_cluster_server::raw::{Piece, ReadPiece, RowPage};
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::{TempDir, tempdir};
 
 use super::draft::{Draft, Pieces};
@@ -61,18 +61,6 @@ impl Kind for Scripted {
 
     fn describe(&self, _: CollectionConfig) -> Option<(Layout, CollectionConfig)> {
         None
-    }
-
-    fn scroll_request(&self, _: Option<&str>) -> Value {
-        Value::Null
-    }
-
-    fn rows_of_scroll(&self, _: &[u8]) -> anyhow::Result<Page> {
-        anyhow::bail!("it serves only pieces")
-    }
-
-    fn write_request(&self, _: &[crate::kind::Row]) -> anyhow::Result<(&'static str, Vec<u8>)> {
-        anyhow::bail!("it takes no writes")
     }
 }
 
@@ -148,7 +136,7 @@ fn plan(shards: u32) -> Plan<Pieces> {
     Plan {
         saved,
         generation: 1,
-        pieces: (0..shards).map(|id| Some(Piece { shard: ShardId(id), cuts: 0 })).collect(),
+        pieces: (0..shards).map(|id| Piece { shard: ShardId(id), cuts: 0 }).collect(),
         lineages: Vec::new(),
     }
 }
@@ -338,13 +326,23 @@ async fn backup_that_cannot_continue_starts_again() {
     FAILING.back_up(&store).await.unwrap_err();
     single::open(&store, scan(&store).await.unwrap(), header(), |_| false).await.unwrap();
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
-    for plan in [Plan { generation: 2, ..plan(3) }, Plan { pieces: vec![None], ..plan(3) }] {
-        FAILING.back_up(&store).await.unwrap_err();
-        let folder = open(&store).await.unwrap();
-        assert!(
-            !Draft::open(&store, &folder, plan).await.unwrap().is_resumed && segments(dir.path()).is_empty()
-        );
-    }
+    FAILING.back_up(&store).await.unwrap_err();
+    let folder = open(&store).await.unwrap();
+    let draft = Draft::open(&store, &folder, Plan { generation: 2, ..plan(3) }).await.unwrap();
+    assert!(!draft.is_resumed && segments(dir.path()).is_empty());
+}
+
+#[tokio::test]
+async fn unfinished_backup_that_was_scrolled_starts_again() {
+    let (dir, store) = target();
+    FAILING.back_up(&store).await.unwrap_err();
+    let folder = open(&store).await.unwrap();
+    let Plan { saved, generation, lineages, .. } =
+        folder.read::<Plan<Pieces>>(&store, "0.plan.json").await.unwrap();
+    let scrolled = Plan { saved, generation, pieces: [None::<Piece>], lineages };
+    fs::write(dir.path().join("0.plan.json"), encode(&scrolled).unwrap()).unwrap();
+    let draft = Draft::open(&store, &folder, plan(3)).await.unwrap();
+    assert!(!draft.is_resumed && segments(dir.path()).is_empty());
 }
 
 #[tokio::test]

@@ -119,10 +119,12 @@ impl Shared {
     }
 
     async fn read(&self, piece: usize, after: Option<&str>) -> anyhow::Result<Page> {
-        let piece = self.pieces[piece].as_ref();
-        let subject = || piece.map_or("it".to_owned(), |piece| format!("shard {}", piece.shard));
-        let page =
-            self.source.page(piece, after).await.with_context(|| format!("cannot read {}", subject()))?;
+        let piece = &self.pieces[piece];
+        let page = self
+            .source
+            .page(piece, after)
+            .await
+            .with_context(|| format!("cannot read shard {}", piece.shard))?;
         if let Some(lost) = describe_lost(&page.lost, self.transfer.noun) {
             ensure!(
                 self.transfer.on_lost == OnLost::Skip,

@@ -123,7 +123,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails unless the collection can have this partition. An older node, which might ignore it, reports no separator.
+/// Fails unless the collection can have this partition.
 async fn check_partition(client: &Client, name: &str) -> anyhow::Result<()> {
     let info = client.get(&client.path("info")).await?;
     let separator = serde_json::from_slice::<Expected>(&info).ok().and_then(|info| info.partition_separator);

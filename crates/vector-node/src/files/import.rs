@@ -395,15 +395,9 @@ mod tests {
                     let mut problem = json!({
                         "type": "", "title": "", "status": 422, "code": "", "detail": "reworded", "retryable": false, "request_id": "",
                     });
-                    // One refusal comes from an older node.
-                    if points[at]["id"] == "1" {
-                        problem["detail"] =
-                            json!(format!("points[{at}] (id \"1\"): odd; nothing was written"));
-                    } else {
-                        problem["refused_field"] = json!("points");
-                        problem["refused_index"] = json!(at);
-                        problem["cause"] = json!("odd");
-                    }
+                    problem["refused_field"] = json!("points");
+                    problem["refused_index"] = json!(at);
+                    problem["cause"] = json!("odd");
                     Err((StatusCode::UNPROCESSABLE_ENTITY, Json(problem)))
                 }
                 None => Ok(Json(WriteResponse { written: points.len() })),
