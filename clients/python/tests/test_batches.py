@@ -77,20 +77,13 @@ class Blocking(OneNode):
         self.assertEqual((len(self.stored), error.batch.not_done), (1_000, ("1000",)))
 
     def test_rejection_reports_position_in_the_whole_input(self) -> None:
-        for members in (
-            {"detail": "points[3] has any wording", "refused_field": "points", "refused_index": 200, "cause": "too long"},
-            # Older nodes send only a sentence.
-            {"detail": 'points[200] (id "bad"): too long; nothing was written'},
-            {"detail": 'field `points[200].vector` (id "bad"): not a list; nothing was done'},
-            {"detail": "a vector has 1 components, not 2"},
-        ):
-            self.stored.clear()
-            self.refuse = lambda members=members: self.stored and problem(422, "invalid", **members)
-            error = self.error_of(Invalid, "put_many", iter([*points(1_200), Point("bad", [1, 2])]))
-            self.assertRegex(str(error), r"points\[1200\] \(id .bad.\): [^;]*; written: 1000; resume at points\[1000\]")
-            batch = error.batch
-            self.assertEqual((batch.bad_id, batch.done, batch.resume_at), ("bad", 1_000, 1_000))
-            self.assertEqual((len(batch.not_done), batch.unknown), (201, ()))
+        members = {"detail": "points[3] has any wording", "refused_field": "points", "refused_index": 200, "cause": "too long"}
+        self.refuse = lambda: self.stored and problem(422, "invalid", **members)
+        error = self.error_of(Invalid, "put_many", iter([*points(1_200), Point("bad", [1, 2])]))
+        self.assertRegex(str(error), r"points\[1200\] \(id .bad.\): too long; written: 1000; resume at points\[1000\]")
+        batch = error.batch
+        self.assertEqual((batch.bad_id, batch.done, batch.resume_at), ("bad", 1_000, 1_000))
+        self.assertEqual((len(batch.not_done), batch.unknown), (201, ()))
 
 
 class Asyncio(Blocking):

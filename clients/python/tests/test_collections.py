@@ -13,7 +13,7 @@ import numpy as np
 from ruvector_cluster import (
     AliasChange, AsyncClient, BadAnswer, Client, CollectionChanged, CollectionFailed, CollectionRecordChanged, CollectionRemoved,
     CollectionShardChanged, ConfigError, NoCollection, NotFound, PartitionedRecordChanged, PartitionedShardChanged, Placement, Point,
-    Search, ShardMap, Unsupported, WaitExpired, hashing,
+    Search, ShardMap, WaitExpired, hashing,
 )
 from ruvector_cluster._map_changes import MapChanges
 from ruvector_cluster.decode import decode
@@ -270,12 +270,6 @@ class DataNodes(Scripted):
             self.assertRaises(NoCollection, call)
         self.refuse = lambda node, asked: Reply(404, problem(404, "not_found").body, {"X-Shard-Epoch": "1"})
         self.assertIsNone(self.live.get("a"))
-
-    def test_older_data_nodes_are_skipped(self) -> None:
-        self.refuse = lambda node, asked: node != "d3" and problem(404, "not_found")
-        self.assertEqual((self.live.count(), self.live.delete_all()), (1, 1))
-        self.refuse = lambda node, asked: problem(404, "not_found")
-        self.assertRaisesRegex(Unsupported, "only the collection `default`", self.user.vectors_in("other").get, "a")
 
     def test_node_without_default_is_skipped_for_default(self) -> None:
         self.map = {**self.map, "collections": []}

@@ -1,4 +1,4 @@
-"""Loading arrays: base64 for the nodes that accept it, and several requests in flight."""
+"""Loading arrays: base64, and several requests in flight."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import tempfile
 import threading
 from collections import deque
 from typing import Any, AsyncIterator, Iterator
-from unittest import mock
 
 import numpy as np
 import pandas as pd
@@ -18,7 +17,6 @@ import pandas as pd
 from ruvector_cluster import AsyncClient, ConfigError, Invalid, Point
 from ruvector_cluster.batch import PUT
 from ruvector_cluster.cancellation import Cancellation, Cancelled
-from support.clock import VirtualClock
 from support.scripted import SILENCE, Asked, Reply, problem
 from support.waiting import DEADLINE_S, wait_for
 from test_searching import INFO, DataNodes
@@ -34,17 +32,14 @@ def is_sending() -> bool:
 
 class Loading(DataNodes):
     def setUp(self) -> None:
-        self.is_new = True
         self.stored: dict[str, Any] = {}
 
     def store(self, asked: Asked) -> Reply:
         if asked.target == "/v1/info":
-            return Reply(200, INFO) if self.is_new else problem(404, "not_found")
+            return Reply(200, INFO)
         points = json.loads(asked.body)["points"]
         for point in points:
             if isinstance(point["vector"], str):
-                if not self.is_new:
-                    return problem(400, "malformed")
                 point["vector"] = np.frombuffer(base64.b64decode(point["vector"], validate=True), "<f4").tolist()
         self.stored.update((point["id"], point) for point in points)
         return Reply(200, {"written": len(points)})
@@ -68,23 +63,7 @@ class Loading(DataNodes):
         for load in loads:
             self.stored.clear()
             self.assertEqual((load(), self.stored), (130, expected))
-        self.assertEqual(self.requests(), ["info", *["str"] * len(loads)])
-
-    def test_downgrade_and_upgrade_are_noticed(self) -> None:
-        clock, vectors, id = VirtualClock(self), self.on(self.store), '"vector":"'
-        for self.is_new, seconds in [(True, 0), (False, 0), (False, 0), (True, 0), (True, 61)]:
-            clock.advance(seconds)
-            vectors.put_array([id], np.array([[0.1, -2]]), [{"vector": "x"}])
-            self.assertEqual(self.stored.pop(id), {"id": id, "vector": [float(np.float32(0.1)), -2], "metadata": {"vector": "x"}})
-        self.assertEqual(self.requests(), ["info", "str", "str", "list", "info", "list", "list", "info", "str"])
-
-    def test_request_to_an_older_node_is_at_most_4_5_times_the_size_limit(self) -> None:
-        # No 32-bit float is longer in JSON.
-        self.is_new, longest, limit = False, np.finfo("f4").tiny * -1, 64 << 10
-        with mock.patch("ruvector_cluster.batch.MAX_BATCH_BYTES", limit):
-            self.assertEqual(self.on(self.store).put_array(ids(40), np.full((40, 1_000), longest, "f4")), 40)
-        largest = max(len(asked.body) for asked in self.data["d1"].asked)
-        self.assertTrue(4 * limit < largest <= 4.5 * limit, largest)
+        self.assertEqual(self.requests(), ["str"] * len(loads))
 
     def test_nan_names_the_row_and_earlier_rows_are_written(self) -> None:
         vectors, values = self.on(self.store), np.ones((1_300, 64), "f2")
@@ -157,7 +136,7 @@ class Loading(DataNodes):
         def picky(asked: Asked) -> Reply:
             sent = [point["id"] for point in json.loads(asked.body or '{"points": []}')["points"]]
             if "p1500" in sent:
-                return problem(422, "invalid", detail=f'points[{sent.index("p1500")}] (id "p1500"): zero; nothing was written')
+                return problem(422, "invalid", refused_field="points", refused_index=sent.index("p1500"), cause="zero")
             return self.store(asked)
 
         with self.assertRaisesRegex(Invalid, r"points\[1500\] \(id .p1500.\): zero; written") as caught:

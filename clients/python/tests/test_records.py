@@ -173,7 +173,7 @@ class Encoding(OneNode):
         frame = pl.DataFrame({"id": [7], "vector": np.ones((1, 1)), "score": np.float32([0.7])})
         self.call("put_many", frame)
         self.client(self.seed).vectors.put_array(frame["id"], frame["vector"].to_numpy(), frame.select("score"))
-        self.assertEqual(self.stored, [{"id": "7", "vector": [1], "metadata": {"score": 0.7}}] * 2)
+        self.assertEqual(self.stored, [{"id": "7", "vector": vector, "metadata": {"score": 0.7}} for vector in ([1], "AACAPw==")])
         self.assertRegex(str(self.error_of(ConfigError, "put_many", frame.lazy())), "LazyFrame.*collect")
 
     def test_json_in_the_column_metadata_of_a_frame_becomes_fields(self) -> None:

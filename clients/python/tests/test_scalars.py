@@ -47,7 +47,7 @@ class Scalars(OneNode):
         expected = {
             "n": 2**64 - 1, "yes": True, "wide": 2.0, "rows": [[1, 0], [0, 1]], "year": None, "scores": [0.5], "by": {"1": [1.0]},
         }
-        self.assertEqual(json.dumps(self.stored), json.dumps([{"id": "a", "vector": [1.0, 1.0], "metadata": expected}, "b"]))
+        self.assertEqual(json.dumps(self.stored), json.dumps([{"id": "a", "vector": "AACAPwAAgD8=", "metadata": expected}, "b"]))
 
     def test_missing_cells_become_null_in_metadata_but_not_in_filters(self) -> None:
         frame = pd.DataFrame({"title": ["t", None], "score": np.array([0.5, np.nan], dtype=np.float32)})

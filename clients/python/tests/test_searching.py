@@ -26,11 +26,8 @@ def new_node(script: Script) -> Script:
     return lambda asked: Reply(200, INFO) if asked.target == "/v1/info" else script(asked)
 
 
-def old_node(asked: Asked) -> Reply:
-    """Like version 0.1.0, it ignores unknown fields of a search without saying so."""
-    if asked.target != "/v1/search":
-        return problem(404, "not_found")
-    return problem(400, "malformed") if isinstance(json.loads(asked.body)["vector"], str) else Reply(200, FOUND)
+def other_program(_: Asked) -> Reply:
+    return problem(404, "not_found")
 
 
 def first_by_id() -> Any:
@@ -54,18 +51,17 @@ class DataNodes(Scripted):
 class Searches(DataNodes):
     def test_options_are_sent_and_hits_are_decoded(self) -> None:
         hit = {"id": "a", "score": 1, "metadata": {"n": 1}, "vector": [1, 0.5]}
-        vectors = self.on(lambda _: Reply(200, {"searches": [{**FOUND, "results": [hit]}]}))
+        vectors = self.on(lambda _: Reply(200, {**FOUND, "results": [hit]}))
         options = {"with_metadata": True, "with_vector": True, "exact": True, "ef": 9, "consistency": "stale"}
         hits = vectors.search([1], 2, filter={"n": {"$in": np.arange(2)}}, **options)
         self.assertEqual(hits, (Hit("a", 1, metadata={"n": 1}, vector=(1, 0.5)),))
         sent = {"vector": [1], "k": 2, "with": ["metadata", "vector"], "exact": True, "ef": 9, "filter": {"n": {"$in": [0, 1]}}}
-        self.assertEqual(self.bodies(), [{"searches": [sent], "partial": False}])
-        self.assertEqual(self.data["d1"].asked[0].target, "/v1/search/batch?consistency=stale")
+        self.assertEqual(self.bodies(), [sent])
+        self.assertEqual(self.data["d1"].asked[0].target, "/v1/search?consistency=stale")
         self.assertEqual((Hit("a", 1, {"new": 1}).extra, hash(hits[0])), ({"new": 1}, hash(Hit("a", 1))))
 
-    def test_old_node_serves_only_plain_searches(self) -> None:
-        vectors = self.on(old_node)
-        self.assertEqual(vectors.search(np.ones(3), 1, exact=True, ef=5), (Hit("a", 0.5),))
+    def test_node_of_another_program_is_reported(self) -> None:
+        vectors = self.on(other_program)
         for call in [
             lambda: vectors.search([1], 1, filter={"tenant": "a"}),
             lambda: vectors.search([1], 1, with_metadata=True),
@@ -75,15 +71,13 @@ class Searches(DataNodes):
             lambda: vectors.delete_where({"tenant": "a"}),
             vectors.delete_all, vectors.count, vectors.scroll_page, vectors.info,
         ]:
-            self.assertRaisesRegex(Unsupported, "d1 at .* too old.*upgrade", call)
-        self.assertNotIn("/v1/delete", [asked.target for asked in self.data["d1"].asked])
+            self.assertRaisesRegex(Unsupported, "d1 is not a vector-node", call)
 
-    def test_old_node_is_skipped_and_501_is_final(self) -> None:
-        vectors = self.on(old_node, self.in_turn(Reply(200, {"count": 5}), problem(501, "unsupported")), old_node)
+    def test_501_is_final(self) -> None:
+        vectors = self.on(lambda _: problem(501, "unsupported"), lambda _: Reply(200, {"count": 5}))
         with first_by_id():
-            self.assertEqual(vectors.count(), 5)
             self.assertRaisesRegex(Unsupported, "for a test", vectors.count)
-        self.assertEqual([len(node.asked) for node in self.data.values()], [2, 2, 0])
+        self.assertEqual([len(node.asked) for node in self.data.values()], [1, 0])
 
     def test_partial_search_skips_a_silent_node_and_reports_missing_shards(self) -> None:
         partial = new_node(lambda _: Reply(200, {"searches": [{**FOUND, "shards_missing": [0, 3]}]}))
@@ -103,17 +97,16 @@ class Searches(DataNodes):
         self.assertEqual(vectors.search_many([]), ())
 
     def test_errors_name_the_search(self) -> None:
-        typed = problem(422, "invalid", refused_field="searches", refused_index=0, cause="too long")
-        for refusal in (typed, problem(422, "invalid", detail="searches[0]: too long")):
-            replies = [Reply(200, {"searches": [FOUND] * 100}), refusal, refusal, Reply(200, {"searches": []})]
-            vectors = self.on(new_node(self.in_turn(*replies)))
-            self.assertRaisesRegex(Invalid, r"searches\[100\]: too long", vectors.search_many, [Search([1], 1)] * 101)
-            self.assertRaisesRegex(Invalid, "invalid: too long", vectors.search, [1], 1, with_vector=True)
+        refusal = problem(422, "invalid", refused_field="searches", refused_index=0, cause="too long")
+        replies = [Reply(200, {"searches": [FOUND] * 100}), refusal, refusal, Reply(200, {"searches": []})]
+        vectors = self.on(new_node(self.in_turn(*replies)))
+        self.assertRaisesRegex(Invalid, r"searches\[100\]: too long", vectors.search_many, [Search([1], 1)] * 101)
+        self.assertRaisesRegex(Invalid, "invalid: too long", vectors.search_partial, [1], 1)
         self.assertRaises(BadAnswer, vectors.search_many, [Search([1], 1)])
         self.assertRaisesRegex(ConfigError, r"searches\[1\]: k is -1", vectors.search_many, [Search([1], 1), Search([1], -1)])
 
     def test_bad_arguments_send_nothing(self) -> None:
-        vectors = self.on(old_node)
+        vectors = self.on(other_program)
         for call in [
             lambda: vectors.search([1], 1, filter="year > 1"),
             lambda: vectors.count({"year": float("nan")}),
@@ -187,7 +180,7 @@ class Points(DataNodes):
         self.assertEqual(self.bodies(), [{"filter": {"n": 1}}, {"all": True}])
         self.assertRaises(DataOutcomeUnknown, vectors.delete_all, deadline=300)
 
-    def test_dry_run_is_sent_in_the_body_where_older_nodes_reject_it(self) -> None:
+    def test_dry_run_is_sent_in_the_body(self) -> None:
         vectors = self.on(new_node(lambda _: problem(422, "invalid")))
         self.assertRaises(Invalid, vectors.delete_where, {"n": 1}, dry_run=True)
         self.assertRaises(Invalid, vectors.delete_all, dry_run=True)
@@ -198,14 +191,14 @@ class Points(DataNodes):
         self.assertRaises(DataOutcomeUnknown, self.on(new_node(lambda _: HANG_UP), deadline=15).delete_all)
         self.assertTrue(10 < clock.elapsed_s <= 15, clock.elapsed_s)
 
-    def test_info_has_quantization_and_instructions_unless_the_node_is_old(self) -> None:
-        vectors = self.on(new_node(old_node), lambda _: Reply(200, {**INFO, "quantization": "i8", "instructions": "avx2"}))
+    def test_info_has_quantization_and_instructions_if_the_node_sends_them(self) -> None:
+        vectors = self.on(new_node(other_program), lambda _: Reply(200, {**INFO, "quantization": "i8", "instructions": "avx2"}))
         old, new = vectors.info("d1"), vectors.info("d2")
         self.assertEqual([(one.quantization, one.instructions, one.extra) for one in (old, new)], [(None, None, {}), ("i8", "avx2", {})])
         positional = NodeInfo("1.0.0", 3, "cosine", "hnsw", 7, 2, "d2", {"unknown": 1})
         self.assertEqual((positional, positional.extra), (new, {"unknown": 1}))
 
     def test_info_comes_from_the_named_node(self) -> None:
-        vectors = self.on(old_node, new_node(old_node))
-        self.assertEqual([vectors.info("d2"), vectors.info()], [NodeInfo(**INFO, node="d2")] * 2)
+        vectors = self.on(other_program, new_node(other_program))
+        self.assertEqual(vectors.info("d2"), NodeInfo(**INFO, node="d2"))
         self.assertRaises(Unsupported, vectors.info, "d1")

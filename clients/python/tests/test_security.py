@@ -271,9 +271,9 @@ class Running(Secure):
         with mock.patch.dict(os.environ, {TOKEN_VARIABLE: "unknown"}):
             self.assertRaises(Unauthenticated, self.client(reader, self.data_addr).map)
 
-    def test_an_old_data_node_as_the_seed_is_reported(self) -> None:
+    def test_a_data_node_that_names_no_control_nodes_is_reported(self) -> None:
         with mock.patch("ruvector_cluster.probe._COORDINATORS", Request("GET", "/v1/unknown", {})):
-            self.assert_untrusted(self.client(self.cluster.admin, self.data_addr), self.data_addr, "is a data node", "upgrade")
+            self.assert_untrusted(self.client(self.cluster.admin, self.data_addr), self.data_addr, "is a data node", "give the address")
 
     def test_a_node_of_the_other_kind_is_rejected(self) -> None:
         access = Access.read(self.cluster.admin)

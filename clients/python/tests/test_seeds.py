@@ -28,8 +28,8 @@ def control_node(asked: Asked) -> Reply:
 class Seeds(Scripted):
     def data_node(self, *coordinators: Any) -> ScriptedNode:
         """Responds to the requests for its coordinators with these replies, in turn."""
-        scripts = {"/v1/coordinators": self.in_turn(*coordinators), "/v1/stats": lambda _: Reply(200, {"shards": []})}
-        return self.node(lambda asked: scripts.get(asked.target, lambda _: UNKNOWN_PATH)(asked))
+        script = self.in_turn(*coordinators)
+        return self.node(lambda asked: script(asked) if asked.target == "/v1/coordinators" else UNKNOWN_PATH)
 
     def test_a_data_node_is_asked_once_and_costs_no_wait(self) -> None:
         clock, data = VirtualClock(self), self.data_node(naming(nobody(), self.node(control_node).addr))
@@ -67,13 +67,14 @@ class Seeds(Scripted):
         data = self.data_node(problem(503, "unavailable"), naming(dead))
         self.assertRaisesRegex(Unavailable, f"is a data node, and names {dead}.*{dead}: ConnectionRefused", self.client(data.addr).pause)
 
-    def test_an_old_data_node_is_reported_or_skipped(self) -> None:
-        clock, old = VirtualClock(self), self.data_node(UNKNOWN_PATH)
-        client = self.client(old.addr)
+    def test_a_data_node_that_names_no_control_nodes_is_reported_or_skipped(self) -> None:
+        clock = VirtualClock(self)
+        refusing = self.node(lambda _: replace(problem(421, "misdirected"), headers=UNKNOWN_PATH.headers))
+        client = self.client(refusing.addr)
         for call in (client.health, client.pause, lambda: client.route("k"), client.watch().__next__):
-            self.assertRaisesRegex(NotControlNode, f"{old.addr} is a data node.* too old.*upgrade", call)
+            self.assertRaisesRegex(NotControlNode, f"{refusing.addr} is a data node.*give the address", call)
         new = self.data_node(naming(self.node(control_node).addr))
-        self.assertEqual([self.client(old.addr, new.addr).pause() for _ in range(8)], [5] * 8)
+        self.assertEqual([self.client(refusing.addr, new.addr).pause() for _ in range(8)], [5] * 8)
         self.assertEqual(clock.elapsed_s, 0)
 
     def test_a_wildcard_coordinator_is_on_the_host_of_the_data_node(self) -> None:

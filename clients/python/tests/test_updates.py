@@ -105,13 +105,13 @@ class Scripted(DataNodes):
             vectors = self.on(new_node(self.in_turn(Reply(200, {"updated": 1_000}), problem(429, "overloaded", retry_after="5"))))
             self.assertRaisesRegex(kind, r"resume at ids\[1000\]", vectors.update, range(1_001), unset=["a"], dry_run=dry_run)
 
-    def test_an_old_node_is_reported_at_once(self) -> None:
+    def test_a_node_of_another_program_is_reported_at_once(self) -> None:
         clock = VirtualClock(self)
         self.on(lambda asked: Reply(200, {}) if asked.target.endswith("/info") else problem(404, "not_found"))
         for name in ("default", "docs"):
             vectors = self.client(self.seed).vectors_in(name)
-            self.assertRaisesRegex(Unsupported, "d1 at .* lacks updates of metadata: upgrade", vectors.update, 1, unset=["a"])
-            self.assertRaisesRegex(Unsupported, "d1 at .* lacks updates of metadata: upgrade", vectors.update_all, unset=["a"])
+            self.assertRaisesRegex(Unsupported, "d1 is not a vector-node", vectors.update, 1, unset=["a"])
+            self.assertRaisesRegex(Unsupported, "d1 is not a vector-node", vectors.update_all, unset=["a"])
         self.assertEqual(clock.elapsed_s, 0)
 
     def test_bad_arguments_send_nothing(self) -> None:
@@ -126,9 +126,7 @@ class Scripted(DataNodes):
             self.assertRaisesRegex(ConfigError, "max_score", vectors.search, [1], 1, max_score=limit)
         self.assertEqual(self.data["d1"].asked, [])
 
-    def test_max_score_is_sent_and_also_applied_for_old_nodes(self) -> None:
-        found = {**FOUND, "results": [{"id": "a", "score": 0.7}, {"id": "b", "score": 0.8}]}
-        vectors = self.on(new_node(lambda _: Reply(200, {**found, "searches": [found]})))
-        self.assertEqual(vectors.search([1], 2, max_score=np.float32(0.7)), (Hit("a", 0.7),))
+    def test_max_score_is_sent(self) -> None:
+        vectors = self.on(lambda _: Reply(200, FOUND))
+        self.assertEqual(vectors.search([1], 2, max_score=np.float32(0.7)), (Hit("a", 0.5),))
         self.assertEqual(self.bodies(), [{"vector": [1], "k": 2, "max_score": 0.7}])
-        self.assertEqual(vectors.search_partial([1], 2, max_score=0).hits, ())

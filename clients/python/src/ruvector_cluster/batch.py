@@ -21,18 +21,16 @@ from typing import Any, Callable, Iterable, Iterator, MappingView, NoReturn, Opt
 from . import cancellation
 from .binding import Binding
 from .caller import Success
-from .compat import refusal_of_length
 from .data_caller import DataCall
 from .errors import BatchProgress, ClusterError, CollectionChanged, ConfigError, DataOutcomeUnknown, Refused, Unavailable
 from .ids import id_text
 from .model import NodeAddr
 from .records import Columns
 from .router import Router
-from .rows import Row, check_point, checked_id, id_row, point_row, with_listed_vector
+from .rows import Row, check_point, checked_id, id_row, point_row
 from .sending import Sending
 
 #: Limits for one request. They are far below a node's limits (10,000 rows and 64 MiB), so that a request fits into one attempt's timeout.
-#: The size counts vectors as base64. As JSON numbers for an older node, they take up to 4.5 times as much.
 MAX_BATCH_ROWS, MAX_BATCH_BYTES = 1_000, 4 << 20
 
 #: The buffer holds this fraction of a request per data node, so that an uneven split rarely needs a second request.
@@ -75,17 +73,10 @@ class Operation:
         return done
 
     def call(self, rows: list[Row]) -> DataCall:
-        body = self._body(row.json for row in rows)
-        fallback = partial(self._listed_body, rows) if any(row.is_packed for row in rows) else None
+        body = b'{"%b":[%b]}' % (self.field.encode(), b",".join(row.json for row in rows))
         # A node delays a bulk load for up to 5 s while its index catches up.
-        is_slow = fallback is not None and len(body) >= _LARGE_BYTES
-        return DataCall("POST", self.path, rows[0].id, body, is_write=True, fallback_body=fallback, is_slow=is_slow, is_divisible=True)
-
-    def _listed_body(self, rows: list[Row]) -> bytes:
-        return self._body(with_listed_vector(row.json) if row.is_packed else row.json for row in rows)
-
-    def _body(self, items: Iterable[bytes]) -> bytes:
-        return b'{"%b":[%b]}' % (self.field.encode(), b",".join(items))
+        is_slow = len(body) >= _LARGE_BYTES and any(row.is_packed for row in rows)
+        return DataCall("POST", self.path, rows[0].id, body, is_write=True, is_slow=is_slow, is_divisible=True)
 
 
 def put_of(columns: Columns) -> Operation:
@@ -328,8 +319,7 @@ class Batch:
 
     def _name_refused(self, error: Refused, request: list[int]) -> Optional[int]:
         """Translates the position in a rejection from the request to the whole input. Returns the rejected item's position."""
-        lengths = [self._buffer[index].components for index in request]
-        refusal = refusal_of_length(error.detail, lengths) or error._refusal
+        refusal = error._refusal
         position = refusal.index_in(self._operation.field, len(request))
         if position is None:
             # The batch's summary says what was done.

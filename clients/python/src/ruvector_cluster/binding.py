@@ -4,8 +4,8 @@ Each response names its collection in `X-Collection-Id`. If two responses of a c
 for a single request. So a result never mixes collections. An acknowledged batch is complete in one collection, and may be partly in
 the other.
 
-It also confines a call to one partition. A data node of 0.1.12 ignores `partition` in reads, but can't serve a partitioned collection.
-So a request is sent only if the map shows such a collection, and a read's response counts only if it names one. Those nodes refuse
+It also confines a call to one partition. A node without partitions may ignore `partition` in reads, but can't serve such a collection.
+So a request is sent only if the map shows partitions, and a read's response counts only if it names one. Those nodes refuse
 the field in changes by filter, and all other changes name ids that are checked here. Sending the `@ID` instead would not do: a token
 may be limited to the alias, and a request after a settled switch must not reach the old collection.
 """
@@ -72,8 +72,7 @@ class Binding:
             call = self._confined(call)
         if self.collection == DEFAULT_COLLECTION:
             return self._caller.call(call, on_unknown)
-        # Every node that has named collections accepts base64.
-        response = self._caller.call(replace(call, collection=self.collection, fallback_body=None), on_unknown)
+        response = self._caller.call(replace(call, collection=self.collection), on_unknown)
         if self.partition is not None and not call.is_write:
             self._check_is_partitioned(response.collection)
         with self._lock:

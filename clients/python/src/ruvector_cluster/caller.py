@@ -94,7 +94,7 @@ class Success:
     etag: Optional[str]
     #: The id of the data node that responded. Empty for a control node.
     node: str = ""
-    #: The id of the collection that responded. None for a control node, and for data nodes before 0.1.12.
+    #: The id of the collection that responded. None for a control node.
     collection: Optional[int] = None
 
     def read(self, kind: type[T]) -> T:

@@ -37,7 +37,7 @@ class _BackupResponse:
 
 
 class CollectionCalls(Reads, Writes):
-    """Part of `Client`. The methods raise as its other reads and writes do. Control nodes before 0.1.12 cause NotFound."""
+    """Part of `Client`. The methods raise as its other reads and writes do."""
 
     #: The collections that `create_collection` has purged.
     _purged: deque[Collection]
@@ -204,7 +204,7 @@ class CollectionCalls(Reads, Writes):
     def record_backup(self, name: str, started_at: datetime) -> datetime:
         """Reports a complete backup that your own tool has made, and returns the collection's `last_backup_at`.
 
-        That time never decreases. `started_at` needs a time zone. Control nodes before 0.1.15 cause NotFound.
+        That time never decreases. `started_at` needs a time zone.
         """
         if not isinstance(started_at, datetime) or started_at.utcoffset() is None:
             raise ConfigError(f"started_at must be a datetime with a time zone, not {started_at!r}")

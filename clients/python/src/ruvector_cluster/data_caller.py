@@ -9,10 +9,10 @@ and no retry. A response with a newer epoch, and any failure, makes the router r
 cluster id, since another node may have taken over the address.
 
 The map only chooses the node. A collection's name is sent as the caller gave it, and the data nodes resolve and fence it.
-A request for a partitioned collection goes only to nodes that hold one of its shards, since any other may be too old to know it.
+A request for a partitioned collection goes only to nodes that hold one of its shards, since any other may not support partitions.
 
-`GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request. Before
-a bound request, the collection's own `info` shows which collection the node resolves the name to.
+`GET /v1/info` serves as a probe. It shows that a node responds before it gets a slow request. Before a bound request, the
+collection's own `info` shows which collection the node resolves the name to.
 
 All attempts of a write share an identity (`write_ids.py`), so one that timed out has no effect after another has succeeded.
 """
@@ -34,7 +34,6 @@ from .judge import Elsewhere, code_of, judge, problem_of
 from .key_spaces import KeySpace
 from .model import NodeAddr, Route
 from .model.collections import DEFAULT_COLLECTION
-from .node_versions import NodeVersions
 from .origin import Origin, parse_origin
 from .paths import collection_path
 from .revisions import number_in
@@ -71,12 +70,6 @@ class DataCall:
     is_stale: bool = False
     #: The id of the only node that may serve the request.
     node: Optional[str] = None
-    #: Set if `body` has base64 vectors. Returns the body for a node without the search API.
-    fallback_body: Optional[Callable[[], bytes]] = None
-    #: Whether a node without the search API can't serve the request.
-    needs_search_api: bool = False
-    #: Names a feature that the request needs, and that even nodes with the search API and with collections may lack.
-    feature: Optional[str] = None
     #: Whether a healthy node may need longer than the client's timeout. Each attempt then starts with a probe, and its request may
     #: take half of the client's deadline.
     is_slow: bool = False
@@ -98,7 +91,7 @@ class DataCall:
 
     @property
     def is_named(self) -> bool:
-        """The name `default` never moves, so it uses the routes that data nodes of all versions have."""
+        """The name `default` never moves, so it uses the routes without a collection."""
         return self.collection != DEFAULT_COLLECTION
 
     def target(self) -> str:
@@ -117,7 +110,6 @@ class DataCaller:
         self._router = router
         self._pool = Pool(caller.credentials, "data")
         self._unresponsive = Unresponsive()
-        self._versions = NodeVersions()
         self._writers = Writers()
         register(self)
 
@@ -171,8 +163,7 @@ class DataCaller:
         not_done = refusal._members.get("not_done")
         if not call.is_divisible or call.body is None or not isinstance(not_done, list):
             return None
-        # The fallback has all the items, and a node that fences doesn't need it.
-        return replace(call, body=write.rest_of(call.body, not_done), fallback_body=None)
+        return replace(call, body=write.rest_of(call.body, not_done))
 
     def _try_nodes(self, call: DataCall, write: Optional[WriteAttempts], begun: float, attempts: dict[str, str]) -> Success:
         """Retries until a response is final. `attempts` gets the last failure at each node."""
@@ -212,7 +203,6 @@ class DataCaller:
                 self._router.doubt()
             elif not may_be_done and all(result.is_untrusted for result in failures):
                 raise DataUntrusted(time.monotonic() - begun, attempts)
-            self._check_support(call, failures)
             if not may_be_done:
                 self._router.raise_reload_error()
             wait_s = max((result.retry_after_s for result in failures), default=0.0) + backoff.next_s()
@@ -220,21 +210,6 @@ class DataCaller:
             if time.monotonic() + wait_s >= retry_until:
                 raise (DataOutcomeUnknown if may_be_done else DataUnavailable)(time.monotonic() - begun, attempts)
             self._caller.pause(wait_s)
-
-    def _check_support(self, call: DataCall, failures: list[Elsewhere]) -> None:
-        """Raises Unsupported if a round of attempts has met a data node that is too old, and no other node can take its place."""
-        too_old = [failure for failure in failures if failure.is_too_old]
-        if too_old and call.is_named and call.feature is None:
-            # Old nodes may remain beside those that hold a collection. Only a current map tells whether there are such.
-            if len(too_old) < len(failures) or self._has_collection(call.collection):
-                return
-        if too_old:
-            raise Unsupported(501, "unsupported", too_old[0].why, title="unsupported")
-
-    def _has_collection(self, name: str) -> bool:
-        if self._router.held.key_space(name) is None:
-            self._router.refresh()
-        return self._router.held.key_space(name) is not None
 
     def _quick_nodes(self, call: DataCall, route: Optional[Route]) -> list[NodeAddr]:
         """The nodes that should respond at once, so that trying the next one is better than waiting."""
@@ -292,7 +267,7 @@ class DataCaller:
         # The collection that a bound request may have changed.
         bound = write.collection if write is not None and write.may_be_done and call.is_bound else None
         resolved = None
-        if call.is_slow or (call.fallback_body is not None and self._versions.has_search_api(node) is None):
+        if call.is_slow:
             probed = self._probe(node, origin, call, timeout_s, until)
             if not isinstance(probed, Answer):
                 return probed
@@ -306,7 +281,7 @@ class DataCaller:
             write.collection = None if space is None else space.id
         if call.is_slow:
             timeout_s = call.deadline_s or max(timeout_s, self._caller.timeout_s, self._caller.deadline_s / 2)
-        response = self._exchange_either_body(node, origin, call, write, timeout_s, until)
+        response = self._exchange(node, origin, call, write, timeout_s, until)
         result = response if isinstance(response, Elsewhere) else self._outcome(node, origin, call, route, response)
         if isinstance(result, Success) and bound is not None and result.collection != bound:
             return collection_changed(call.collection, bound, result.collection)
@@ -320,11 +295,7 @@ class DataCaller:
         if call.is_bound and probed.status != 200:
             failure = self._failure(node, call, probed)
             return replace(failure, may_be_done=False) if isinstance(failure, Elsewhere) else failure
-        # A node without `default` has no `/v1/info`, but is not old.
-        if call.is_named or (probed.status == 404 and code_of(probed) == "no_collection"):
-            return probed
-        self._versions.note_info_status(node, probed.status)
-        return _too_old(node, call) if call.needs_search_api and probed.status == 404 else probed
+        return probed
 
     def _outcome(
         self, node: NodeAddr, origin: Origin, call: DataCall, route: Optional[Route], response: Answer
@@ -340,7 +311,7 @@ class DataCaller:
             except ValueError:
                 return Elsewhere("200 with a body that is not JSON", may_be_done=True)
         # A 404 without an epoch means an unknown path: the node has a different API.
-        is_missing = response.status == 404 and _EPOCH in response.headers and not call.needs_search_api
+        is_missing = response.status == 404 and _EPOCH in response.headers
         if response.status == 204 or (is_missing and code_of(response) != "no_collection"):
             return Success(response.status, origin.url, None, None, node.id, collection)
         return self._failure(node, call, response)
@@ -351,10 +322,9 @@ class DataCaller:
             return Elsewhere(str(problem))
         if isinstance(problem, (NoCollection, Unsupported)) or problem.code in ("damaged", "program_failed"):
             return problem
-        if response.status == 404 and call.needs_sidecar:
-            return Unsupported(501, "unsupported", f"data node {node.id} is not a sidecar: call `vectors_in`", title="unsupported")
-        if response.status == 404 and (call.needs_search_api or call.is_named):
-            return _too_old(node, call)
+        if response.status == 404:
+            other = "a sidecar: call `vectors_in`" if call.needs_sidecar else "a vector-node: call `rows_in` for a sidecar"
+            return Unsupported(501, "unsupported", f"data node {node.id} is not {other}", title="unsupported")
         return judge(response)
 
     def _is_elsewhere(self, collection: str, node: NodeAddr) -> bool:
@@ -368,19 +338,6 @@ class DataCaller:
         if space is not None and space.separator is not None:
             return node not in held.holders(space.shards())
         return held.is_default_elsewhere(collection, node.id)
-
-    def _exchange_either_body(
-        self, node: NodeAddr, origin: Origin, call: DataCall, write: Optional[WriteAttempts], timeout_s: float, until: float
-    ) -> Union[Answer, Elsewhere]:
-        if call.fallback_body is None:
-            return self._exchange(node, origin, call, write, timeout_s, until)
-        if self._versions.has_search_api(node):
-            response = self._exchange(node, origin, call, write, timeout_s, until)
-            if isinstance(response, Elsewhere) or response.status != 400:
-                return response
-            # The node may have been downgraded. It has rejected the whole request.
-            self._versions.forget(node)
-        return self._exchange(node, origin, replace(call, body=call.fallback_body()), write, timeout_s, until)
 
     def _exchange(
         self, node: NodeAddr, origin: Origin, call: DataCall, write: Optional[WriteAttempts], timeout_s: float, until: float
@@ -425,10 +382,3 @@ def partitions_changed(name: str) -> CollectionChanged:
 
 def _collection_of(response: Answer) -> Optional[int]:
     return number_in(response.headers, _COLLECTION_ID) if _COLLECTION_ID in response.headers else None
-
-
-def _too_old(node: NodeAddr, call: DataCall) -> Elsewhere:
-    supported = "the collection `default`" if call.is_named else "plain searches and access by id"
-    limit = f"supports only {supported}" if call.feature is None else f"lacks {call.feature}"
-    why = f"data node {node.id} at {node.addr} is too old for this call, and {limit}"
-    return Elsewhere(f"{why}: upgrade vector-node on all data nodes", is_too_old=True)

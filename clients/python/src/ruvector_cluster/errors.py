@@ -53,15 +53,13 @@ class ConfigError(ClusterError, ValueError):
 
 
 class NotControlNode(ConfigError):
-    """Every seed is a data node that can't name its control nodes, such as `vector-node` up to 0.1.12. The request had no effect."""
+    """Every seed is a data node that does not name its control nodes. The request had no effect."""
 
     def __init__(self, urls: Iterable[str]) -> None:
         self.urls = tuple(urls)
         are = "is a data node, not a control node" if len(self.urls) == 1 else "are data nodes, not control nodes"
-        super().__init__(
-            f"{', '.join(self.urls)} {are}, and too old to name the control nodes: upgrade vector-node, or give the address of a "
-            "control node (port 7000 by default), as in the data node's --coordinators"
-        )
+        remedy = "give the address of a control node (port 7000 by default), as in the data node's --coordinators"
+        super().__init__(f"{', '.join(self.urls)} {are}: {remedy}")
 
 
 class ClientClosed(ClusterError):
@@ -158,7 +156,7 @@ class Invalid(Refused):
 
 
 class Unsupported(Refused):
-    """501: a data node is too old for the call. `detail` names the node. Upgrade it."""
+    """501: a data node is too old for the call, or runs another program. `detail` names the node."""
 
 
 #: The exception class for each HTTP status. Other statuses raise plain `Refused`.

@@ -45,7 +45,7 @@ class Handle:
 
     def _change_matching(self, call: DataCall, verb: str, deadline: float) -> int:
         is_named = self._collection != DEFAULT_COLLECTION
-        call = replace(call, needs_search_api=True, is_slow=True, deadline_s=bound("deadline", deadline), is_bound=is_named)
+        call = replace(call, is_slow=True, deadline_s=bound("deadline", deadline), is_bound=is_named)
         response = self._binding().call(call)
         changed: int = response.read_part(verb, int)
         if lost := lost_in(response):

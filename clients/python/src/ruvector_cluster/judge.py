@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import Any, Mapping, Optional, Union
 
-from .compat import refusal_of_sentence
 from .errors import REFUSALS, REFUSALS_BY_CODE, Refused
 from .exchange import Answer
 from .origin import Origin
@@ -46,8 +45,6 @@ class Elsewhere:
     is_data_node: bool = False
     #: The control nodes that this data node has named.
     coordinators: tuple[Origin, ...] = ()
-    #: Whether a data node is too old for the request.
-    is_too_old: bool = False
     #: Whether the request will have no further effect, although it may have had one.
     has_ended: bool = False
 
@@ -94,7 +91,7 @@ def problem_of(answer: Answer) -> Refused:
         leader_url=leader_url if isinstance(leader_url, str) else None,
     )
     error._members = document
-    error._refusal = read_refusal(document) or refusal_of_sentence(error.detail)
+    error._refusal = read_refusal(document) or error._refusal
     return error
 
 

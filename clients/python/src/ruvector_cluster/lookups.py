@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any, Iterator, Mapping, Optional, Sequence
 
 from .binding import Binding
@@ -14,7 +13,6 @@ from .errors import BadAnswer, DataLost, Refused, TooLarge
 from .model import Hit, Page, Point, SearchResult
 from .paths import consistency_of
 from .queries import Query, members_of, object_json, requests_of
-from .rows import with_listed_vector
 
 #: Ids for one request of `get_many`. At 1,536 dimensions, their points are still within a node's limit of 64 MiB.
 _IDS_PER_REQUEST = 1_000
@@ -68,20 +66,14 @@ class Lookups:
         self._consistency = consistency_of(consistency)
 
     def search(self, query: Query) -> tuple[Hit, ...]:
-        # Old nodes ignore a filter in `/v1/search`, and the oldest don't even report that. All of them lack the batch route.
-        if not query.is_plain:
-            return self.search_one(query, is_partial=False).hits
-        call = read_call("POST", "/v1/search", None, query.json, self._consistency)
-        if query.is_packed:
-            call = replace(call, fallback_body=partial(with_listed_vector, query.json))
-        response = self._caller.call(call)
+        response = self._caller.call(read_call("POST", "/v1/search", None, query.json, self._consistency))
         require_complete(lost_in(response), is_partial=False)
         hits: tuple[Hit, ...] = response.read_part("results", tuple[Hit, ...])
-        return query.within_max_score(hits)
+        return hits
 
-    def search_one(self, query: Query, *, is_partial: bool) -> SearchResult:
+    def search_partial(self, query: Query) -> SearchResult:
         try:
-            return self._search_batch([query], is_partial=is_partial)[0]
+            return self._search_batch([query], is_partial=True)[0]
         except Refused as error:
             if error._refusal.index_in("searches", 1) is not None:
                 error.reword(error._refusal.cause)
@@ -108,10 +100,7 @@ class Lookups:
             raise BadAnswer(response.url, f"field `searches`: its length is {len(searched)}, not {len(queries)}")
         for one in searched:
             require_complete(one.lost, is_partial=is_partial)
-        return [
-            SearchResult(query.within_max_score(one.results), one.shards_searched, one.shards_missing, one.extra, one.lost)
-            for query, one in zip(queries, searched)
-        ]
+        return [SearchResult(one.results, one.shards_searched, one.shards_missing, one.extra, one.lost) for one in searched]
 
     def get_many(self, ids: list[str], fields: list[str]) -> Iterator[Point]:
         for id in ids:
@@ -149,7 +138,7 @@ class Lookups:
             cursor = page.next_cursor
 
     def _call(self, path: str, members: list[bytes], *, is_slow: bool) -> DataCall:
-        return replace(read_call("POST", path, None, object_json(members), self._consistency), needs_search_api=True, is_slow=is_slow)
+        return replace(read_call("POST", path, None, object_json(members), self._consistency), is_slow=is_slow)
 
 
 def _points(response: Success) -> tuple[Point, ...]:

@@ -31,11 +31,6 @@ def packed(vector: object) -> Optional[bytes]:
     return raw if raw and _is_finite(raw) else None
 
 
-def unpacked(raw: bytes) -> tuple[float, ...]:
-    """The inverse of `packed`."""
-    return struct.unpack(f"<{len(raw) // 4}f", raw)
-
-
 def blocks_of(matrix: Any) -> Iterator[tuple[Iterable[Any], bool]]:
     """Yields the rows of a 2-D array or a sequence in small blocks, each with whether its rows are packed already."""
     numpy = sys.modules.get("numpy")

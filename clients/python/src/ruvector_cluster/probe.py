@@ -22,8 +22,6 @@ from .judge import Elsewhere, code_of, judge
 from .origin import Origin, parse_origin
 
 _COORDINATORS = Request("GET", "/v1/coordinators", {})
-#: All versions of data nodes serve it, and no control node does.
-_STATS = Request("GET", "/v1/stats", {})
 
 _DATA_NODE = "it is a data node, not a control node"
 
@@ -36,13 +34,9 @@ def probe_after_refusal(pool: Pool, origin: Origin, refusal: Answer, until: floa
         return Elsewhere(_DATA_NODE, is_data_node=True) if code_of(refusal) == "misdirected" else None
     try:
         answer = pool.exchange(origin, _COORDINATORS, until)
-        if answer.status != 404:
-            return _outcome(origin, answer)
-        # The oldest control nodes send no cluster id either.
-        is_data_node = _list_in(pool.exchange(origin, _STATS, until), "shards") is not None
     except ExchangeFailed as error:
         return Elsewhere(str(error))
-    return Elsewhere(f"{_DATA_NODE}, and too old to name the control nodes", is_data_node=True) if is_data_node else None
+    return None if answer.status == 404 else _outcome(origin, answer)
 
 
 def probe_after_handshake(
@@ -56,8 +50,8 @@ def probe_after_handshake(
         return None if error.is_untrusted else Elsewhere(str(error))
     if answer.status != 404:
         return _outcome(origin, answer)
-    why = f"{origin.netloc} is a data node, not a control node, and too old to name the control nodes"
-    return Elsewhere(f"{why}: upgrade vector-node, or give the address of a control node", is_untrusted=True, is_data_node=True)
+    why = f"{origin.netloc} is a data node, not a control node, and does not name the control nodes"
+    return Elsewhere(f"{why}: give the address of a control node", is_untrusted=True, is_data_node=True)
 
 
 def _outcome(origin: Origin, answer: Answer) -> Union[Refused, Elsewhere]:

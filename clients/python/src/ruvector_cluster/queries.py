@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Optional
+from typing import Any, Iterable, Iterator, Mapping, NamedTuple
 
 from .batch import MAX_BATCH_BYTES
 from .errors import ConfigError
 from .filters import filter_members
-from .model import Hit, Search
+from .model import Search
 from .paths import number
 from .rows import checked_json, vector_json
 from .scalars import as_printed, plain
@@ -22,22 +22,13 @@ class Query(NamedTuple):
 
     json: bytes
     k: int
-    #: Whether the vector is base64.
-    is_packed: bool
-    #: Whether a node without the search API gives the right result. It ignores `exact` and `ef`, but its searches are always exact.
-    is_plain: bool
-    max_score: Optional[float]
-
-    def within_max_score(self, hits: tuple[Hit, ...]) -> tuple[Hit, ...]:
-        """Applies `max_score`, which older nodes ignore."""
-        return hits if self.max_score is None else tuple(hit for hit in hits if hit.score <= self.max_score)
 
 
 def query_of(search: Search) -> Query:
     """Validates and encodes a search. Raises ConfigError."""
     if not isinstance(search, Search):
         raise ConfigError(f"it is a {type(search).__name__}: give Search(vector, k)")
-    vector, _, is_packed = vector_json(search.vector)
+    vector, _ = vector_json(search.vector)
     k = number("k", search.k)
     options: dict[str, Any] = {"k": k}
     fields = fields_of(with_metadata=search.with_metadata, with_vector=search.with_vector)
@@ -50,7 +41,7 @@ def query_of(search: Search) -> Query:
     if search.max_score is not None:
         options["max_score"] = _checked_score(search.max_score)
     json = object_json([b'"vector":' + vector, *members_of(options), *filter_members(search.filter)])
-    return Query(json, k, is_packed, is_plain=search.filter is None and not fields, max_score=options.get("max_score"))
+    return Query(json, k)
 
 
 def _checked_score(given: float) -> float:

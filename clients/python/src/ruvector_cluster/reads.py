@@ -55,11 +55,10 @@ class Reads:
         """
         query = {"node": node, "status": status, "rack": rack, "zone": zone, "splitting": splitting or None}
         if collection is not None and collection not in ("*", DEFAULT_COLLECTION):
-            # All pages are of one collection then, and a control node before 0.1.12 can't ignore the name.
+            # All pages are of one collection then.
             collection = self._get(collection_path(collection), {}, consistency).read(Collection).reference
         query["collection"] = None if collection == DEFAULT_COLLECTION else collection
-        # A control node before 0.1.7 doesn't know this filter.
-        yield from (shard for shard in self._pages("shards", Shard, query, page_size, consistency) if shard.split or not splitting)
+        yield from self._pages("shards", Shard, query, page_size, consistency)
 
     def shard(self, id: int, *, consistency: Optional[Consistency] = None) -> Shard:
         """Returns one shard."""
@@ -226,8 +225,8 @@ class Reads:
     ) -> Forecast:
         """Predicts what the cluster would do if nodes joined or failed, or its data grew by the factor `grow`. Changes nothing.
 
-        A rack is `ZONE/RACK` if several zones have its name. Raises Invalid for a name that matches no node, and NotFound if the
-        control nodes are too old. Needs the role `operator`.
+        A rack is `ZONE/RACK` if several zones have its name. Raises Invalid for a name that matches no node.
+        Needs the role `operator`.
         """
         body = {
             "add_nodes": [dataclasses.asdict(new) for new in _listed("add_nodes", add_nodes, NewNodes)],

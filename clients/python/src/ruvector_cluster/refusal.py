@@ -22,7 +22,7 @@ class Refusal:
 
 
 def read_refusal(problem: Mapping[str, Any]) -> Optional[Refusal]:
-    """Returns None if the problem lacks these members, as those of data nodes up to 0.1.16 do."""
+    """Returns None if the problem lacks these members."""
     cause = problem.get("cause")
     index = problem.get("refused_index")
     if not isinstance(cause, str):

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 import struct
-from binascii import a2b_base64, b2a_base64
+from binascii import b2a_base64
 from json.encoder import encode_basestring_ascii
 from typing import Any, Callable, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat, Union
 
 from .errors import ConfigError
 from .ids import PointId, id_text
 from .model import Point
-from .packing import packed, unpacked
+from .packing import packed
 from .paths import encoded
 from .scalars import is_missing, plain, plain_cell, to_json
 
@@ -25,8 +25,6 @@ class Row(NamedTuple):
 
     id: str
     json: bytes
-    #: The vector's length, or None if the item is only an id.
-    components: Optional[int] = None
     #: Whether the vector is base64.
     is_packed: bool = False
 
@@ -43,10 +41,10 @@ def point_row(point: Union[Point, PackedPoint]) -> Row:
     """Validates and encodes a point. Raises ConfigError."""
     id, metadata = _id_and_metadata(point)
     if isinstance(point, PackedPoint):
-        vector, components, is_packed = _base64_json(point.vector)
+        vector, is_packed = _base64_json(point.vector)
     else:
-        vector, components, is_packed = vector_json(point.vector)
-    return Row(id, b'{"id":%b,"vector":%b%b}' % (encode_basestring_ascii(id).encode(), vector, metadata), components, is_packed)
+        vector, is_packed = vector_json(point.vector)
+    return Row(id, b'{"id":%b,"vector":%b%b}' % (encode_basestring_ascii(id).encode(), vector, metadata), is_packed)
 
 
 def stored_value(point: Point) -> bytes:
@@ -62,27 +60,19 @@ def stored_value(point: Point) -> bytes:
     return struct.pack("<BI", _VALUE_FORMAT, len(raw) // 4) + raw + metadata.removeprefix(_METADATA_MEMBER)
 
 
-def vector_json(vector: Iterable[SupportsFloat]) -> tuple[bytes, int, bool]:
-    """Validates and encodes a vector. Returns its JSON, its length, and whether it is base64. Raises ConfigError."""
+def vector_json(vector: Iterable[SupportsFloat]) -> tuple[bytes, bool]:
+    """Validates and encodes a vector. Returns its JSON, and whether it is base64. Raises ConfigError."""
     raw = packed(vector)
     if raw is None:
         components = floats(vector)
         raw = packed(components)
         if raw is None:
-            return checked_json("vector", components), len(components), False
+            return checked_json("vector", components), False
     return _base64_json(raw)
 
 
-def _base64_json(raw: Union[bytes, memoryview]) -> tuple[bytes, int, bool]:
-    return b'"%b"' % b2a_base64(raw, newline=False), len(raw) // 4, True
-
-
-def with_listed_vector(json: bytes) -> bytes:
-    """Replaces the base64 vector of an encoded point or search by a list of numbers, for nodes without the search API."""
-    # Only the id precedes the vector, and its quotes are escaped.
-    before, _, rest = json.partition(b'"vector":"')
-    text, _, after = rest.partition(b'"')
-    return b'%b"vector":%b%b' % (before, checked_json("vector", unpacked(a2b_base64(text))), after)
+def _base64_json(raw: Union[bytes, memoryview]) -> tuple[bytes, bool]:
+    return b'"%b"' % b2a_base64(raw, newline=False), True
 
 
 def check_point(point: Point) -> None:

@@ -16,7 +16,7 @@ from .rows import Row, checked_id, checked_json, id_row
 from .scalars import plain_cell
 from .writes import Marker
 
-UPDATE_PATH, UPDATE_FEATURE = "/v1/update", "updates of metadata"
+UPDATE_PATH = "/v1/update"
 
 #: A node rewrites each point with its vector. So a request with this many ids costs as much as one of a bulk load.
 _SLOW_ROWS = 128
@@ -70,9 +70,7 @@ class Update(Operation):
     def call(self, rows: list[Row]) -> DataCall:
         body = object_json([b'"ids":[%b]' % b",".join(row.json for row in rows), *self.members])
         is_slow = len(rows) >= _SLOW_ROWS
-        return DataCall(
-            "POST", self.path, rows[0].id, body, is_write=self.is_write, needs_search_api=True, feature=UPDATE_FEATURE, is_slow=is_slow
-        )
+        return DataCall("POST", self.path, rows[0].id, body, is_write=self.is_write, is_slow=is_slow)
 
     def count(self, response: Success) -> int:
         updated = super().count(response)

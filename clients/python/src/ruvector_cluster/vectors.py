@@ -27,7 +27,7 @@ from .paths import Consistency, collection_path, encoded, number
 from .queries import fields_of, members_of, object_json, queries_of, query_of
 from .records import Columns, Frame, PolarsFrame, Record, is_frame
 from .rows import checked_id, id_row, point_row
-from .updates import UPDATE_FEATURE, UPDATE_PATH, Fields, Replacement, Update, change_members
+from .updates import UPDATE_PATH, Fields, Replacement, Update, change_members
 from .writes import Marker
 
 _MAX_PAGE_SIZE = 10_000
@@ -37,8 +37,7 @@ class Vectors(Handle, AdvisesCalls):
     """The vectors of one collection, for clusters whose data nodes run `vector-node`: `Client.vectors` or `Client.vectors_in`.
 
     Calls are retried across migrations, splits and failovers. All methods may raise Refused, Unavailable, BadAnswer, UnknownHash,
-    ConfigError and ClientClosed. Writes may also raise DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all
-    but plain searches and `put`, `put_many`, `put_array`, `get`, `delete` and `delete_many`.
+    ConfigError and ClientClosed. Writes may also raise DataOutcomeUnknown.
 
     Searches, counts, scrolls and changes by filter raise DataLost if they skip a point that no copy has intact, unless they are partial.
 
@@ -154,7 +153,7 @@ class Vectors(Handle, AdvisesCalls):
         deleted, and repeating the call is safe. If an attempt fails and a retry succeeds, the result counts only the retry's points.
         If an alias is switched meanwhile, it raises CollectionChanged instead of continuing in the new collection.
 
-        With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.10 then causes Invalid.
+        With `dry_run`, it returns the number and deletes nothing.
 
         A negated condition on a field that no point has causes Invalid, since a misspelled name would select every point.
         `allow_absent_fields` accepts it.
@@ -180,7 +179,7 @@ class Vectors(Handle, AdvisesCalls):
         `set` replaces top-level fields, and `unset` names those to remove. Or give the whole metadata as `replace`, where None removes
         it. Ids that don't exist are not created. With `dry_run`, it returns the result and changes nothing.
 
-        Streams and fails as `put_many`, and is safe to repeat. Data nodes up to 0.1.12 cause Unsupported.
+        Streams and fails as `put_many`, and is safe to repeat.
         """
         # The result of `get_many` is a dict too, and its keys are ids.
         if isinstance(ids, Mapping) and not all(isinstance(value, Point) for value in ids.values()):
@@ -262,7 +261,7 @@ class Vectors(Handle, AdvisesCalls):
     ) -> SearchResult:
         """Like `search`, but does not wait for unavailable shards. The result lists them in `shards_missing`, and lost points in `lost`."""
         query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef, max_score))
-        return self._lookups(consistency).search_one(query, is_partial=True)
+        return self._lookups(consistency).search_partial(query)
 
     def search_many(
         self, searches: Iterable[Search], *, partial: bool = False, consistency: Consistency = "linearizable"
@@ -318,18 +317,17 @@ class Vectors(Handle, AdvisesCalls):
             self._router.refresh()
             if self._router.held.node(node) is None:
                 raise ConfigError(f"node is {node!r}, which the cluster does not have: give an id from `Client.nodes`")
-        response = self._binding().call(DataCall("GET", "/v1/info", None, node=node, needs_search_api=True))
+        response = self._binding().call(DataCall("GET", "/v1/info", None, node=node))
         return replace(response.read(NodeInfo), node=response.node)
 
     def _delete_matching(self, members: list[bytes], deadline: float, *, dry_run: bool) -> int:
         if dry_run:
-            # Older nodes reject this field beside `filter` or `all`. In the query, they would ignore it and delete.
             members = [*members, *members_of({"dry_run": True})]
         call = DataCall("POST", DELETE.path, None, object_json(members), is_write=not dry_run)
         return self._change_matching(call, "deleted", deadline)
 
     def _update_matching(self, members: list[bytes], deadline: float, *, dry_run: bool) -> int:
-        call = DataCall("POST", UPDATE_PATH, None, object_json(members), is_write=not dry_run, feature=UPDATE_FEATURE)
+        call = DataCall("POST", UPDATE_PATH, None, object_json(members), is_write=not dry_run)
         return self._change_matching(call, "updated", deadline)
 
     def _lookups(self, consistency: str) -> Lookups:

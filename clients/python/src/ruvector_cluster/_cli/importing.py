@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from array import array
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from itertools import islice
 from typing import Collection, Iterable, Iterator, Optional
 
 from ..client import Client
-from ..errors import ClusterError, ConfigError, Unsupported
+from ..errors import ClusterError, ConfigError
 from ..floats import shortened
 from ..model import Point
 from ..model.collections import DEFAULT_COLLECTION
@@ -144,9 +144,8 @@ class _Import:
             self._tally.add(block.values())
 
     def _write_good_rows(self, vectors: Vectors) -> None:
-        with suppress(Unsupported):
-            info = vectors.info()
-            self._dimensions, self._metric = info.dimensions, info.metric
+        info = vectors.info()
+        self._dimensions, self._metric = info.dimensions, info.metric
         for block in self._valid_blocks():
             is_written = self._write_if_unused(vectors, block.values())
             # A node names only the first point that it refuses. That is rare after `_check`.

@@ -64,7 +64,7 @@ class HealthReason:
     detail: str
     #: A shell command that addresses the problem.
     remedy: Optional[str] = None
-    #: The cluster status that this problem causes. None from an older control node.
+    #: The cluster status that this problem causes.
     status: Optional[HealthStatus] = None
     #: The affected nodes.
     nodes: tuple[str, ...] = ()
@@ -167,29 +167,29 @@ class Settings:
     #: The revision of the settings, for `if_revision`.
     revision: int
     extra: Extra = extra_field()
-    #: The wanted number of copies per shard. None from control nodes before 0.1.7.
+    #: The wanted number of copies per shard.
     replication_factor: Optional[int] = None
     #: Shards with more bytes than this are split. If None, no shard is split for its size.
     split_bytes: Optional[int] = None
     #: Whether a shard is split if it has more load than any node's share.
     split_hot: bool = False
-    #: How long after its last split a shard is not split automatically. None from control nodes before 0.1.7.
+    #: How long after its last split a shard is not split automatically.
     split_interval_ms: Optional[int] = None
     #: A shard with fewer in-sync copies refuses writes. It is 1 in the mode "auto", where a shard's own minimum may be higher.
     min_in_sync: Optional[int] = None
-    #: The fraction of its memory at which a data node takes no new copies. None from older control nodes.
+    #: The fraction of its memory at which a data node takes no new copies.
     memory_watermark: Optional[float] = None
-    #: How long the copies of a gracefully stopped data node are not rebuilt. None from older control nodes.
+    #: How long the copies of a gracefully stopped data node are not rebuilt.
     stop_grace_ms: Optional[int] = None
-    #: How long a starting data node delays the rebuilding of its copies at most. None from older control nodes.
+    #: How long a starting data node delays the rebuilding of its copies at most.
     start_limit_ms: Optional[int] = None
-    #: How long a start may make no progress before that delay ends. None from older control nodes.
+    #: How long a start may make no progress before that delay ends.
     start_stall_ms: Optional[int] = None
-    #: A data node is declared down after this long without a heartbeat. None from control nodes before 0.1.16.
+    #: A data node is declared down after this long without a heartbeat.
     failure_timeout_ms: Optional[int] = None
     #: The longest failure timeout that still applies to a live data node. It is higher until a lowered one is in force for all.
     longest_failure_timeout_ms: Optional[int] = None
-    #: Whether the leader takes a slow data node out of service. None from control nodes before 0.1.16.
+    #: Whether the leader takes a slow data node out of service.
     set_aside_slow_nodes: Optional[bool] = None
     #: "auto" or "fixed". None before command version 13.
     min_in_sync_mode: Optional[str] = None

@@ -117,9 +117,9 @@ class Collection(CollectionRecord, AdvisesCalls):
     waiting_for: Optional[tuple[str, ...]] = None
     #: How its placement rules do less than they seem to, such as by a value that no node has.
     warnings: tuple[str, ...] = ()
-    #: Whether it serves. Not replicated. None if it is dropped or an unused `default`, and from an older control node.
+    #: Whether it serves. Not replicated. None if it is dropped or an unused `default`.
     health: Optional[CollectionHealth] = field(default=None, compare=False)
-    #: When the last complete backup of its data started. None if none was reported, and from an older control node.
+    #: When the last complete backup of its data started. None if none was reported.
     last_backup_at: Optional[datetime] = None
     #: While it has one, it may lack rows, and is not backed up.
     unfinished_restores: tuple[UnfinishedRestore, ...] = ()

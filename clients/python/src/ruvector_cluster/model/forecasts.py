@@ -89,5 +89,5 @@ class Forecast:
     #: What the forecast had to assume or leave out.
     warnings: tuple[str, ...]
     extra: Extra = extra_field()
-    #: The number of transfers for each reason. Empty if the leader is too old to report them.
+    #: The number of transfers for each reason.
     transfer_reasons: Mapping[str, int] = field(default_factory=dict, hash=False)

@@ -129,7 +129,7 @@ class NodeInfo:
     #: The id of the node that responded.
     node: str = local("")
     extra: Extra = extra_field()
-    #: How the collection's vectors are held in memory: `none`, `f16` or `i8`. None from a node up to 0.1.12.
+    #: How the collection's vectors are held in memory: `none`, `f16` or `i8`.
     quantization: Optional[str] = field(default=None, compare=False)
-    #: The SIMD instructions that the node uses: `avx512`, `avx2`, `neon` or `portable`. None from a node up to 0.1.12.
+    #: The SIMD instructions that the node uses: `avx512`, `avx2`, `neon` or `portable`.
     instructions: Optional[str] = field(default=None, compare=False)
