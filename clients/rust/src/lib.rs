@@ -11,9 +11,8 @@
 //!
 //! For data nodes (feature `data-node`, on by default):
 //! - [`data_node`]: the modules for building a data node. Its submodule [`node`] is a complete data node except for the database
-//!   and the HTTP server. That node is built from three other submodules: [`agent`] talks to the control nodes, [`replica`] is
-//!   the replication state machine of one copy, and [`copies`] runs those state machines. A database that does its own
-//!   replication uses the submodule [`handler`].
+//!   and the HTTP server. A database that does its own replication uses the submodules [`handler`] and [`agent`], which talks
+//!   to the control nodes. [`replica`] and [`copies`] have the types that those modules and tests of a database need.
 //! - [`gossip`]: node discovery and failure detection over UDP.
 //! - [`metrics`]: the metrics that all nodes expose at `/metrics`.
 //! - `testing` (feature): an in-memory stand-in for the control plane, for tests of data nodes.
@@ -21,10 +20,10 @@
 //! This crate only re-exports. The code is in `crates/protocol`, `crates/security` and `crates/data-node`, none of which depends
 //! on openraft, sled or axum.
 
+#[cfg(feature = "data-node")]
+pub use data_node::{agent, copies, handler, node, replica};
 #[cfg(feature = "testing")]
 pub use ruvector_cluster_data_node::testing;
-#[cfg(feature = "data-node")]
-pub use ruvector_cluster_data_node::{agent, copies, handler, node, replica};
 pub use ruvector_cluster_protocol::{
     clock, control, hashing, ids, map, origin, router, watch, wire, write_id,
 };
@@ -35,5 +34,25 @@ pub use ruvector_cluster_security as security;
 /// The data node's side of the cluster: its protocol with the control nodes, and replication.
 #[cfg(feature = "data-node")]
 pub mod data_node {
-    pub use ruvector_cluster_data_node::{agent, copies, handler, node, replica, security};
+    pub use ruvector_cluster_data_node::{agent, handler, node, security};
+
+    /// The size and the maintenance of a copy, and the runtime for a node's tasks.
+    pub mod copies {
+        pub use ruvector_cluster_data_node::copies::{BlockingStore, CopySize, Idle, Spawn, TokioSpawn};
+    }
+
+    /// Keys and values, and the store operations with which a test compares a database with the model.
+    pub mod replica {
+        pub use ruvector_cluster_data_node::replica::{Key, Status, Value, memory, store};
+
+        /// The arguments of those operations.
+        pub mod wire {
+            pub use ruvector_cluster_data_node::replica::wire::{Alignment, Chunk, LogEntry, Write};
+        }
+
+        /// The last entries of a copy's log.
+        pub mod tail {
+            pub use ruvector_cluster_data_node::replica::tail::{Tail, TailEntry};
+        }
+    }
 }

@@ -32,7 +32,7 @@ pub(crate) mod fault_verdicts;
 mod heartbeat;
 mod host;
 mod install;
-mod lease;
+pub(crate) mod lease;
 mod memory;
 mod registration;
 mod reports;
@@ -66,11 +66,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use collections::{CollectionHost, CollectionShards};
 pub use config::AgentConfig;
 pub use host::ShardHost;
-pub(crate) use memory::EPOCH_JUMP;
-// Public only for the model checker.
-#[doc(hidden)]
-pub use lease::Lease;
 pub use lease::LeaseWatch;
+pub(crate) use memory::EPOCH_JUMP;
 pub(crate) use reports::OUTCOME_UNKNOWN;
 pub use reports::{Outbox, Reporter};
 

@@ -1,5 +1,6 @@
 //! The library for building a data node. It implements the node's protocol with the control nodes, and replication between data
-//! nodes. Programs use this library through the crate `ruvector-cluster-client`.
+//! nodes. Programs use this library through the crate `ruvector-cluster-client`. The compatibility promise covers only what that
+//! crate exports, which is a small part of `replica` and `copies`.
 //!
 //! - [`node`]: a complete data node, except for the database and the HTTP server.
 //! - [`handler`]: delivers assignments as trait calls, for data nodes that do their own replication.

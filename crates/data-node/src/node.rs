@@ -83,7 +83,6 @@ pub use crate::peers::{MAX_PEER_BODY_BYTES, PEER_PATH};
 pub use crate::storage::dir::{DataDir, DataDirError, Identity};
 pub use crate::storage::journaled::Kept;
 use crate::storage::node_store::NodeCopies;
-pub use crate::storage::node_store::{keep_cluster_id, keep_generation};
 pub use crate::storage::open_files::raise_open_files;
 pub use crate::store::damage::Damage;
 pub use crate::store::index::{IndexStatus, ShardIndex};

@@ -309,7 +309,7 @@ impl Replica {
     }
 
     /// Whether a client is waiting for a write in flight.
-    pub fn has_writes_under_way(&self) -> bool {
+    pub(crate) fn has_writes_under_way(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| lead.pending.iter().any(|pending| pending.ticket.is_some()))
     }
 

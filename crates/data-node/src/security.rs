@@ -217,7 +217,7 @@ impl NodeSecurity {
     ///
     /// # Errors
     /// [`Denied`].
-    pub async fn admit_to(
+    pub(crate) async fn admit_to(
         &self,
         collection: Option<&str>,
         proof: &Proof,

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::RepairSource;
 
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
+pub use crate::agent::lease::Lease;
 pub use crate::copies::partitions::PartitionStore;
 use crate::copies::{Copies, NodeStore, Outcome};
 pub use crate::gateway::limits::turns::release_core;

@@ -23,7 +23,7 @@ pub fn now_ms() -> u64 {
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339, to the second.
-pub fn time_text(ms: u64) -> String {
+pub(crate) fn time_text(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
     time.to_rfc3339_opts(SecondsFormat::Secs, true)
 }

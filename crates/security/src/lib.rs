@@ -51,7 +51,7 @@ pub use access::{Access, TOKEN_VARIABLE};
 pub use audience::{Audience, CallerAddress, Gate};
 pub use audit::{Audit, Refused};
 pub use authority::{Authority, Issued, NodeKey, Stage};
-pub use certificate::{Validity, now_ms, time_text};
+pub use certificate::{Validity, now_ms};
 pub use credentials::Credentials;
 pub use directory::SecurityDir;
 pub use error::SecurityError;

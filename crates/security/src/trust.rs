@@ -40,7 +40,7 @@ impl Trust {
     }
 
     /// Returns the TLS server name of all nodes of a kind: `control.T` or `data.T`.
-    pub fn server_name(&self, kind: NodeKind) -> String {
+    pub(crate) fn server_name(&self, kind: NodeKind) -> String {
         format!("{kind}.{self}")
     }
 

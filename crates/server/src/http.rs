@@ -40,9 +40,8 @@ pub use cursor::cursor_of;
 pub use list::List;
 pub use partition::in_partition;
 pub use problem::ApiError;
-pub use request::{
-    SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_options, with_epoch, with_write_id,
-};
+use request::SHARD_EPOCH;
+pub use request::{read_row, requested_epoch, requested_options, with_epoch, with_write_id};
 pub use response::{Reservation, ResponseBudget};
 pub use round::{Page, Round, Share, Values};
 pub use scroll::{Scroll, Window, count_shards};

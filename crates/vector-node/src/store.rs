@@ -156,25 +156,12 @@ pub struct Points {
     unreadable: Recurring,
 }
 
-/// Why a database can't be used.
+/// A database that was created for another number of dimensions.
 #[derive(Debug, thiserror::Error)]
-pub enum VectorsError {
-    /// It was created for another number of dimensions.
-    #[error("the database has {has} dimensions, but the node is configured for {wants}")]
-    Dimensions {
-        /// The database's dimensions.
-        has: usize,
-        /// The node's dimensions.
-        wants: usize,
-    },
-    /// A row has no stamp, so another program wrote it.
-    #[error(
-        "the stored vector {0:?} has no write position, so a program other than vector-node wrote the vector"
-    )]
-    Unstamped(String),
-    /// A row that was just listed can't be found.
-    #[error("the database listed the vector {0:?}, but cannot find it")]
-    Missing(String),
+#[error("the database has {has} dimensions, but the node is configured for {wants}")]
+struct OtherDimensions {
+    has: usize,
+    wants: usize,
 }
 
 /// A row that can't be decoded, in a database that works.

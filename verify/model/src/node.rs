@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ruvector_cluster_data_node::agent::Lease;
 use ruvector_cluster_data_node::replica::memory::MemoryCopy;
+use ruvector_cluster_data_node::unstable::Lease;
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HeldShard, SplitReport};

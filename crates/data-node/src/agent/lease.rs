@@ -164,7 +164,7 @@ impl LeaseWatch {
     }
 
     /// Returns how long the node has been serving without a lease. Returns `None` if it has a lease, or does not serve.
-    pub fn expired_for_ms(&self) -> Option<u64> {
+    pub(crate) fn expired_for_ms(&self) -> Option<u64> {
         let (until_ms, without_quorum) = self.terms();
         let serves = until_ms > 0 && without_quorum == WithoutQuorum::Serve;
         self.clock.boot_ms().checked_sub(until_ms).filter(|_| serves)

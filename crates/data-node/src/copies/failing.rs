@@ -35,7 +35,7 @@ impl Failing {
 
     /// Classifies an error by its message. Returns `None` if it is not a system error, and therefore permanent.
     #[must_use]
-    pub fn told_by(error: &str) -> Option<Self> {
+    pub(crate) fn told_by(error: &str) -> Option<Self> {
         let lower = error.to_lowercase();
         let says = |(_, words): &&(CopyFault, &[&str])| words.iter().any(|word| lower.contains(word));
         WORDS.iter().find(says).map(|(cause, _)| Self::new(*cause, error))

@@ -6,9 +6,10 @@ use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
 use ruvector_cluster_protocol::wire::{HeldShard, Report, ReportResult, ServingReport, Trouble};
 
-use super::{DataDir, keep_cluster_id, keep_generation};
+use super::DataDir;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 use crate::handler::HandlerHost;
+use crate::storage::node_store::{keep_cluster_id, keep_generation};
 
 /// Wraps a handler's host to persist the cluster id and generation. Reports the directory's free space if the handler reports
 /// none.

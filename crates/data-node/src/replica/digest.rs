@@ -44,7 +44,7 @@ impl<'de> Deserialize<'de> for Digest {
 
 impl Digest {
     /// Returns the digest of an entry, or of a write in a stream.
-    pub fn of_write(write: &Write) -> Self {
+    pub(crate) fn of_write(write: &Write) -> Self {
         let mut fields = Fields::default();
         fields.bytes(Some(write.key.as_bytes()));
         fields.position(write.position);
@@ -53,14 +53,14 @@ impl Digest {
     }
 
     /// Returns the digest of a range whose entries have these digests.
-    pub fn of_entries(entries: impl IntoIterator<Item = Self>) -> Self {
+    pub(crate) fn of_entries(entries: impl IntoIterator<Item = Self>) -> Self {
         let mut fields = Fields::default();
         entries.into_iter().for_each(|entry| fields.number(entry.0));
         fields.end()
     }
 
     /// Returns the digest of a chunk, including the runs of entries that it omits.
-    pub fn of_chunk(chunk: &Chunk, same: &[SameRun]) -> Self {
+    pub(crate) fn of_chunk(chunk: &Chunk, same: &[SameRun]) -> Self {
         let mut fields = Fields::default();
         fields.key(chunk.after.as_ref());
         fields.key(chunk.upto.as_ref());
@@ -74,7 +74,7 @@ impl Digest {
     }
 
     /// Returns the digest of a `forward` request. It omits the ids, which have their own checksums.
-    pub fn of_forward(prev: Position, entries: &[LogEntry]) -> Self {
+    pub(crate) fn of_forward(prev: Position, entries: &[LogEntry]) -> Self {
         let mut fields = Fields::default();
         fields.position(prev);
         fields.writes(entries.iter().map(|entry| &entry.write));
@@ -82,7 +82,7 @@ impl Digest {
     }
 
     /// Returns the digest of an `align` request.
-    pub fn of_alignment(alignment: &Alignment) -> Self {
+    pub(crate) fn of_alignment(alignment: &Alignment) -> Self {
         let mut fields = Fields::default();
         for position in [alignment.expect, alignment.common, alignment.last] {
             fields.position(position);

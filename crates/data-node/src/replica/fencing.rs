@@ -274,13 +274,13 @@ impl Replica {
     }
 
     /// Returns when a new primary's last promise ends. A tick at that time lets the primary serve without further delay.
-    pub fn bound_until_ms(&self) -> Option<u64> {
+    pub(crate) fn bound_until_ms(&self) -> Option<u64> {
         self.fencing.as_ref().filter(|_| self.lead.is_some())?.promises.values().max().copied()
     }
 
     /// Returns the epoch and the version of the in-sync set, if the copy may serve a stale read at `now_ms`. Return the result of
     /// the read only if this value is the same before and after it. The copy can't have been refilled then.
-    pub fn stale_read_version(&self, now_ms: u64) -> Option<(Epoch, u64)> {
+    pub(crate) fn stale_read_version(&self, now_ms: u64) -> Option<(Epoch, u64)> {
         let assignment = self.assignment.as_ref()?;
         let is_in_sync = assignment.in_sync.contains(&self.node)
             && !assignment.founding

@@ -89,7 +89,7 @@ impl Tail {
     }
 
     /// Returns the entries after `position`.
-    pub fn entries_after(&self, position: Position) -> impl Iterator<Item = &TailEntry> {
+    pub(crate) fn entries_after(&self, position: Position) -> impl Iterator<Item = &TailEntry> {
         let known = self.entries.partition_point(|entry| entry.position.n <= position.n);
         self.entries.range(known..)
     }
@@ -107,7 +107,7 @@ impl Tail {
     }
 
     /// Returns the last position shared with the log that has these marks, if both tails still retain it.
-    pub fn common_with(&self, marks: &[Position]) -> Option<Position> {
+    pub(crate) fn common_with(&self, marks: &[Position]) -> Option<Position> {
         let ours = self.entries.iter().rev().map(|entry| entry.position).chain([self.floor]);
         ours.into_iter().find(|position| is_marked(marks, *position))
     }

@@ -41,7 +41,7 @@ pub enum Request {
         epoch: Epoch,
         /// The changes to apply.
         alignment: Alignment,
-        /// [`Digest::of_alignment`].
+        /// `Digest::of_alignment`.
         digest: Digest,
     },
     /// Sent by the primary to start a fill. The copy adopts the epoch and marks itself as not full. The primary forwards every
@@ -63,7 +63,7 @@ pub enum Request {
         prev: Position,
         /// Ascending, gapless.
         writes: Vec<LogEntry>,
-        /// [`Digest::of_forward`].
+        /// `Digest::of_forward`.
         digest: Digest,
     },
     /// Sent by a copy that is being filled, to request a key range from an in-sync copy.
@@ -169,7 +169,7 @@ pub enum Answer {
         /// The entries of the request's `have.entries` that are identical at the source, in ascending order.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         same: Vec<SameRun>,
-        /// [`Digest::of_chunk`].
+        /// `Digest::of_chunk`.
         digest: Digest,
     },
     /// Response to a `chunk` with `have`: the source's range is identical.

@@ -209,7 +209,7 @@ impl DataDir {
     }
 
     /// Returns the last saved cluster id, for a node that stores its copies outside this directory.
-    pub fn saved_cluster_id(&self) -> Option<String> {
+    pub(crate) fn saved_cluster_id(&self) -> Option<String> {
         self.stored().cluster_id.clone()
     }
 

@@ -157,7 +157,7 @@ impl<S: ShardStore> PartitionStore<Blocking<Kept<S>>> for Directory<S> {
 ///
 /// # Errors
 /// If the runtime shuts down.
-pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), HostError> {
+pub(crate) async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), HostError> {
     let mut waits = Backoff::new(FIRST_WAIT_MS, MAX_WAIT_MS);
     let mut is_logged = false;
     loop {
@@ -176,7 +176,7 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
 ///
 /// # Errors
 /// If the id can't be made durable.
-pub async fn keep_cluster_id(dir: &Arc<DataDir>, cluster_id: &str) -> Result<(), HostError> {
+pub(crate) async fn keep_cluster_id(dir: &Arc<DataDir>, cluster_id: &str) -> Result<(), HostError> {
     let (dir, id) = (dir.clone(), cluster_id.to_owned());
     let saved = spawn_blocking(move || dir.save_cluster_id(&id)).await.map_err(failed)?;
     saved.map_err(|error| HostError(format!("cannot persist the cluster id: {error}")))

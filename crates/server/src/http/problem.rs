@@ -226,7 +226,7 @@ impl ApiError {
     }
 
     /// Blames the items of the request's list `field`, or the one at `index`. Call it before the text names the item.
-    pub fn of_items(self, field: &str, index: Option<usize>) -> Self {
+    pub(crate) fn of_items(self, field: &str, index: Option<usize>) -> Self {
         let items = RefusedItems { field: field.to_owned(), index, cause: self.detail.clone() };
         Self { items: Some(Box::new(items)), ..self }
     }

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::ApiError;
 
 /// The header with the shard's epoch. In a request, it is the epoch that the client routed by.
-pub const SHARD_EPOCH: &str = "x-shard-epoch";
+pub(super) const SHARD_EPOCH: &str = "x-shard-epoch";
 /// The response header that names the node whose copy served the read of one row.
-pub const SERVED_BY: &str = "x-served-by";
+const SERVED_BY: &str = "x-served-by";
 
 /// The query parameters of reads and searches.
 #[derive(Deserialize)]

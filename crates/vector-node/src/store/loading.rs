@@ -11,7 +11,7 @@ use super::graph::Saved;
 use super::postings::PointTerms;
 use super::table::Table;
 use super::vector::Encoded;
-use super::{StoreOptions, VectorsError, conversion};
+use super::{OtherDimensions, StoreOptions, conversion};
 use crate::value;
 
 /// Opens the rows at `path`. They are read once, unless the file is damaged or has to be converted.
@@ -58,7 +58,7 @@ impl<'a> Loader<'a> {
         let StoreOptions { dimensions, metric, .. } = *self.options;
         let (vector, metadata) = value::split(value)?;
         if vector.len() != dimensions {
-            return Err(VectorsError::Dimensions { has: vector.len(), wants: dimensions }.into());
+            return Err(OtherDimensions { has: vector.len(), wants: dimensions }.into());
         }
         let vector = Encoded::of(&metric.prepare(vector), metric, self.precision);
         self.table.place(id, &vector, PointTerms::of(metadata), self.saved.as_mut());

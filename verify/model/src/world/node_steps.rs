@@ -1,12 +1,12 @@
 //! The steps of data nodes: a minimal runtime around the production `Replica`.
 
-use ruvector_cluster_data_node::agent::Lease;
 use ruvector_cluster_data_node::replica::cutting::has_key;
 use ruvector_cluster_data_node::replica::event::{Refusal, ReportOutcome};
 use ruvector_cluster_data_node::replica::memory::MemoryStore;
 use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreAction, StoreResult};
 use ruvector_cluster_data_node::replica::wire::Answer;
 use ruvector_cluster_data_node::replica::{OpId, Replica, ReportId, Ticket, Value};
+use ruvector_cluster_data_node::unstable::Lease;
 use ruvector_cluster_data_node::unstable::{self, ClientWrite, Input, Operation, Output, Reply};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position, Revision};
