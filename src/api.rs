@@ -40,25 +40,16 @@ use std::sync::Arc;
 use axum::Router;
 use ruvector_cluster_protocol::origin::AllowedOrigins;
 
-pub use app::App;
-pub(crate) use app::Setup;
-pub(crate) use error::HttpError;
-pub use error::no_place;
-pub use limits::{Limits, Place};
+pub(crate) use app::{App, Setup};
+pub(crate) use error::{HttpError, no_place};
+pub(crate) use limits::Limits;
 pub(crate) use local::pace::Pace;
-pub(crate) use peers::codec::is_heartbeat;
-pub use peers::codec::{answer_forwarded, is_urgent};
+pub(crate) use peers::codec::{answer_forwarded, is_heartbeat, is_urgent};
 pub use route::{AnsweredBy, Query, Route};
 pub use routes::ROUTES;
-pub use shapes::{Events, File, Metrics, Page};
-pub use wakeups::wakeups;
-
-/// Builds the router with all endpoints.
-pub fn router(app: Arc<App>) -> Router {
-    router_allowing(app, AllowedOrigins::default())
-}
+pub(crate) use wakeups::wakeups;
 
 /// Builds the router with all endpoints, and also accepts writes from web pages of the `allowed` origins.
-pub fn router_allowing(app: Arc<App>, allowed: AllowedOrigins) -> Router {
+pub(crate) fn router(app: Arc<App>, allowed: AllowedOrigins) -> Router {
     middleware::router(ROUTES, allowed).with_state(app)
 }

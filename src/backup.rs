@@ -143,7 +143,7 @@ pub enum BackupError {
 ruvector_cluster_protocol::debug_with_causes!(BackupError);
 
 /// Encodes a backup of `state` as chunks. Returns `None` before the cluster is bootstrapped.
-pub fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = Bytes> + Send + use<>> {
+pub(crate) fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = Bytes> + Send + use<>> {
     let founded = state.founded()?;
     let head = Head {
         backup_format: FORMAT,

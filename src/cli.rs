@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use ruvector_cluster_process::arguments::not_utf8;
 
-use crate::config::{Config, ConfigError, ENV_PREFIX, Extras, OPTIONS, Sources};
+use crate::config::{Config, ConfigError, ENV_PREFIX, OPTIONS, Sources};
 
 /// The action that the command line selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,7 +171,7 @@ fn value(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Parses a command line and the given environment. Doesn't handle the commands of [`crate::admin`].
+/// Parses a command line and the given environment. Doesn't handle the commands of `admin`.
 ///
 /// # Errors
 /// [`CliError`] for invalid input. A request for help or the version is also a [`CliError::Usage`].
@@ -179,22 +179,6 @@ pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     environment: BTreeMap<String, String>,
 ) -> Result<Action, CliError> {
-    let (action, extras) = parse_all(args, environment)?;
-    // A restore opens no port.
-    if !matches!(action, Action::Restore { .. }) {
-        extras.check_dispensable()?;
-    }
-    Ok(action)
-}
-
-/// Like `parse`, but also returns the options that [`Config`] has no fields for.
-///
-/// # Errors
-/// The same as for `parse`.
-pub fn parse_all(
-    args: impl IntoIterator<Item = OsString>,
-    environment: BTreeMap<String, String>,
-) -> Result<(Action, Extras), CliError> {
     let args: Vec<OsString> = args.into_iter().collect();
     if let Some(key) = not_utf8(&args, &[]) {
         return Err(ConfigError { key, why: "is not UTF-8".to_owned() }.into());
@@ -205,23 +189,23 @@ pub fn parse_all(
             let dev = [("node-id", "dev"), ("data-dir", DEV_DATA_DIR)];
             let defaults = dev.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
             let sources = sources(given, environment, defaults)?;
-            let (mut config, extras) = Config::with_extras(&sources)?;
+            let mut config = Config::from_sources(&sources)?;
             if config.data_dir.as_os_str() == DEV_DATA_DIR {
                 config.data_dir = PathBuf::new();
             }
-            Ok((Action::Dev { config: Box::new(config) }, extras))
+            Ok(Action::Dev { config: Box::new(config) })
         }
         Some(("snapshot", given)) => match given.subcommand() {
             Some(("restore", given)) => {
-                let (config, extras) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
-                Ok((Action::Restore { from: from(given), config: Box::new(config) }, extras))
+                let config = Config::from_sources(&sources(given, environment, BTreeMap::new())?)?;
+                Ok(Action::Restore { from: from(given), config: Box::new(config) })
             }
-            Some(("inspect", given)) => Ok((Action::Inspect { from: from(given) }, Extras::default())),
+            Some(("inspect", given)) => Ok(Action::Inspect { from: from(given) }),
             Some(_) | None => Err(missing("expected a subcommand: inspect or restore")),
         },
         Some(("server", given)) => {
-            let (config, extras) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
-            Ok((Action::Server(Box::new(config)), extras))
+            let config = Config::from_sources(&sources(given, environment, BTreeMap::new())?)?;
+            Ok(Action::Server(Box::new(config)))
         }
         Some(_) | None => Err(missing("expected a subcommand: server, dev or snapshot")),
     }
@@ -315,7 +299,10 @@ mod tests {
     fn allowed_origins_are_parsed_and_validated() {
         let parse = |origin: &str| {
             let args = ["ruvector-cluster", "dev", "--allow-origin", origin].map(OsString::from);
-            parse_all(args, BTreeMap::new()).map(|(_, extras)| extras.allowed_origins)
+            super::parse(args, BTreeMap::new()).map(|action| match action {
+                Action::Dev { config } => config.allowed_origins,
+                other => panic!("{other:?}"),
+            })
         };
         assert_eq!(
             parse("https://a.b,http://c:1").unwrap(),
@@ -336,9 +323,10 @@ mod tests {
     }
 
     #[test]
-    fn parse_rejects_a_security_dir_that_it_would_drop() {
+    fn security_dir_is_part_of_the_config() {
         let parsed = parsed(&["dev", "--listen", "10.0.0.1:7001", "--security-dir", "sec"]);
-        assert!(matches!(parsed, Err(CliError::Config(e)) if e.key == "--security-dir"));
+        let Ok(Action::Dev { config }) = parsed else { panic!("{parsed:?}") };
+        assert_eq!(config.security.unwrap().dir, PathBuf::from("sec"));
     }
 
     #[test]

@@ -5,8 +5,8 @@
 
 mod environment;
 mod error;
-mod extras;
 mod options;
+mod security;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -17,19 +17,23 @@ use std::path::PathBuf;
 use ruvector_cluster_process::arguments::{address_list, host_port, is_https};
 use ruvector_cluster_process::filter;
 use ruvector_cluster_protocol::ids::{NodeId, check_host_port};
+use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_raft::Timing;
 use ruvector_cluster_security::Audience;
 
 use crate::engine::metadata::Settings;
 
 pub use environment::{environment, unknown_variables};
-pub use error::ConfigError;
-pub use extras::{Extras, SecurityOptions};
-pub use options::{ENV_PREFIX, OPTIONS, OptionSpec};
-pub use values::{Origin, Sources, Values, parse_duration_ms};
+pub(crate) use error::ConfigError;
+pub use options::{ENV_PREFIX, OPTIONS};
+pub use security::SecurityOptions;
+pub(crate) use values::{Sources, Values, parse_duration_ms};
 
 /// The default offset of the peer listener's port from the client listener's.
-pub const PEER_PORT_OFFSET: u16 = 1_000;
+pub(crate) const PEER_PORT_OFFSET: u16 = 1_000;
+
+/// The default of `--replace-voter-after`.
+pub const REPLACE_VOTER_AFTER_MS: u64 = 600_000;
 
 /// A control node's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +48,10 @@ pub struct Config {
     pub peer_listen: SocketAddr,
     /// Whom both listeners serve without authentication, unless security is enforced.
     pub audience: Audience,
+    /// Origins whose web pages may send writes, in addition to the cluster's own.
+    pub allowed_origins: AllowedOrigins,
+    /// `None` if security is disabled.
+    pub security: Option<SecurityOptions>,
     /// The advertised `host:port` of the client API. Defaults to the bound address.
     pub advertise: Option<String>,
     /// The advertised `host:port` of the peer listener. Defaults to the bound address.
@@ -58,6 +66,12 @@ pub struct Config {
     pub settings: Settings,
     /// The maximum number of voters. Further members stay learners.
     pub max_voters: usize,
+    /// Whether the node never becomes a voter.
+    pub is_learner_only: bool,
+    /// How long a voter may fail before a spare replaces it. `None` means never.
+    pub replace_voter_after_ms: Option<u64>,
+    /// Whether the command version rises only when an operator asks for it.
+    pub is_upgrade_manual: bool,
     /// Raft's heartbeat and election timeouts.
     pub timing: Timing,
     /// The log filter.
@@ -79,21 +93,8 @@ impl Config {
     /// Parses and validates all options.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first invalid key. `security-dir` is rejected, since the node would run without it.
-    pub fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
-        let (config, extras) = Self::with_extras(sources)?;
-        extras.check_dispensable().map(|()| config)
-    }
-
-    /// Like `from_sources`, but also returns the options that `Config` has no fields for.
-    ///
-    /// # Errors
     /// [`ConfigError`] naming the first invalid key.
-    pub fn with_extras(sources: &Sources) -> Result<(Self, Extras), ConfigError> {
-        Ok((Self::resolve(sources)?, Extras::from_sources(sources)?))
-    }
-
-    fn resolve(sources: &Sources) -> Result<Self, ConfigError> {
+    pub fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
         let values = Values::resolve(sources)?;
         let node_id = NodeId::new(values.required("node-id")?).map_err(|e| values.refuse("node-id", e))?;
         let data_dir = PathBuf::from(values.required("data-dir")?);
@@ -119,6 +120,8 @@ impl Config {
             listen,
             peer_listen,
             audience,
+            allowed_origins: allowed_origins(&values)?,
+            security: SecurityOptions::from_values(&values)?,
             advertise,
             peer_advertise,
             seeds: seeds(&values)?,
@@ -126,6 +129,9 @@ impl Config {
             bootstrap_expect,
             settings: settings(&values)?,
             max_voters: small(values.integer("max-voters", 1, 9)?),
+            is_learner_only: values.switch("learner-only")?,
+            replace_voter_after_ms: replace_voter_after_ms(&values)?,
+            is_upgrade_manual: is_upgrade_manual(&values)?,
             timing: timing(&values)?,
             log: log(&values)?,
             log_format: match values.required("log-format")? {
@@ -137,9 +143,7 @@ impl Config {
             },
         })
     }
-}
 
-impl Config {
     /// Returns the advertised URL of the client API, which is bound to `bound`.
     pub fn client_url(&self, bound: SocketAddr) -> String {
         url(self.advertise.as_deref(), bound)
@@ -155,6 +159,26 @@ fn url(advertised: Option<&str>, addr: SocketAddr) -> String {
     match advertised {
         Some(address) => format!("http://{address}"),
         None => format!("http://{addr}"),
+    }
+}
+
+fn allowed_origins(values: &Values) -> Result<AllowedOrigins, ConfigError> {
+    let origins = AllowedOrigins::parse(values.text("allow-origin").unwrap_or_default());
+    origins.map_err(|why| values.refuse("allow-origin", why))
+}
+
+fn replace_voter_after_ms(values: &Values) -> Result<Option<u64>, ConfigError> {
+    match values.required("replace-voter-after")? {
+        "off" => Ok(None),
+        _ => values.duration_ms("replace-voter-after", 1_000, 30 * 86_400_000).map(Some),
+    }
+}
+
+fn is_upgrade_manual(values: &Values) -> Result<bool, ConfigError> {
+    match values.required("upgrade")? {
+        "auto" => Ok(false),
+        "manual" => Ok(true),
+        _ => Err(values.refuse("upgrade", "expected auto or manual")),
     }
 }
 

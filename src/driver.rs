@@ -124,7 +124,7 @@ impl From<HeartbeatRefusal> for HeartbeatError {
 
 /// A handle to the coordinator of this control node. Cheap to clone.
 #[derive(Clone)]
-pub struct Coordinator {
+pub(crate) struct Coordinator {
     shared: Arc<Shared>,
 }
 
@@ -286,7 +286,7 @@ impl Coordinator {
 
     /// Records the problems that a data node's heartbeat reports. Wakes the driver if they changed, since they may affect a
     /// decision.
-    pub fn observe_trouble(&self, node: &NodeId, incarnation: Incarnation, trouble: Trouble) {
+    pub(crate) fn observe_trouble(&self, node: &NodeId, incarnation: Incarnation, trouble: Trouble) {
         let boot_ms = self.shared.clock.boot_ms();
         let trouble = bounded_trouble(&self.shared.state(), trouble);
         let is_new = self.shared.leading().as_mut().is_some_and(|leading| {
@@ -308,7 +308,7 @@ impl Coordinator {
     }
 
     /// Records a committed registration, which starts the leader's lease timer for the node.
-    pub fn observe_registration(&self, node: &NodeId, incarnation: Incarnation) {
+    pub(crate) fn observe_registration(&self, node: &NodeId, incarnation: Incarnation) {
         let boot_ms = self.shared.clock.boot_ms();
         if let Some(leading) = self.shared.leading().as_mut() {
             leading.leader_view.observe_registration(node, incarnation, boot_ms);
@@ -316,7 +316,7 @@ impl Coordinator {
     }
 
     /// Records the accepted reports in the leader view. `results` are in the order of `reports`.
-    pub fn observe_reports(&self, node: &NodeId, reports: &[Report], results: &[ReportResult]) {
+    pub(crate) fn observe_reports(&self, node: &NodeId, reports: &[Report], results: &[ReportResult]) {
         let boot_ms = self.shared.clock.boot_ms();
         let metadata = self.shared.state();
         // A node resends `retired` if the first control node died. By then it may have a newer copy of the shard, and have listed
@@ -333,7 +333,7 @@ impl Coordinator {
     }
 
     /// Replaces the set of data nodes that gossip sees as alive. Followers record it too, for when they become leader.
-    pub fn observe_gossip(&self, heard_of: HeardOf) {
+    pub(crate) fn observe_gossip(&self, heard_of: HeardOf) {
         let mut leading = self.shared.leading();
         if let Some(leading) = leading.as_mut() {
             leading.leader_view.heard_of = heard_of.clone();
@@ -344,12 +344,12 @@ impl Coordinator {
     }
 
     /// Returns the data nodes that gossip sees as alive. Also works on a follower.
-    pub fn heard_of(&self) -> HeardOf {
+    pub(crate) fn heard_of(&self) -> HeardOf {
         self.shared.heard_of().clone()
     }
 
     /// Returns a copy of the leader view, or `None` on a follower.
-    pub fn leader_view(&self) -> Option<Arc<LeaderView>> {
+    pub(crate) fn leader_view(&self) -> Option<Arc<LeaderView>> {
         self.heard().map(|(_, leader_view)| leader_view)
     }
 
@@ -358,7 +358,7 @@ impl Coordinator {
     }
 
     /// Returns how long this control node has been the leader, or `None` on a follower.
-    pub fn led_for_ms(&self) -> Option<u64> {
+    pub(crate) fn led_for_ms(&self) -> Option<u64> {
         let boot_ms = self.shared.clock.boot_ms();
         self.shared.leading().as_ref().map(|leading| boot_ms.saturating_sub(leading.since_ms))
     }
@@ -369,12 +369,16 @@ impl Coordinator {
     }
 
     /// Borrows the leader view without cloning it. Returns `None` on a follower. Heartbeats are blocked while `look` runs.
-    pub fn look<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         self.shared.leading().as_ref().map(|leading| look(&leading.leader_view))
     }
 
     /// Like `look`, but returns `None` unless the view belongs to `leadership`.
-    pub fn look_under<T>(&self, leadership: Leadership, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
+    pub(crate) fn look_under<T>(
+        &self,
+        leadership: Leadership,
+        look: impl FnOnce(&LeaderView) -> T,
+    ) -> Option<T> {
         let leading = self.shared.leading();
         leading
             .as_ref()
@@ -384,7 +388,7 @@ impl Coordinator {
 
     /// Returns a copy of the leader view and the leadership it belongs to. Decisions based on it must be fenced by that
     /// leadership.
-    pub fn heard(&self) -> Option<(Leadership, Arc<LeaderView>)> {
+    pub(crate) fn heard(&self) -> Option<(Leadership, Arc<LeaderView>)> {
         let leading = self.shared.leading();
         let leading = leading.as_ref()?;
         Some((leading.leadership, Arc::new(leading.leader_view.clone())))
@@ -395,7 +399,7 @@ impl Coordinator {
     /// follower.
     ///
     /// The registration must be fenced by the returned leadership, which is the one that waited for the lease.
-    pub fn lease_over(&self, node: &NodeId) -> Option<(Leadership, Incarnation)> {
+    pub(crate) fn lease_over(&self, node: &NodeId) -> Option<(Leadership, Incarnation)> {
         let boot_ms = self.shared.clock.boot_ms();
         let mut leading = self.shared.leading();
         let metadata = self.shared.state();

@@ -18,11 +18,11 @@
 pub(crate) mod admission;
 pub(crate) mod coordinator;
 pub(crate) mod health;
-pub mod leader_view;
-pub mod liveness;
-pub mod load;
+pub(crate) mod leader_view;
+pub(crate) mod liveness;
+pub(crate) mod load;
 pub mod metadata;
-pub mod migration;
+pub(crate) mod migration;
 pub(crate) mod node_report;
-pub mod placement;
+pub(crate) mod placement;
 pub(crate) mod text;

@@ -79,9 +79,6 @@
 //! | administration | [`Cluster::client`] and the HTTP API (`docs/operating/operations.md`), `ruvector-cluster --help` |
 //! | how it works | `docs/internals/architecture.md` |
 //!
-//! The crate has further public modules, which these pages omit. Those modules exist for the binary, the tests and the
-//! verification tools.
-//!
 //! # Units and errors
 //!
 //! The suffix `_ms` means milliseconds, `_bytes` bytes, and `_per_s` per second. Times are UTC. An error names the offending
@@ -95,32 +92,21 @@
 //! Primaries that are fenced by copies keep serving if the cluster's setting `without_quorum` is `serve`, but nothing fails over.
 //! Both kinds of fencing are safe only if the machines' clock rates differ by at most 5 %.
 
-#[doc(hidden)]
-pub mod admin;
-#[doc(hidden)]
-pub mod api;
-#[doc(hidden)]
-pub mod backup;
-#[doc(hidden)]
-pub mod cli;
+mod admin;
+mod api;
+mod backup;
+mod cli;
 pub mod cluster;
-#[doc(hidden)]
-pub mod config;
+mod config;
 mod driver;
 mod engine;
 mod gossip;
-#[doc(hidden)]
-pub mod metrics;
-#[doc(hidden)]
-pub mod proposer;
-#[doc(hidden)]
-pub mod restore;
-#[doc(hidden)]
-pub mod security;
-#[doc(hidden)]
-pub mod server;
-#[doc(hidden)]
-pub mod state_machine;
+mod metrics;
+mod proposer;
+mod restore;
+mod security;
+mod server;
+mod state_machine;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
@@ -133,10 +119,7 @@ pub mod unstable;
 mod manual {}
 
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
-#[doc(inline)]
 pub use config::SecurityOptions;
-#[doc(hidden)]
-pub use engine::{leader_view, liveness, load, metadata, migration, placement};
 pub use ruvector_cluster_client as client;
 pub use ruvector_cluster_data_node::handler::ShardHandler;
 pub use ruvector_cluster_protocol::ids::ShardId;

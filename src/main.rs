@@ -9,16 +9,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
-use ruvector_cluster::backup::{self, Backup};
-use ruvector_cluster::cli::{self, Action, CliError};
-use ruvector_cluster::config::{self, Config, Extras, LogFormat};
-use ruvector_cluster::restore::{self, Restored};
-use ruvector_cluster::security::Security;
-use ruvector_cluster::server::{self, Parts};
-use ruvector_cluster::{admin, unstable};
+use ruvector_cluster::unstable::backup::{self, Backup};
+use ruvector_cluster::unstable::cli::{self, Action, CliError};
+use ruvector_cluster::unstable::config::{self, Config, LogFormat};
+use ruvector_cluster::unstable::restore::{self, Restored};
+use ruvector_cluster::unstable::security::Security;
+use ruvector_cluster::unstable::server::{self, Parts};
+use ruvector_cluster::unstable::{self, admin};
 use ruvector_cluster_data_node::node::raise_open_files;
 use ruvector_cluster_process::{Format, Log, arguments, filter, signals, supervisor};
-use ruvector_cluster_storage::unstable::{Verifier, verified_rows};
+use ruvector_cluster_storage::{SledRows, Verifier};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Handle, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -73,7 +73,7 @@ fn use_small_pages() {
 fn run_action(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
     let environment = config::environment(std::env::vars_os()).map_err(|e| Failure::Usage(e.to_string()))?;
     let unknown = config::unknown_variables(&environment);
-    let (action, extras) = match cli::parse_all(args.clone(), environment) {
+    let action = match cli::parse(args.clone(), environment) {
         Ok(action) => action,
         Err(CliError::Usage(error)) => {
             arguments::exit_if_secret(&error);
@@ -82,10 +82,10 @@ fn run_action(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
         Err(CliError::Config(error)) => return Err(Failure::Usage(error.to_string())),
     };
     match action {
-        Action::Server(config) => start((*config, extras), Announce::Log, log, &unknown),
-        Action::Dev { config } => dev(*config, extras, log, &unknown),
+        Action::Server(config) => start(*config, Announce::Log, log, &unknown),
+        Action::Dev { config } => dev(*config, log, &unknown),
         Action::Inspect { from } => inspect(&from),
-        Action::Restore { from, config } => restore(&args, &from, &config, &extras),
+        Action::Restore { from, config } => restore(&args, &from, &config),
     }
 }
 
@@ -110,14 +110,14 @@ enum Announce {
     Print,
 }
 
-fn dev(mut config: Config, extras: Extras, log: &Log, unknown: &[String]) -> Result<(), Failure> {
+fn dev(mut config: Config, log: &Log, unknown: &[String]) -> Result<(), Failure> {
     // The directory is deleted when this is dropped, after the node has stopped.
     let temporary = tempfile::Builder::new().prefix("ruvector-cluster-dev-").tempdir();
     let temporary = temporary.context("cannot create a temporary directory")?;
     if config.data_dir.as_os_str().is_empty() {
         config.data_dir = temporary.path().join("data");
     }
-    start((config, extras), Announce::Print, log, unknown)
+    start(config, Announce::Print, log, unknown)
 }
 
 fn inspect(from: &Path) -> Result<(), Failure> {
@@ -143,19 +143,19 @@ fn inspect(from: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> Result<(), Failure> {
+fn restore(args: &[OsString], from: &Path, config: &Config) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
     let owner = unstable::Owner::of(&config.data_dir);
     let restored = runtime.block_on(restore::restore(from, config)).context("nothing was restored")?;
-    if extras.security.is_some() {
+    if config.security.is_some() {
         runtime
             .block_on(restore::require_security(config))
             .context("cannot mark the restored directory as secure (empty it, and restore again)")?;
     }
     owner.iter().try_for_each(unstable::Owner::take_all).context("the restore is unfinished")?;
     let Restored { cluster_id, generation, revision, raft_id } = restored;
-    let security_dir = extras.security.as_ref().map(|security| security.dir.as_path());
+    let security_dir = config.security.as_ref().map(|security| security.dir.as_path());
     let url = config.client_url(config.listen);
     let steps = unstable::unit_steps(config, &url, security_dir)
         .unwrap_or_else(|| restore::next_steps(args, from, &url, security_dir));
@@ -170,30 +170,25 @@ fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> 
     Ok(())
 }
 
-fn start(
-    options: (Config, Extras),
-    announce: Announce,
-    log: &Log,
-    unknown: &[String],
-) -> Result<(), Failure> {
-    install(log, &options.0)?;
+fn start(config: Config, announce: Announce, log: &Log, unknown: &[String]) -> Result<(), Failure> {
+    install(log, &config)?;
     if !unknown.is_empty() {
         tracing::info!(?unknown, "ignoring environment variables that match no option");
     }
-    let copies = options.0.settings.replication_factor;
+    let copies = config.settings.replication_factor;
     if matches!(announce, Announce::Print) && copies > 1 {
         tracing::warn!(
             "collections are degraded with fewer than {copies} data nodes: to use only one, start with --replication-factor 1"
         );
     }
-    let security = options.1.security.as_ref().map(|security| Security::open(&options.0.node_id, security));
+    let security = config.security.as_ref().map(|security| Security::open(&config.node_id, security));
     let security = security.transpose().map_err(|error| Failure::Usage(error.to_string()))?.map(Arc::new);
     raise_open_files();
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     // On two cores, a second thread costs more in wakeups than it gains.
     let control = runtime("control", (cores / 2).clamp(1, MAX_CONTROL_THREADS))?;
     let clients = runtime("clients", cores)?;
-    let ran = control.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
+    let ran = control.block_on(run(config, security, announce, log.clone(), clients.handle().clone()));
     // The server has already waited for in-flight requests.
     clients.shutdown_background();
     // Dropping the runtime would wait forever for a call to a hung disk.
@@ -219,7 +214,7 @@ fn install(log: &Log, config: &Config) -> Result<(), Failure> {
 }
 
 async fn run(
-    (config, extras): (Config, Extras),
+    config: Config,
     security: Option<Arc<Security>>,
     announce: Announce,
     log: Log,
@@ -235,8 +230,8 @@ async fn run(
     })?;
     // The argument only labels the process in `ps`.
     let verifier = Verifier::this_program(&["verify-stored-state"]);
-    let rows = Arc::new(verified_rows(config.data_dir.join("rows"), verifier));
-    let parts = Parts { rows, clients: Some(clients), ..Parts::with_security(&config, security.as_deref())? };
+    let rows = Arc::new(SledRows::verifying(config.data_dir.join("rows"), verifier));
+    let parts = Parts { rows, clients: Some(clients), ..Parts::new(&config, security.as_deref())? };
     let scheme = if security.is_some() { "https" } else { "http" };
     let listening = |addr| {
         supervisor::notify_ready();
@@ -245,7 +240,7 @@ async fn run(
             Announce::Print => print_url(format!("{scheme}://{addr}"), log),
         }
     };
-    server::run_with((config, extras), security, socket, parts, listening, shutdown).await?;
+    server::run(config, security, socket, parts, listening, shutdown).await?;
     Ok(())
 }
 

@@ -22,7 +22,7 @@ use prometheus_client::registry::{Registry, Unit};
 use ruvector_cluster_process::log;
 use ruvector_cluster_protocol::metrics::latencies;
 use ruvector_cluster_protocol::wire::ShardCounts;
-use ruvector_cluster_raft::unstable::{Loaded, StateSource};
+use ruvector_cluster_raft::{Loaded, StateSource};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Request {
@@ -52,7 +52,7 @@ type CertificateExpiries = Family<[(&'static str, String); 1], Gauge>;
 
 /// The values that are read from the node at scrape time.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Levels {
+pub(crate) struct Levels {
     /// The Raft term.
     pub term: u64,
     /// Whether this control node leads.
@@ -86,7 +86,7 @@ pub struct Levels {
 }
 
 /// All metrics of a control node.
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     requests: Family<Request, Counter>,
     request_seconds: Family<Route, Histogram, fn() -> Histogram>,
@@ -301,12 +301,7 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Counts a completed request. `route` is the route's pattern, not the actual path.
-    pub fn observe_request(&self, route: &str, method: &Method, status: StatusCode, elapsed: Duration) {
-        self.observe_route(route.to_owned().into(), method, status, elapsed);
-    }
-
-    /// Like [`Metrics::observe_request`], without copying a static route.
-    pub(crate) fn observe_route(
+    pub(crate) fn observe_request(
         &self,
         route: Cow<'static, str>,
         method: &Method,
@@ -362,7 +357,7 @@ impl Metrics {
     }
 
     /// Sets the numbers of unreachable data nodes and failing copies, as reported to the leader.
-    pub fn observe_troubles(&self, unreachable: u64, copies_failing: u64) {
+    pub(crate) fn observe_troubles(&self, unreachable: u64, copies_failing: u64) {
         self.troubles.unreachable.set(unreachable);
         self.troubles.copies_failing.set(copies_failing);
     }
@@ -371,7 +366,7 @@ impl Metrics {
     ///
     /// # Errors
     /// If a metric can't be encoded, which is a bug.
-    pub fn encode(&self, levels: &Levels) -> Result<String, fmt::Error> {
+    pub(crate) fn encode(&self, levels: &Levels) -> Result<String, fmt::Error> {
         self.term.set(levels.term);
         self.leads.set(u64::from(levels.leads));
         self.committed.set(levels.committed);
@@ -405,7 +400,7 @@ mod tests {
     #[test]
     fn metrics_are_named_with_their_units_and_help() {
         let metrics = Metrics::default();
-        metrics.observe_request("/v1/map", &Method::GET, StatusCode::OK, Duration::from_millis(3));
+        metrics.observe_request("/v1/map".into(), &Method::GET, StatusCode::OK, Duration::from_millis(3));
         metrics.observe_troubles(1, 8);
         let text = metrics.encode(&Levels { term: 7, leads: true, ..Levels::default() }).unwrap();
         for line in [

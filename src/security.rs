@@ -25,7 +25,7 @@ use ruvector_cluster_security::{
 };
 use tokio::time::Instant;
 
-pub use crate::config::SecurityOptions;
+pub(crate) use crate::config::SecurityOptions;
 use crate::engine::metadata::{FirstTokens, Metadata};
 
 /// How long a data node's report stays valid: three reporting intervals.

@@ -25,7 +25,6 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::unstable::{NodeOptions, announce_stop, loaded_state, start_node};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_security::Gate;
 use ruvector_cluster_storage::Storage;
@@ -36,7 +35,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, App, Limits, Setup};
-use crate::config::{Config, Extras};
+use crate::config::Config;
 use crate::driver::Coordinator;
 use crate::engine::metadata::{COMMAND_VERSION, Metadata, Settings};
 use crate::gossip;
@@ -44,7 +43,7 @@ use crate::metrics::Metrics;
 use crate::security::enforcement::{self, Marker};
 use crate::security::{Security, handshakes};
 use crate::state_machine::{self, LogClock, Machine};
-pub use error::ServerError;
+pub(crate) use error::ServerError;
 use forwarding::Forwarding;
 pub(crate) use host::Queue;
 use host::{ControlNode, Requests};
@@ -80,39 +79,30 @@ pub struct Running {
     tasks: Vec<(JoinHandle<()>, &'static str)>,
 }
 
-/// Starts a control node. It advertises `client_addr` for its client API, unless the configuration overrides that.
+/// Starts a control node. It advertises `client_addr` for its client API, unless the configuration overrides that. With
+/// `security`, the transport in `parts` must admit only control nodes, as that of [`Parts::new`] does.
 ///
 /// # Errors
-/// [`ServerError`], in which case nothing is left running.
-pub async fn start(config: &Config, client_addr: SocketAddr, parts: Parts) -> Result<Running, ServerError> {
-    start_with(config, Extras::default(), None, client_addr, parts).await
-}
-
-/// Like `start`, with all options. With `security`, the transport in `parts` must admit only control nodes, as that of
-/// [`Parts::with_security`] does.
-///
-/// # Errors
-/// The same as for `start`. Also fails if `security` is missing and the cluster enforces it.
-pub async fn start_with(
+/// [`ServerError`], in which case nothing is left running. It also fails if `security` is missing, and the cluster enforces it or
+/// `config` asks for it.
+pub async fn start(
     config: &Config,
-    extras: Extras,
     security: Option<Arc<Security>>,
     client_addr: SocketAddr,
     parts: Parts,
 ) -> Result<Running, ServerError> {
-    start_queued(config, extras, security, client_addr, parts, None).await
+    start_queued(config, security, client_addr, parts, None).await
 }
 
-/// Like `start_with`. Each request first waits in `simulated`, as it would for the threads of an overloaded node.
+/// Like `start`. Each request first waits in `simulated`, as it would for the threads of an overloaded node.
 pub(crate) async fn start_queued(
     config: &Config,
-    extras: Extras,
     security: Option<Arc<Security>>,
     client_addr: SocketAddr,
     parts: Parts,
     simulated: Option<Queue>,
 ) -> Result<Running, ServerError> {
-    let setup = setup(config, &extras, security.as_deref(), &parts.gate)?;
+    let setup = setup(config, security.as_deref(), &parts.gate)?;
     let (state_machine, state, changes) = Machine::new(parts.observer.clone());
     let log_clock = Arc::new(LogClock::new(parts.clock.clone(), state.clone()));
     let clock: Arc<dyn Clock> = log_clock.clone();
@@ -121,9 +111,10 @@ pub(crate) async fn start_queued(
     let marker = open_marker(&storage, security.as_deref()).await?;
     let metrics = metrics_of(&storage);
     let forwarding = Arc::new(Forwarding::new(parts.clients.clone()));
-    let (settings, machine) = ((node_config, setup.options), Box::new(state_machine));
-    let node = start_node(settings, storage, machine, parts.transport, forwarding.clone()).await?;
-    metrics.observe_start(loaded_state(&node));
+    let node =
+        Node::start(node_config, storage, Box::new(state_machine), parts.transport, forwarding.clone())
+            .await?;
+    metrics.observe_start(node.loaded_state());
     check_enforcement(&node, security.as_deref(), &state).await?;
     let ending = CancellationToken::new();
     let requests = Requests::new(parts.clients.clone(), simulated.clone());
@@ -172,20 +163,14 @@ pub(crate) async fn start_queued(
         ending.clone(),
         Limits::new(max_connections()),
         parts.request_prefix,
+        setup,
+        security.clone(),
     );
-    let router = api::router_allowing(app.with(setup, security.clone()), extras.allowed_origins);
+    let router = api::router(app, config.allowed_origins.clone());
     let router = simulated.into_iter().fold(router, host::behind);
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);
     Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
-}
-
-fn node_options(extras: &Extras) -> NodeOptions {
-    NodeOptions {
-        is_learner_only: extras.is_learner_only,
-        holds_version: extras.is_upgrade_manual,
-        replace_voter_after_ms: extras.replace_voter_after_ms,
-    }
 }
 
 /// Stops the node if its cluster enforces security, and it has none.
@@ -201,20 +186,16 @@ async fn check_enforcement(
     checked.map_err(|error| ServerError::Setup(error.into()))
 }
 
-/// Rejects options that need `security` if there is none.
-fn setup(
-    config: &Config,
-    extras: &Extras,
-    security: Option<&Security>,
-    gate: &Gate,
-) -> Result<Setup, ServerError> {
-    if security.is_none() {
-        extras.check_dispensable().map_err(|error| ServerError::Setup(error.into()))?;
+/// Fails rather than run without the security that the operator has configured.
+fn setup(config: &Config, security: Option<&Security>, gate: &Gate) -> Result<Setup, ServerError> {
+    if config.security.is_some() && security.is_none() {
+        return Err(ServerError::Setup("--security-dir is set, but its directory was not opened".into()));
     }
     Ok(Setup {
         data_dir: config.data_dir.clone(),
-        settings: format!("{config:#?}\n{extras:#?}"),
-        options: node_options(extras),
+        settings: format!("{config:#?}"),
+        is_upgrade_manual: config.is_upgrade_manual,
+        replace_voter_after_ms: config.replace_voter_after_ms,
         gate: gate.clone(),
     })
 }
@@ -255,7 +236,7 @@ impl Running {
 
     /// Ends watches and long polls. Other requests may finish.
     fn begin_shutdown(&self) {
-        announce_stop(&self.node);
+        self.node.announce_stop();
         self.ending.cancel();
     }
 
@@ -338,20 +319,6 @@ impl Drop for Running {
 /// [`ServerError`] if the node fails to start, or after a fatal error.
 pub async fn run(
     config: Config,
-    socket: TcpSocket,
-    parts: Parts,
-    listening: impl FnOnce(SocketAddr) -> std::io::Result<()>,
-    shutdown: CancellationToken,
-) -> Result<(), ServerError> {
-    run_with((config, Extras::default()), None, socket, parts, listening, shutdown).await
-}
-
-/// Like `run`, with all options as for [`start_with`].
-///
-/// # Errors
-/// The same as for `run` and `start_with`.
-pub async fn run_with(
-    (config, extras): (Config, Extras),
     security: Option<Arc<Security>>,
     socket: TcpSocket,
     parts: Parts,
@@ -359,7 +326,7 @@ pub async fn run_with(
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
     let bound = socket.local_addr().map_err(ServerError::Serve)?;
-    let running = start_with(&config, extras, security, bound, parts).await?;
+    let running = start(&config, security, bound, parts).await?;
     tokio::select! {
         () = wait_for_leader(&running.node) => {}
         () = shutdown.cancelled() => {}
@@ -434,7 +401,10 @@ fn node_config(
         settings_diff: Arc::new(settings_diff),
         command_version: COMMAND_VERSION,
         version_in_force: Arc::new(move || state.borrow().command_version()),
+        holds_version: config.is_upgrade_manual,
         max_voters: config.max_voters,
+        is_learner_only: config.is_learner_only,
+        replace_voter_after_ms: config.replace_voter_after_ms,
         timing: config.timing,
         compaction: parts.compaction,
         wall_clock: Arc::new(move || clock.wall_ms()),

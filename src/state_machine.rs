@@ -29,15 +29,16 @@ use crate::engine::metadata::{
     outdated_keys,
 };
 
-pub use changes::{ChangeLog, Compacted, Logged};
-pub use codec::{CodecError, decode, encode};
-pub use log_clock::LogClock;
+pub(crate) use changes::{ChangeLog, Compacted, Logged};
+pub use codec::decode;
+pub(crate) use codec::encode;
+pub(crate) use log_clock::LogClock;
 
 /// A callback for each applied entry, with its index and log time.
-pub type Observer = Arc<dyn Fn(u64, u64, &[u8]) + Send + Sync>;
+pub(crate) type Observer = Arc<dyn Fn(u64, u64, &[u8]) + Send + Sync>;
 
 /// Drives [`Metadata`].
-pub struct Machine {
+pub(crate) struct Machine {
     observer: Option<Observer>,
     state: Metadata,
     published: watch::Sender<Arc<Metadata>>,
@@ -48,7 +49,7 @@ pub struct Machine {
 
 impl Machine {
     /// Creates an empty state machine, the receiver of its published state, and its change log.
-    pub fn new(observer: Option<Observer>) -> (Self, watch::Receiver<Arc<Metadata>>, Arc<ChangeLog>) {
+    pub(crate) fn new(observer: Option<Observer>) -> (Self, watch::Receiver<Arc<Metadata>>, Arc<ChangeLog>) {
         let state = Metadata::new();
         let (published, reader) = watch::channel(Arc::new(state.clone()));
         let changes = Arc::new(ChangeLog::default());

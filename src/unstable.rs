@@ -1,5 +1,5 @@
-//! Internals for the project's own tests, benchmarks and verification tools. They are outside the
-//! compatibility promise, and any version may change or remove them.
+//! Internals for the project's own binary, tests, benchmarks and verification tools. They are outside the compatibility promise,
+//! and any version may change or remove them. Each submodule has what those use of the crate's module of the same name.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::{Forecast, WhatIfRequest};
 use ruvector_cluster_raft::{Node, ProposeError};
 use serde_json::{Value, json};
 
-use crate::config::{Config, Extras};
+use crate::config::Config;
 pub use crate::engine::coordinator::decide::{Decision, Lane, decide};
 pub use crate::engine::coordinator::heartbeat::{
     Heartbeat, HeartbeatOutcome, HeartbeatRefusal, handle_heartbeat,
@@ -29,12 +29,76 @@ use crate::engine::text::quoted;
 pub use crate::restore::owner::Owner;
 pub use crate::restore::steps::unit_steps;
 use crate::security::Security;
-use crate::server::{self, Parts, Running, ServerError};
+use crate::server::{Parts, Running, ServerError};
+
+pub use crate::engine::metadata;
+
+/// The command line's client.
+pub mod admin {
+    pub use crate::admin::{Failure, run};
+}
+
+/// The table of the HTTP API's routes.
+pub mod api {
+    pub use crate::api::{AnsweredBy, Query, ROUTES, Route};
+}
+
+/// Reads snapshot files.
+pub mod backup {
+    pub use crate::backup::{Backup, read, read_from};
+}
+
+/// Parses the command line.
+pub mod cli {
+    pub use crate::cli::{Action, CliError, command, parse};
+}
+
+/// A control node's configuration.
+pub mod config {
+    pub use crate::config::{
+        Config, ENV_PREFIX, LogFormat, OPTIONS, REPLACE_VOTER_AFTER_MS, environment, unknown_variables,
+    };
+}
+
+/// What the leader has observed.
+pub mod leader_view {
+    pub use crate::engine::leader_view::{LeaderView, Now};
+}
+
+/// The averaging of load.
+pub mod load {
+    pub use crate::engine::load::SHORT_MS;
+}
+
+/// The planner.
+pub mod placement {
+    pub use crate::engine::placement::{LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
+}
+
+/// Restores a control node's directory from a snapshot file.
+pub mod restore {
+    pub use crate::restore::{Restored, Target, next_steps, require_security, restore, restore_into};
+}
+
+/// A control node's security.
+pub mod security {
+    pub use crate::security::Security;
+}
+
+/// Runs a control node.
+pub mod server {
+    pub use crate::server::{Parts, Running, run, start};
+}
+
+/// Decodes log entries.
+pub mod state_machine {
+    pub use crate::state_machine::decode;
+}
 
 /// Starts a control node that can be overloaded: each request first waits for `queue`.
 ///
 /// # Errors
-/// The same as for [`server::start_with`].
+/// The same as for [`server::start`].
 pub async fn start_queued(
     config: &Config,
     security: Option<Arc<Security>>,
@@ -42,7 +106,7 @@ pub async fn start_queued(
     parts: Parts,
     queue: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
 ) -> Result<Running, ServerError> {
-    server::start_queued(config, Extras::default(), security, client_addr, parts, Some(Arc::new(queue))).await
+    crate::server::start_queued(config, security, client_addr, parts, Some(Arc::new(queue))).await
 }
 
 /// Proposes an entry on the leader, and waits for its outcome.

@@ -6,7 +6,7 @@ mod first;
 mod golden;
 
 use cluster::{Cluster, Condition, NOW_MS, Node};
-use ruvector_cluster::placement::{PlanOptions, Planned, planned};
+use ruvector_cluster::unstable::placement::{PlanOptions, Planned, planned};
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 fn plan(cluster: &Cluster) -> Planned {

@@ -90,7 +90,22 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["engine", "config", "driver", "gossip", "state_machine", "metrics", "proposer", "security", "api"],
     ),
     ("cluster", &["engine", "config", "security", "server"]),
-    ("unstable", &["engine", "config", "proposer", "restore", "security", "server"]),
+    (
+        "unstable",
+        &[
+            "engine",
+            "admin",
+            "api",
+            "backup",
+            "cli",
+            "config",
+            "proposer",
+            "restore",
+            "security",
+            "server",
+            "state_machine",
+        ],
+    ),
     ("tests", &["engine", "cli"]),
 ];
 
@@ -108,7 +123,7 @@ const INTO_ENGINE: &[(&str, &[&str])] = &[
     ("api", &["admission", "coordinator", "health", "leader_view", "metadata", "placement", "text"]),
     ("server", &["coordinator", "metadata", "text"]),
     ("cluster", &["health", "metadata"]),
-    ("unstable", &["coordinator", "health", "leader_view", "metadata", "placement", "text"]),
+    ("unstable", &["coordinator", "health", "leader_view", "load", "metadata", "placement", "text"]),
 ];
 
 /// The arrows between the modules of src/engine.

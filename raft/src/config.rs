@@ -8,10 +8,10 @@ use bytes::Bytes;
 use crate::error::StartError;
 
 /// Given (mine, theirs), lists the bootstrap settings in which two nodes differ. The list is empty if they agree.
-pub type SettingsDiff = Arc<dyn Fn(&[u8], &[u8]) -> Vec<String> + Send + Sync>;
+pub(crate) type SettingsDiff = Arc<dyn Fn(&[u8], &[u8]) -> Vec<String> + Send + Sync>;
 
 /// Returns the local wall clock in milliseconds since the Unix epoch. The leader stamps commands with it.
-pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub(crate) type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// A control node's settings.
 #[derive(Clone)]
@@ -36,8 +36,14 @@ pub struct NodeConfig {
     pub command_version: u32,
     /// Returns the command version in force according to the applied state. A node that doesn't support it can't be a member.
     pub version_in_force: Arc<dyn Fn() -> u32 + Send + Sync>,
+    /// Whether the node asks that no leader raises the command version by itself.
+    pub holds_version: bool,
     /// The maximum number of voters. Further members remain learners.
     pub max_voters: usize,
+    /// Whether the node asks never to become a voter.
+    pub is_learner_only: bool,
+    /// How long a voter must have failed before a spare replaces it, while this node leads. `None` means never.
+    pub replace_voter_after_ms: Option<u64>,
     /// Raft's intervals and timeouts.
     pub timing: Timing,
     /// When to take snapshots, and how much log to retain.

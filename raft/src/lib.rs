@@ -3,6 +3,8 @@
 //! The application proposes commands through a `Node`, and gets their outcomes back. The [`StateMachine`] interprets the
 //! commands. This crate knows nothing about shards or the client API, and accesses files only through `ruvector-cluster-storage`.
 //!
+//! The crate is a part of `ruvector-cluster`, and has no other user. Any version may change its interface.
+//!
 //! Invariants:
 //!
 //! - If several nodes try to bootstrap a cluster at once, and their proposed memberships overlap, at most one of them succeeds.
@@ -16,41 +18,38 @@
 //! - Timeouts follow the network and the disks. Safety never depends on them: reads use a read index, and not the
 //!   leader lease.
 
-pub mod bootstrap;
+mod bootstrap;
 mod calls;
 mod codec;
-pub mod config;
+mod config;
 mod ended_lease;
-pub mod error;
+mod error;
 mod fitness;
 pub mod http;
 mod log_store;
-pub mod machine;
+mod machine;
 mod machine_store;
-pub mod member;
-pub mod membership;
+mod member;
+mod membership;
 #[doc(hidden)] // Public only for tests.
 pub mod memory;
 #[cfg(test)]
 mod model;
 mod network;
-pub mod node;
-mod options;
+mod node;
 mod outage;
 mod peer;
 mod pipeline;
 mod position;
 mod recover;
 mod replay;
-pub mod restore;
+mod restore;
 mod rows_writer;
 mod rpc_error;
 mod runtime;
 mod timeouts;
 pub mod transport;
 mod types;
-#[doc(hidden)]
-pub mod unstable;
 mod voters;
 mod wire;
 
@@ -60,9 +59,12 @@ pub use error::{
     CallError, FatalError, GreetError, MembershipError, ProposeError, REMOVED, REMOVED_BEFORE, ReadError,
     StartError,
 };
+pub use fitness::MemberFault;
 pub use machine::{Applied, Outcome, RestoreError, StateMachine, StoredState};
 pub use member::{Greeting, Leadership, LeadershipState, Member, MemberInfo, MemberRole, MemberVersion};
 pub use membership::Seat;
 pub use node::{AppHandler, Committed, Node, Status};
+pub use recover::{Loaded, StateSource};
+pub use replay::replay_skipped;
 pub use restore::{Beginning, RestoreDirectoryError, restore_directory};
-pub use ruvector_cluster_process::serving;
+pub use runtime::blocking;

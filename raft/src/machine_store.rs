@@ -23,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{RaftSnapshotBuilder, Snapshot};
-use ruvector_cluster_storage::rows::RowsIter;
+use ruvector_cluster_storage::RowsIter;
 use ruvector_cluster_storage::{SnapshotFile, SnapshotStore, Wal};
 use tokio::sync::watch;
 

@@ -30,6 +30,7 @@ mod start;
 mod status;
 mod watch_leader;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -40,7 +41,9 @@ use tokio::task::JoinHandle;
 use self::core::Core;
 use crate::bootstrap::phase::Phase;
 use crate::error::FatalError;
+use crate::fitness::MemberFault;
 use crate::member::{LeadershipState, Member, MemberInfo};
+use crate::recover::Loaded;
 
 pub use self::core::AppHandler;
 pub use propose::Committed;
@@ -87,6 +90,23 @@ impl Node {
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
         self.core.links.cluster_id()
+    }
+
+    /// Returns where this node got its state when it started.
+    #[must_use]
+    pub fn loaded_state(&self) -> Loaded {
+        self.core.loaded
+    }
+
+    /// Returns the faults of this node and of the members that respond to it, by Raft id.
+    #[must_use]
+    pub fn member_faults(&self) -> BTreeMap<u64, MemberFault> {
+        self.core.faults()
+    }
+
+    /// Announces that the client port closes for a graceful stop, so that this node doesn't report it as blocked.
+    pub fn announce_stop(&self) {
+        self.core.fitness().observe_stop();
     }
 
     /// Subscribes to the bootstrap phase.

@@ -16,10 +16,10 @@ use std::io;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftLeaderId;
-use ruvector_cluster_storage::error::REMEDY_REJOIN;
-use ruvector_cluster_storage::rows::RowsIter;
-use ruvector_cluster_storage::vote::{VOTE, slot_names};
+use ruvector_cluster_storage::REMEDY_REJOIN;
+use ruvector_cluster_storage::RowsIter;
 use ruvector_cluster_storage::{OpenError, RowsImage, Storage};
+use ruvector_cluster_storage::{VOTE, slot_names};
 
 use crate::error::StartError;
 use crate::log_store::LogStore;

@@ -13,8 +13,8 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::storage::RaftLogStorage;
-use ruvector_cluster_storage::identity::BindError;
-use ruvector_cluster_storage::rows::RowsIter;
+use ruvector_cluster_storage::BindError;
+use ruvector_cluster_storage::RowsIter;
 use ruvector_cluster_storage::{Disk, OpenError, OpenOptions, Rows, SnapshotError, Storage, WalError};
 
 use crate::log_store::LogStore;

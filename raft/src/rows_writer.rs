@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_storage::rows::RowsIter;
+use ruvector_cluster_storage::RowsIter;
 use ruvector_cluster_storage::{Rows, RowsBatch, RowsError, Wal, WalError};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

@@ -60,12 +60,13 @@ pub(crate) struct Setup {
     pub(crate) data_dir: PathBuf,
     /// All options as text.
     pub(crate) settings: String,
-    pub(crate) options: ruvector_cluster_raft::unstable::NodeOptions,
+    pub(crate) is_upgrade_manual: bool,
+    pub(crate) replace_voter_after_ms: Option<u64>,
     pub(crate) gate: Gate,
 }
 
 /// Shared state of the HTTP handlers.
-pub struct App {
+pub(crate) struct App {
     /// The Raft node.
     pub node: Node,
     /// The latest published replicated state.
@@ -105,9 +106,9 @@ pub struct App {
     pub(crate) arrivals: Arrivals,
     pub(crate) nodes_ahead: NodesAhead,
     pub(crate) control_nodes: ControlNodes,
-    /// Unset if security is disabled.
-    pub(crate) security: OnceLock<Arc<Security>>,
-    pub(crate) setup: OnceLock<Setup>,
+    /// `None` if security is disabled.
+    pub(crate) security: Option<Arc<Security>>,
+    pub(crate) setup: Setup,
     pub(crate) settlements: Settlements,
     pub(crate) stalls: Stalls,
     pub(crate) vector_count: VectorCountCache,
@@ -118,7 +119,7 @@ pub struct App {
 impl App {
     /// Creates the shared state. `request_prefix` distinguishes this process's request ids from those of others.
     #[expect(clippy::too_many_arguments, reason = "called once, by the server's start")]
-    pub fn new(
+    pub(crate) fn new(
         node: Node,
         state: watch::Receiver<Arc<Metadata>>,
         wakeups: watch::Receiver<()>,
@@ -130,6 +131,8 @@ impl App {
         shutdown: CancellationToken,
         limits: Limits,
         request_prefix: u64,
+        setup: Setup,
+        security: Option<Arc<Security>>,
     ) -> Arc<Self> {
         let request_count = AtomicU64::new(0);
         Arc::new(Self {
@@ -156,8 +159,8 @@ impl App {
             arrivals: Arrivals::default(),
             nodes_ahead: NodesAhead::default(),
             control_nodes: ControlNodes::default(),
-            security: OnceLock::new(),
-            setup: OnceLock::new(),
+            security,
+            setup,
             settlements: Settlements::default(),
             stalls: Stalls::default(),
             vector_count: VectorCountCache::default(),
@@ -166,24 +169,15 @@ impl App {
         })
     }
 
-    /// Attaches the setup and, if enabled, the security state.
-    pub(crate) fn with(self: Arc<Self>, setup: Setup, security: Option<Arc<Security>>) -> Arc<Self> {
-        self.setup.get_or_init(|| setup);
-        if let Some(security) = security {
-            self.security.get_or_init(|| security);
-        }
-        self
-    }
-
     /// Returns whom this node serves without authentication, unless security is enforced.
     pub(crate) fn audience(&self) -> Audience {
-        self.setup.get().map(|setup| setup.gate.audience()).unwrap_or_default()
+        self.setup.gate.audience()
     }
 
     /// # Errors
     /// 409 if security is disabled on this node.
     pub(crate) fn security(&self) -> Result<&Security, HttpError> {
-        self.security.get().map(Arc::as_ref).ok_or_else(|| {
+        self.security.as_deref().ok_or_else(|| {
             let detail = format!(
                 "control node {} runs without security: restart it with --security-dir",
                 self.node.name()
@@ -219,13 +213,13 @@ impl App {
     }
 
     /// Returns a new request id.
-    pub fn next_request_id(&self) -> String {
+    pub(crate) fn next_request_id(&self) -> String {
         let n = self.request_count.fetch_add(1, Ordering::Relaxed);
         format!("{:08x}-{n:x}", self.request_prefix & 0xffff_ffff)
     }
 
     /// Returns the latest published state.
-    pub fn published(&self) -> Arc<Metadata> {
+    pub(crate) fn published(&self) -> Arc<Metadata> {
         self.state.borrow().clone()
     }
 
@@ -275,7 +269,7 @@ impl App {
     }
 
     /// Returns whether this control node is the leader, which makes its soft state authoritative.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.node.leads()
     }
 
@@ -288,7 +282,7 @@ impl App {
     }
 
     /// Returns the leader view, or `None` on a follower.
-    pub fn leader_view(&self) -> Option<Arc<LeaderView>> {
+    pub(crate) fn leader_view(&self) -> Option<Arc<LeaderView>> {
         self.coordinator.leader_view().filter(|_| self.leads())
     }
 
@@ -298,7 +292,7 @@ impl App {
     }
 
     pub(crate) fn enforces_security(&self) -> bool {
-        self.security.get().is_some_and(|security| security.credentials().roster().enforced)
+        self.security.as_ref().is_some_and(|security| security.credentials().roster().enforced)
     }
 
     /// Returns a member's URL as a client should use it. The membership has `http` URLs in every cluster, and a client that
@@ -435,7 +429,11 @@ impl App {
     }
 
     /// Waits until `done` holds for the published state, `wait` elapses or this node stops. Returns the latest state.
-    pub async fn wait_until(&self, wait: Duration, mut done: impl FnMut(&Metadata) -> bool) -> Arc<Metadata> {
+    pub(crate) async fn wait_until(
+        &self,
+        wait: Duration,
+        mut done: impl FnMut(&Metadata) -> bool,
+    ) -> Arc<Metadata> {
         let mut wakeups = self.news.clone();
         let deadline = Instant::now() + wait;
         loop {

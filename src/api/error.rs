@@ -292,7 +292,7 @@ pub(crate) fn not_bootstrapped() -> HttpError {
 }
 
 /// Returns the raw 429 response for a connection over the limit. It is sent before anything is read from the connection.
-pub fn no_place() -> Bytes {
+pub(crate) fn no_place() -> Bytes {
     let error = HttpError::new(
         ErrorCode::Overloaded,
         "too many connections with requests in progress; nothing was done",

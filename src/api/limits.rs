@@ -71,7 +71,7 @@ impl Place {
 pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// The concurrency limits of a control node. Requests over a limit get 429 instead of queueing.
-pub struct Limits {
+pub(crate) struct Limits {
     /// Each write holds a proposal or a forwarded call, and a part of [`BODIES_BYTES`].
     writes: Arc<Semaphore>,
     pub(crate) adaptive: AdaptiveLimit,
@@ -124,7 +124,7 @@ const MAX_UNKNOWN_CALLERS: usize = 128;
 
 impl Limits {
     /// Creates the limits for a listener that accepts up to `connections` connections.
-    pub fn new(connections: usize) -> Self {
+    pub(crate) fn new(connections: usize) -> Self {
         let semaphore = |n| Arc::new(Semaphore::new(n));
         let streams = MAX_STREAMS.min(connections.saturating_mul(STREAMS_PERCENT) / 100);
         Self {

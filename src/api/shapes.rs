@@ -8,13 +8,13 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
 /// A page of a list: `{<name>: [T, ...], next_cursor}`.
-pub struct Page<T>(PhantomData<T>);
+pub(crate) struct Page<T>(PhantomData<T>);
 /// A stream of server-sent events, or `T` as the response to a long poll.
-pub struct Events<T>(PhantomData<T>);
+pub(crate) struct Events<T>(PhantomData<T>);
 /// A file.
-pub struct File;
+pub(crate) struct File;
 /// Metrics in the Prometheus text format.
-pub struct Metrics;
+pub(crate) struct Metrics;
 /// `T` with a status other than 200.
 pub(crate) struct With<const STATUS: u16, T>(PhantomData<T>);
 /// Either of two responses.

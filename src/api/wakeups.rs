@@ -17,7 +17,7 @@ use crate::engine::metadata::Metadata;
 const PAUSE_PER_WAITER: Duration = Duration::from_micros(5);
 
 /// Returns the channel that waiters subscribe to, and the task that notifies it.
-pub fn wakeups(
+pub(crate) fn wakeups(
     mut state: watch::Receiver<Arc<Metadata>>,
     shutdown: CancellationToken,
 ) -> (watch::Receiver<()>, impl Future<Output = ()> + Send + 'static) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ruvector_cluster_data_node::handler::ShardHandler;
 use ruvector_cluster_process::arguments::host_port;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
+use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_raft::{StartError, Timing};
 use ruvector_cluster_security::Audience;
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 
 use super::types::RESOLVE_TIMEOUT;
 use super::{ClusterError, Result, millis};
-use crate::config::{Config, LogFormat, PEER_PORT_OFFSET};
+use crate::config::{Config, LogFormat, PEER_PORT_OFFSET, REPLACE_VOTER_AFTER_MS};
 use crate::engine::metadata::Settings;
 use crate::security::{Security, SecurityOptions};
 use crate::server::ServerError;
@@ -231,6 +232,11 @@ impl Checked {
             bootstrap_expect: config.bootstrap_expect,
             settings,
             max_voters,
+            allowed_origins: AllowedOrigins::default(),
+            security: None,
+            is_learner_only: false,
+            replace_voter_after_ms: Some(REPLACE_VOTER_AFTER_MS),
+            is_upgrade_manual: false,
             timing: Timing::default(),
             log: String::new(),
             log_format: LogFormat::Text,

@@ -19,7 +19,6 @@ use super::config::Checked;
 use super::data_node::DataNode;
 use super::local::{LocalFirst, LocalRouter, RouterGuard};
 use super::{ClusterError, Result};
-use crate::config::Extras;
 use crate::engine::metadata::{Metadata, Settings};
 use crate::server::{self, Parts, Running, ServerError};
 use ruvector_cluster_protocol::causes::with_causes;
@@ -172,7 +171,7 @@ async fn begin(
 ) -> Result<(Live, Started)> {
     let security = checked.open_security()?;
     let credentials = security.as_ref().map(|security| security.credentials().clone());
-    let parts = Parts::with_security(&checked.server, security.as_deref()).map_err(ClusterError::Start)?;
+    let parts = Parts::new(&checked.server, security.as_deref()).map_err(ClusterError::Start)?;
     let part = DataNode::open(checked, parts.gate.clone(), credentials.clone())?;
     let bound = listener.local_addr().map_err(|e| ClusterError::Start(ServerError::Serve(e)))?;
     let own = checked.advertised().to_owned();
@@ -180,7 +179,7 @@ async fn begin(
     let options = ControlOptions::new(coordinators.collect());
     let others = credentials.iter().fold(Http::new(options.attempt_timeout_ms)?, Http::secured);
     let proof = credentials.map(|_| Proof::of_control(checked.server.node_id.as_str()));
-    let running = server::start_with(&checked.server, Extras::default(), security, bound, parts).await;
+    let running = server::start(&checked.server, security, bound, parts).await;
     let running = running.map_err(|error| checked.explained(error))?;
     if let Err(error) = check_cluster_id(&running, seed_cluster_id) {
         running.stop().await;

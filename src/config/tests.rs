@@ -138,8 +138,8 @@ fn advertised_addresses_need_a_host_and_a_port() {
 
 #[test]
 fn dead_voters_are_replaced_after_ten_minutes_unless_that_is_off() {
-    let of = |flags: &[(&str, &str)]| Extras::from_sources(&sources(flags, &[], None)).unwrap();
-    assert_eq!((of(&[]), of(&[]).replace_voter_after_ms), (Extras::default(), Some(600_000)));
+    let of = |flags: &[(&str, &str)]| Config::from_sources(&sources(flags, &[], None)).unwrap();
+    assert_eq!(of(&[]).replace_voter_after_ms, Some(REPLACE_VOTER_AFTER_MS));
     assert_eq!(of(&[("replace-voter-after", "90s")]).replace_voter_after_ms, Some(90_000));
     assert_eq!(of(&[("replace-voter-after", "off")]).replace_voter_after_ms, None);
     for bad in ["0s", "never", ""] {
@@ -174,7 +174,7 @@ fn addresses_may_be_urls() {
     assert_eq!(config.seeds, ["a:1", "b:2"]);
     assert!(refused(&[("seeds", "https://a:1")], &[], None).why.contains("--security-dir"));
     let secure = sources(&[("seeds", "https://a:1"), ("security-dir", "sec")], &[], None);
-    assert_eq!(Config::with_extras(&secure).unwrap().0.seeds, ["a:1"]);
+    assert_eq!(Config::from_sources(&secure).unwrap().seeds, ["a:1"]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::options::{OPTIONS, OptionSpec};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// The command line.
     Flag,
     /// The environment.
@@ -49,7 +49,7 @@ pub struct Sources {
 
 /// Each option's raw value and origin.
 #[derive(Clone, Debug)]
-pub struct Values(BTreeMap<&'static str, Value>);
+pub(crate) struct Values(BTreeMap<&'static str, Value>);
 
 impl Values {
     /// Takes each option from the first source that has it.
@@ -57,7 +57,7 @@ impl Values {
     /// # Errors
     /// [`ConfigError`] if the file is not TOML or has an unknown key or an unsupported value type, or if an environment
     /// variable's name is mistyped.
-    pub fn resolve(sources: &Sources) -> Result<Self, ConfigError> {
+    pub(crate) fn resolve(sources: &Sources) -> Result<Self, ConfigError> {
         check_names(&sources.environment)?;
         let file = match &sources.file {
             Some((path, text)) => read_file(path, text)?,
@@ -87,7 +87,7 @@ impl Values {
     }
 
     /// Returns an option's trimmed value, or `None` if it is absent or empty.
-    pub fn text(&self, key: &'static str) -> Option<&str> {
+    pub(crate) fn text(&self, key: &'static str) -> Option<&str> {
         self.0.get(key).map(|v| v.text.trim()).filter(|t| !t.is_empty())
     }
 
@@ -97,7 +97,7 @@ impl Values {
     }
 
     /// Creates an error that names the option as the operator typed it.
-    pub fn refuse(&self, key: &'static str, why: impl fmt::Display) -> ConfigError {
+    pub(crate) fn refuse(&self, key: &'static str, why: impl fmt::Display) -> ConfigError {
         let is_secret = self.text(key).is_some_and(has_credentials);
         let why = if is_secret { arguments::HAS_CREDENTIALS.to_owned() } else { why.to_string() };
         let flag = || format!("--{key}");
@@ -114,7 +114,7 @@ impl Values {
     ///
     /// # Errors
     /// [`ConfigError`] if it is absent.
-    pub fn required(&self, key: &'static str) -> Result<&str, ConfigError> {
+    pub(crate) fn required(&self, key: &'static str) -> Result<&str, ConfigError> {
         self.text(key).ok_or_else(|| self.refuse(key, "is required"))
     }
 
@@ -122,7 +122,7 @@ impl Values {
     ///
     /// # Errors
     /// [`ConfigError`] if it is absent, not an integer or out of bounds.
-    pub fn integer(&self, key: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
+    pub(crate) fn integer(&self, key: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
         let text = self.required(key)?;
         match text.parse::<u64>() {
             Ok(n) if (min..=max).contains(&n) => Ok(n),
@@ -134,7 +134,12 @@ impl Values {
     ///
     /// # Errors
     /// [`ConfigError`] if it is absent, not a duration or out of bounds.
-    pub fn duration_ms(&self, key: &'static str, min_ms: u64, max_ms: u64) -> Result<u64, ConfigError> {
+    pub(crate) fn duration_ms(
+        &self,
+        key: &'static str,
+        min_ms: u64,
+        max_ms: u64,
+    ) -> Result<u64, ConfigError> {
         let text = self.required(key)?;
         let ms = parse_duration_ms(text).map_err(|why| self.refuse(key, why))?;
         if !(min_ms..=max_ms).contains(&ms) {
@@ -147,7 +152,7 @@ impl Values {
     ///
     /// # Errors
     /// [`ConfigError`] if it is not a valid address.
-    pub fn address(&self, key: &'static str) -> Result<Option<SocketAddr>, ConfigError> {
+    pub(crate) fn address(&self, key: &'static str) -> Result<Option<SocketAddr>, ConfigError> {
         self.text(key).map(arguments::listen_address).transpose().map_err(|why| self.refuse(key, why))
     }
 
@@ -155,7 +160,7 @@ impl Values {
     ///
     /// # Errors
     /// [`ConfigError`] if it is neither true nor false.
-    pub fn switch(&self, key: &'static str) -> Result<bool, ConfigError> {
+    pub(crate) fn switch(&self, key: &'static str) -> Result<bool, ConfigError> {
         self.text(key).map_or(Ok(false), arguments::switch).map_err(|why| self.refuse(key, why))
     }
 }
@@ -164,7 +169,7 @@ impl Values {
 ///
 /// # Errors
 /// A message that says what was expected.
-pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_duration_ms(text: &str) -> Result<u64, String> {
     arguments::duration_ms(text)
 }
 

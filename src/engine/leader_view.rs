@@ -25,7 +25,7 @@ use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::engine::node_report::NodeReport;
 pub(crate) use memory::{MemoryRatios, scaled};
 pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
-pub use progress::Progress;
+pub(crate) use progress::Progress;
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
 pub(crate) use crate::engine::liveness::{Beat, Cause, Condition, Conditions, Effect, Need, Scope};

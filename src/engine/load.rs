@@ -33,11 +33,11 @@ use serde::{Deserialize, Serialize};
 pub const SHORT_MS: u64 = 10_000;
 
 /// The long window, which determines how slowly a rise registers.
-pub const LONG_MS: u64 = 60_000;
+pub(crate) const LONG_MS: u64 = 60_000;
 
 /// How long load must be continuously unbalanced before it is balanced. This is two long windows. A burst that ends within the
 /// first has decayed from the short average by then, unless it exceeded e^6 times the normal rate.
-pub const SUSTAINED_MS: u64 = 2 * LONG_MS;
+pub(crate) const SUSTAINED_MS: u64 = 2 * LONG_MS;
 
 /// A gap between observations that is longer than this restarts the timer.
 const BREAK_MS: u64 = LONG_MS;

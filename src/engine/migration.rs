@@ -31,7 +31,7 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use budget::Budget;
 use removal::Hold;
-pub use waits::{Cooling, cooling, retry_waits};
+pub(crate) use waits::{cooling, retry_waits};
 
 use crate::engine::leader_view::{Cause, Conditions, LeaderView, Need, Now};
 use crate::engine::metadata::view::awaited;
@@ -39,7 +39,7 @@ use crate::engine::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
 
 /// Node liveness as it will be once the pending verdicts are committed.
 #[derive(Clone, Copy, Debug)]
-pub struct Answering<'a> {
+pub(crate) struct Answering<'a> {
     /// The state.
     pub metadata: &'a Metadata,
     /// Nodes about to be committed down.
@@ -55,14 +55,14 @@ impl<'a> Answering<'a> {
     }
 
     /// Returns whether the node will be alive after the pending verdicts.
-    pub fn is_alive(&self, node: &NodeId) -> bool {
+    pub(crate) fn is_alive(&self, node: &NodeId) -> bool {
         !self.going_down.contains(node) && (self.returning.contains(node) || self.metadata.is_alive(node))
     }
 }
 
 /// When a migration that requests a slot will use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub(crate) enum Turn {
     /// It starts now.
     Start {
         /// How long this leader has known of the migration.
@@ -78,7 +78,7 @@ pub enum Turn {
 
 impl Turn {
     /// Returns the turn for starting a queued migration.
-    pub fn to_start(row: &MigrationRow, leader_view: &LeaderView, now: Now) -> Self {
+    pub(crate) fn to_start(row: &MigrationRow, leader_view: &LeaderView, now: Now) -> Self {
         let since_ms = leader_view.progress.get(&row.id).map(|progress| progress.changed_boot_ms);
         Self::Start { known_ms: since_ms.map_or(0, |since_ms| now.boot_ms.saturating_sub(since_ms)) }
     }
@@ -93,7 +93,7 @@ impl Turn {
 
 /// Enforces the limits on concurrent migrations.
 #[derive(Clone, Debug)]
-pub struct Slots<'a> {
+pub(crate) struct Slots<'a> {
     metadata: &'a Metadata,
     leader_view: &'a LeaderView,
     max: Limits,
@@ -113,7 +113,7 @@ struct Limits {
 
 /// What keeps a migration from starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lacking {
+pub(crate) enum Lacking {
     /// The cluster-wide slots are taken.
     Any {
         /// The number of slots.
@@ -142,23 +142,21 @@ pub enum Lacking {
     },
 }
 
-/// The shard, kind, source and target of a migration.
+/// The shard, kind and target of a migration.
 #[derive(Clone, Copy, Debug)]
-pub struct Parties<'a> {
+pub(crate) struct Parties<'a> {
     /// The shard.
     pub shard: &'a ShardRow,
     /// The kind of migration.
     pub kind: MigrationKind,
-    /// The source.
-    pub from: Option<&'a NodeId>,
     /// The target.
     pub to: Option<&'a NodeId>,
 }
 
 impl<'a> Parties<'a> {
     /// Returns the parties of a migration.
-    pub fn of(row: &'a MigrationRow, shard: &'a ShardRow) -> Self {
-        Self { shard, kind: row.kind, from: row.from.as_ref(), to: row.to.as_ref() }
+    pub(crate) fn of(row: &'a MigrationRow, shard: &'a ShardRow) -> Self {
+        Self { shard, kind: row.kind, to: row.to.as_ref() }
     }
 
     /// Returns the nodes whose outgoing and incoming slot the transfer takes, or `None` if nothing is copied. The primary sends the
@@ -173,7 +171,7 @@ impl<'a> Parties<'a> {
 
 impl<'a> Slots<'a> {
     /// Counts the slots that running migrations take.
-    pub fn taken(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
+    pub(crate) fn taken(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         let (queued, running): (Vec<_>, Vec<_>) =
             metadata.live_migrations().partition(|row| row.phase == Phase::Queued);
         // Compute the budget only if a migration waits for it.
@@ -185,7 +183,7 @@ impl<'a> Slots<'a> {
 
     /// Counts the slots that running migrations and the coordinator's queued ones take. An operator's queued migrations don't
     /// count, so that a long queue can't block the rebuilding of lost copies.
-    pub fn wanted(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
+    pub(crate) fn wanted(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         let mut slots = Self::empty(metadata, leader_view, Budget::left(metadata, leader_view, now));
         for row in metadata.live_migrations() {
             match row.phase {
@@ -236,12 +234,12 @@ impl<'a> Slots<'a> {
     }
 
     /// Whether all slots are taken.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.all >= self.max.all
     }
 
     /// Returns the limit that currently blocks `parties`, if any.
-    pub fn lacking(&self, parties: Parties<'_>, turn: Turn) -> Option<Lacking> {
+    pub(crate) fn lacking(&self, parties: Parties<'_>, turn: Turn) -> Option<Lacking> {
         if self.is_full() {
             return Some(Lacking::Any { max: self.max.all });
         }
@@ -258,7 +256,7 @@ impl<'a> Slots<'a> {
     }
 
     /// Takes the slots that `parties` need, if they are free.
-    pub fn try_take(&mut self, parties: Parties<'_>, turn: Turn) -> bool {
+    pub(crate) fn try_take(&mut self, parties: Parties<'_>, turn: Turn) -> bool {
         let is_free = self.lacking(parties, turn).is_none();
         if is_free {
             self.take(parties, Some(turn));
@@ -268,7 +266,7 @@ impl<'a> Slots<'a> {
 }
 
 /// Returns the steps that are due. The coordinator's queued migrations get slots first, since it never queues more than fit.
-pub fn steps(answering: &Answering<'_>, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+pub(crate) fn steps(answering: &Answering<'_>, leader_view: &LeaderView, now: Now) -> Vec<Change> {
     let metadata = answering.metadata;
     let mut slots = Slots::taken(metadata, leader_view, now);
     let step = |row: &MigrationRow| {

@@ -72,15 +72,14 @@ mod steps;
 mod weights;
 mod what_if;
 
-pub use build::is_mass_failure;
 pub(crate) use drain_trial::DrainTrial;
-pub use explain::{Explained, explain};
-pub use free_space::Room;
-pub(crate) use hotspots::divisible_hot_shards;
-pub use hotspots::hotspots;
+pub(crate) use explain::{Explained, explain};
+pub(crate) use free_space::Room;
+pub(crate) use hotspots::{divisible_hot_shards, hotspots};
 pub(crate) use ineligible::{Ineligible, Limited};
-pub use loads::COOL_DOWN_MS;
-pub use objection::objection;
+#[cfg(test)]
+pub(crate) use loads::COOL_DOWN_MS;
+pub(crate) use objection::objection;
 pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
 pub(crate) use preemption::{blocks_repair, is_repair, may_yield, only_balances};

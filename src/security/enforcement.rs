@@ -18,7 +18,7 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_raft::Node;
 use ruvector_cluster_security::SecurityError;
-use ruvector_cluster_storage::disk::OpenMode;
+use ruvector_cluster_storage::OpenMode;
 use ruvector_cluster_storage::{Disk, OpenError, Storage};
 use tokio::sync::watch;
 

@@ -92,7 +92,7 @@ impl Host for ControlNode {
     }
 
     async fn is_reachable(&self) -> bool {
-        ruvector_cluster_raft::unstable::is_reachable(&self.node).await
+        self.node.is_reachable().await
     }
 
     fn request_threads(&self) -> usize {

@@ -9,8 +9,7 @@ use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::Transport;
 use ruvector_cluster_security::Gate;
-use ruvector_cluster_storage::unstable::verified_rows;
-use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows};
+use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
 use tokio::runtime::Handle;
 
 use super::error::ServerError;
@@ -48,23 +47,15 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// Creates the real disk, transport and clock.
+    /// Creates the real disk, transport and clock. With `security`, control nodes use TLS between them.
     ///
     /// # Errors
     /// If the HTTP client can't be built, or the system's random source fails.
-    pub fn of_this_machine(config: &Config) -> Result<Self, ServerError> {
-        Self::with_security(config, None)
-    }
-
-    /// Like `of_this_machine`, with TLS between control nodes if there is `security`.
-    ///
-    /// # Errors
-    /// The same as for `of_this_machine`.
-    pub fn with_security(config: &Config, security: Option<&Security>) -> Result<Self, ServerError> {
+    pub fn new(config: &Config, security: Option<&Security>) -> Result<Self, ServerError> {
         let gate = Gate::new(config.audience);
         Ok(Self {
             disk: Arc::new(RealDisk::new(config.data_dir.clone())),
-            rows: Arc::new(verified_rows(config.data_dir.join("rows"), None)),
+            rows: Arc::new(SledRows::verifying(config.data_dir.join("rows"), None)),
             transport: Arc::new(transport(security)?.behind(gate.clone())),
             gate,
             clock: Arc::new(SystemClock),

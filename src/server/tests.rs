@@ -37,7 +37,7 @@ async fn alone() -> Running {
         observer: None,
         clients: None,
     };
-    let running = start(&config, config.listen, parts).await.unwrap();
+    let running = start(&config, None, config.listen, parts).await.unwrap();
     running.state.clone().wait_for(|state| state.founded().is_some()).await.unwrap();
     running
 }

@@ -40,7 +40,7 @@ const PATH_BYTES: usize = 4 << 10;
 
 /// The changes of one log entry. They are serialized when the first watcher requests them.
 #[derive(Debug)]
-pub struct Logged {
+pub(crate) struct Logged {
     revision: Revision,
     /// Most entries have one change, which then needs no allocation of its own.
     changes: SmallVec<Noted, 1>,
@@ -67,17 +67,17 @@ struct Event<'a> {
 
 impl Logged {
     /// The entry's log index.
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Returns the approximate memory use.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the data of a `change` event. It would be empty if serialization failed, which can't happen for plain data.
-    pub fn json(&self) -> &str {
+    pub(crate) fn json(&self) -> &str {
         let Frame { bytes, data } = self.frame();
         std::str::from_utf8(&bytes[data.clone()]).unwrap_or_default()
     }
@@ -139,7 +139,7 @@ fn text_bytes(text: &str) -> usize {
 
 /// The requested changes are no longer retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Compacted {
+pub(crate) struct Compacted {
     /// The oldest revision from which a watch can resume.
     pub known_since: Revision,
 }
@@ -155,14 +155,14 @@ struct Retained {
 
 /// The recent changes. The apply task writes them. Watches hold the read lock only to copy pointers.
 #[derive(Debug, Default)]
-pub struct ChangeLog(RwLock<Retained>);
+pub(crate) struct ChangeLog(RwLock<Retained>);
 
 impl ChangeLog {
     /// Returns at most `limit` events after `since` and up to `until`, in order.
     ///
     /// # Errors
     /// [`Compacted`] if some of them were evicted.
-    pub fn after(
+    pub(crate) fn after(
         &self,
         since: Revision,
         until: Revision,

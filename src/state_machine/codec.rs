@@ -23,7 +23,7 @@ pub enum CodecError {
 ///
 /// # Errors
 /// [`CodecError::Json`] if it can't be serialized.
-pub fn encode(value: &impl serde::Serialize) -> Result<Bytes, CodecError> {
+pub(crate) fn encode(value: &impl serde::Serialize) -> Result<Bytes, CodecError> {
     // Enough for most commands, so that the buffer doesn't grow in steps.
     let mut bytes = Vec::with_capacity(256);
     bytes.push(FORMAT_JSON);

@@ -24,7 +24,7 @@ const STEADY_MS: u64 = 10_000;
 const TOLERANCE_MS: u64 = 2_000;
 
 /// A clock whose `wall_ms` returns log time.
-pub struct LogClock {
+pub(crate) struct LogClock {
     inner: Arc<dyn Clock>,
     state: watch::Receiver<Arc<Metadata>>,
     course: Mutex<Course>,
@@ -86,7 +86,7 @@ fn signed_difference(a: u64, b: u64) -> i64 {
 
 impl LogClock {
     /// Creates a log clock from the machine's clock and the published state.
-    pub fn new(inner: Arc<dyn Clock>, state: watch::Receiver<Arc<Metadata>>) -> Self {
+    pub(crate) fn new(inner: Arc<dyn Clock>, state: watch::Receiver<Arc<Metadata>>) -> Self {
         Self { inner, state, course: Mutex::default() }
     }
 
@@ -100,13 +100,13 @@ impl LogClock {
     }
 
     /// Records when the last timestamp was observed. Call it for each published state, and periodically.
-    pub fn observe(&self) {
+    pub(crate) fn observe(&self) {
         let state = self.state.borrow().clone();
         drop(self.look(&state));
     }
 
     /// Records that all entries committed before this process started are applied.
-    pub fn note_caught_up(&self) {
+    pub(crate) fn note_caught_up(&self) {
         self.observe();
         self.course.lock().unwrap_or_else(PoisonError::into_inner).has_caught_up = true;
     }
@@ -117,7 +117,7 @@ impl LogClock {
 
     /// Returns the wall-clock offset that the leader should commit, if the stored one is wrong. Also advances log time by the
     /// duration of an outage of all control nodes.
-    pub fn judge(&self) -> Option<DayOffset> {
+    pub(crate) fn judge(&self) -> Option<DayOffset> {
         let state = self.state.borrow().clone();
         let (mut course, boot_ms, day_ms) = self.look(&state);
         let is_steady = course.is_steady(boot_ms);

@@ -14,9 +14,9 @@ use crate::open::error::OpenError;
 use crate::vote::{SlotError, Slots, slot_names};
 
 /// The version of the directory layout that this build reads and writes.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 /// Raft ids have 53 bits, so that any JSON parser represents them exactly.
-pub const MAX_RAFT_ID: u64 = (1 << 53) - 1;
+pub(crate) const MAX_RAFT_ID: u64 = (1 << 53) - 1;
 /// The base name of the identity's slot files.
 pub(crate) const NAME: &str = "identity";
 
@@ -27,7 +27,7 @@ pub struct Identity {
     pub format: u32,
     /// The control node's name.
     pub node_id: String,
-    /// Random, from 1 to [`MAX_RAFT_ID`].
+    /// Random, from 1 to 2^53 - 1.
     pub raft_id: u64,
     /// The cluster id, once the directory is bound to a cluster.
     pub cluster_id: Option<String>,
@@ -47,7 +47,7 @@ pub struct IdentityFile {
 ///
 /// # Errors
 /// If the random source is unavailable.
-pub fn draw_raft_id() -> std::io::Result<u64> {
+pub(crate) fn draw_raft_id() -> std::io::Result<u64> {
     let random = getrandom::u64().map_err(|e| std::io::Error::other(e.to_string()))?;
     Ok((random & MAX_RAFT_ID).max(1))
 }

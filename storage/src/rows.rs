@@ -17,11 +17,12 @@ mod sled;
 #[cfg(test)]
 mod tests;
 mod tree;
-pub(crate) mod verifier;
+mod verifier;
 
 #[doc(hidden)] // Public only for tests and the simulation.
 pub use mem::MemRows;
 pub use sled::SledRows;
+pub use verifier::Verifier;
 
 /// An atomic batch of row changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,7 +96,7 @@ pub enum RowsError {
 }
 
 /// The maximum key length, in bytes.
-pub const MAX_KEY_BYTES: usize = 1_024;
+pub(crate) const MAX_KEY_BYTES: usize = 1_024;
 /// The maximum value length, in bytes. A longer value could never be stored, so this exceeds the largest possible row: 10,000
 /// events whose texts grow sixfold through JSON escaping.
 pub const MAX_VALUE_BYTES: usize = 64 << 20;

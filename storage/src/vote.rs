@@ -34,7 +34,7 @@ const FULL_RETRY: Duration = Duration::from_millis(500);
 /// The base name of the vote's slot files.
 pub const VOTE: &str = "vote";
 /// The maximum value size, in bytes. Actual values have a few hundred.
-pub const MAX_VALUE_BYTES: usize = 1 << 20;
+pub(crate) const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// Why a value was not read or saved.
 #[derive(Debug, thiserror::Error)]

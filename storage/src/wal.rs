@@ -109,7 +109,7 @@ pub enum WalError {
 }
 
 /// The maximum record size, in bytes. It is far above any command, and far below a segment's frame limit.
-pub const MAX_RECORD_BYTES: usize = 64 << 20;
+pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;
 
 /// Whether the disk has free space for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Backups of a running cluster. Resuming a cluster that was not restored changes nothing.
 
-use ruvector_cluster::backup;
+use ruvector_cluster::unstable::backup;
 use ruvector_cluster_protocol::wire::ResumeResponse;
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster::api::{AnsweredBy, Query, ROUTES, Route};
+use ruvector_cluster::unstable::api::{AnsweredBy, Query, ROUTES, Route};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster::backup;
+use ruvector_cluster::unstable::backup;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Health, HealthStatus};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! The roles of control nodes. A spare takes the place of a dead voter without an operator.
 
-use ruvector_cluster::metadata::COMMAND_VERSION;
+use ruvector_cluster::unstable::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::wire::{ClusterView, MemberRole, Shard};
 use serde_json::{Value, json};
 use tokio::process::Command;

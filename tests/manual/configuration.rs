@@ -184,7 +184,7 @@ impl Page {
         let common = flags("ruvector-cluster status");
         let server = flags("ruvector-cluster server");
         let mut takers = Vec::<(Flag, Vec<String>)>::new();
-        for command in admin_commands("", &ruvector_cluster::cli::command()) {
+        for command in admin_commands("", &ruvector_cluster::unstable::cli::command()) {
             let mut own = flags(&format!("ruvector-cluster {command}"));
             own.retain(|flag| command == "status" || !common.contains(flag));
             if command == "snapshot restore" {

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::leader_view::LeaderView;
-use ruvector_cluster::metadata::{
+use ruvector_cluster::unstable::leader_view::LeaderView;
+use ruvector_cluster::unstable::metadata::{
     COMMAND_VERSION, Change, Command, MAX_BATCH, Metadata, Register, Replayed, Settings, Wish,
 };
-use ruvector_cluster::placement::Planned;
+use ruvector_cluster::unstable::placement::Planned;
 use ruvector_cluster::unstable::{LogEntry, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{

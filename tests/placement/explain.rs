@@ -1,8 +1,8 @@
 //! Tests each possible explanation for "Why is shard 7 on n3, and why does it not move?"
 
-use ruvector_cluster::leader_view::{LeaderView, Now};
-use ruvector_cluster::metadata::{COMMAND_VERSION, Change, Command, Metadata, NewMigration, Step};
 use ruvector_cluster::unstable::explain;
+use ruvector_cluster::unstable::leader_view::{LeaderView, Now};
+use ruvector_cluster::unstable::metadata::{COMMAND_VERSION, Change, Command, Metadata, NewMigration, Step};
 use ruvector_cluster::unstable::{LogEntry, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{

@@ -2,7 +2,7 @@
 //! would.
 
 use proptest::prelude::*;
-use ruvector_cluster::placement::{LoadMoves, PlanOptions, Planned, Purpose, planned};
+use ruvector_cluster::unstable::placement::{LoadMoves, PlanOptions, Planned, Purpose, planned};
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{MigrationKind, Move, RebalancePolicy};
 

@@ -14,7 +14,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use ruvector_cluster::placement::{PlanOptions, Planned, planned};
+use ruvector_cluster::unstable::placement::{PlanOptions, Planned, planned};
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{MigrationKind, Plan, RebalancePolicy, Strategy};
 

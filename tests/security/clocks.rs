@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use ruvector_cluster::cli::{self, Action};
-use ruvector_cluster::security::Security;
-use ruvector_cluster::server::{self, Parts};
+use ruvector_cluster::unstable::cli::{self, Action};
+use ruvector_cluster::unstable::security::Security;
+use ruvector_cluster::unstable::server::{self, Parts};
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::wire::operator::HealthReport;
 use ruvector_cluster_security::{SecurityDir, now_ms};
@@ -35,15 +35,14 @@ impl Clock for Skewed {
 async fn run_with_clock(world: &World, node: usize, clock: Arc<Skewed>) -> AbortOnDropHandle<()> {
     let words =
         ["ruvector-cluster", "server"].map(str::to_owned).into_iter().chain(world.cluster.server_flags(node));
-    let (Action::Server(config), extras) = cli::parse_all(words.map(Into::into), BTreeMap::new()).unwrap()
-    else {
+    let Action::Server(config) = cli::parse(words.map(Into::into), BTreeMap::new()).unwrap() else {
         panic!("`server` runs a server")
     };
     let dir = SecurityDir::read(&world.file("control"), now_ms()).unwrap();
     let security = Arc::new(Security::new(&config.node_id, dir.into(), clock).unwrap());
-    let parts = Parts::with_security(&config, Some(&security)).unwrap();
+    let parts = Parts::new(&config, Some(&security)).unwrap();
     let listener = TcpListener::bind(config.listen).await.unwrap();
-    let running = server::start_with(&config, extras, Some(security), config.listen, parts).await.unwrap();
+    let running = server::start(&config, Some(security), config.listen, parts).await.unwrap();
     AbortOnDropHandle::new(tokio::spawn(async {
         running.serve(listener, CancellationToken::new()).await.unwrap()
     }))

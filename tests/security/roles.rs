@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster::api::ROUTES;
+use ruvector_cluster::unstable::api::ROUTES;
 use ruvector_cluster_raft::transport::RpcKind;
 use ruvector_cluster_security::{Credentials, NodeKind};
 use serde_json::json;

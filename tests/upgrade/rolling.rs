@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster::metadata::COMMAND_VERSION;
+use ruvector_cluster::unstable::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::wire::{Health, HealthStatus};
 use serde_json::{Value, json};
 use tokio::process::Command;

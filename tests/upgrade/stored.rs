@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ruvector_cluster::metadata::{COMMAND_VERSION, MIN_COMMAND_VERSION};
+use ruvector_cluster::unstable::metadata::{COMMAND_VERSION, MIN_COMMAND_VERSION};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 //! The archive `stored-three` has `c1`, `c2` and `c3` after a SIGKILL. c1 was restored from the backup in `stored`, and sent its
 //! snapshot to the others. `expected.json` has their `addrs`, which the membership contains, and what the release returned.
 
-use ruvector_cluster::metadata::{COMMAND_VERSION, MIN_COMMAND_VERSION};
+use ruvector_cluster::unstable::metadata::{COMMAND_VERSION, MIN_COMMAND_VERSION};
 use serde_json::Value;
 
 use crate::support::{Api, DEADLINE, loaded_state, wait_for, wait_for_equal_state_hashes};

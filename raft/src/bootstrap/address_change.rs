@@ -26,7 +26,7 @@ const LEARNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError> {
     let Some(entry) = core.own_entry() else { return Ok(()) };
     let info = core.info();
-    if entry.info(core.raft_id) == info && (entry.learner_only || !core.options.is_learner_only) {
+    if entry.info(core.raft_id) == info && (entry.learner_only || !core.config.is_learner_only) {
         return Ok(());
     }
     if entry.name != info.name {
@@ -57,7 +57,7 @@ pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError
 /// Repeats a request for `learner_only` while the membership lacks it.
 pub(super) async fn stay_learner(core: &Core) {
     let mut has_warned = false;
-    while core.options.is_learner_only && !*core.removed.borrow() {
+    while core.config.is_learner_only && !*core.removed.borrow() {
         tokio::time::sleep(LEARNER_CHECK_INTERVAL).await;
         if core.own_entry().is_none_or(|entry| entry.learner_only) {
             continue;

@@ -69,7 +69,7 @@ pub(super) fn request(core: &Core) -> JoinRequest {
         member: core.info(),
         is_member: core.is_member(),
         command_version: core.config.command_version,
-        learner_only: core.options.is_learner_only,
+        learner_only: core.config.is_learner_only,
     }
 }
 

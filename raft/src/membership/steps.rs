@@ -55,7 +55,7 @@ fn dead_voter(core: &Core, members: &[Member], watch: &mut Option<Watch>) -> Opt
     let is_failing = others.map(|it| (it.info.raft_id, it.last_contact_ms.is_none_or(|ms| ms > responds_ms)));
     let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(0);
     watch.failures.observe(&is_failing.collect(), voters::has_spare(members), elapsed_ms);
-    watch.failures.due(core.options.replace_voter_after_ms?)
+    watch.failures.due(core.config.replace_voter_after_ms?)
 }
 
 /// Decides and runs the next step under the lock, so that it can't promote a learner that an operator has just made learner-only.
@@ -90,7 +90,7 @@ async fn run_next_step(node: &Node, watch: &mut Option<Watch>) -> Result<(), Mem
             tracing::warn!(
                 voter = name(dead),
                 spare = name(spare),
-                after_ms = core.options.replace_voter_after_ms,
+                after_ms = core.config.replace_voter_after_ms,
                 "a spare has replaced a voter that kept failing; that voter is now a learner, and can return"
             );
             Ok(())

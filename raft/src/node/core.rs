@@ -14,7 +14,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
-use ruvector_cluster_storage::unstable::disk_latency;
 use ruvector_cluster_storage::{SnapshotStore, Space, Storage, Wal};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -32,7 +31,6 @@ use crate::log_store::{SavedCommitted, SavedVote};
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
 use crate::network::Links;
-use crate::options::NodeOptions;
 use crate::recover::Loaded;
 use crate::rows_writer::RowsWriter;
 use crate::runtime::Scope;
@@ -67,7 +65,6 @@ pub(crate) struct Core {
     pub(crate) phase: watch::Sender<Phase>,
     /// Serializes the membership changes that this node makes as leader.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    pub(crate) options: NodeOptions,
     /// Whether the cluster has removed this node.
     pub(crate) removed: watch::Sender<bool>,
     /// The evidence of a running cluster that this node received before it belonged to one.
@@ -120,8 +117,8 @@ impl Core {
             settings: Opaque(self.config.bootstrap_settings.clone()),
             disk_full: *self.space.borrow() == Space::Full,
             command_version: self.config.command_version,
-            holds_version: self.options.holds_version,
-            learner_only: self.options.is_learner_only,
+            holds_version: self.config.holds_version,
+            learner_only: self.config.is_learner_only,
             requester_is_member: None,
             report: None,
         }
@@ -132,7 +129,7 @@ impl Core {
     }
 
     pub(crate) fn report(&self) -> Report {
-        let (state, disk) = (self.leadership(), disk_latency(&self.wal));
+        let (state, disk) = (self.leadership(), self.wal.disk_latency());
         self.fitness().report(disk, state.leader.map(|_| state.term))
     }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use ruvector_cluster_storage::unstable::{disk_latency, probe_disk};
 
 use super::core::Core;
 use super::probes;
@@ -27,10 +26,10 @@ pub(super) async fn run(core: Arc<Core>) {
     let (mut previous, mut replaceable_intervals) = (None, 0_u32);
     loop {
         tokio::time::sleep(probes::INTERVAL).await;
-        if let Err(error) = probe_disk(&core.wal, DISK_PROBE_AFTER) {
+        if let Err(error) = core.wal.probe_disk(DISK_PROBE_AFTER) {
             return core.stop_with(FatalError::Storage(error.to_string()));
         }
-        let latency = core.fitness().quorum_disk_latency(disk_latency(&core.wal));
+        let latency = core.fitness().quorum_disk_latency(core.wal.disk_latency());
         core.links.timeouts.observe(Observation::Disks { latency });
         observe_replication(&core);
 

@@ -82,7 +82,7 @@ impl Node {
     }
 
     /// Returns whether that node responds, and asks never to vote.
-    pub(crate) async fn refuses_to_vote(&self, other: &MemberInfo) -> bool {
+    pub async fn refuses_to_vote(&self, other: &MemberInfo) -> bool {
         let Ok(response) = self.core.probe(other).await else { return false };
         codec::decode::<Hello>("hello", &response).is_ok_and(|hello| hello.learner_only)
     }

@@ -43,7 +43,7 @@ impl Node {
 
     /// Returns whether requests from other control nodes arrive here now, which a quorum's responses don't show. Also
     /// returns `true` if no other voter can test that.
-    pub(crate) async fn is_reachable(&self) -> bool {
+    pub async fn is_reachable(&self) -> bool {
         let core = &self.core;
         let mut probed = core.probed.subscribe();
         let is_fresh = probed.borrow_and_update().is_some_and(|at| at.elapsed() < FRESH);

@@ -44,7 +44,6 @@ use crate::machine::StateMachine;
 use crate::member::{LeadershipState, MemberInfo};
 use crate::membership;
 use crate::network::{Links, Network};
-use crate::options::NodeOptions;
 use crate::peer::PeerService;
 use crate::recover::recover;
 use crate::runtime::Scope;
@@ -68,16 +67,6 @@ impl Node {
         transport: Arc<dyn Transport>,
         app: Arc<dyn AppHandler>,
     ) -> Result<Self, StartError> {
-        Self::start_with((config, NodeOptions::default()), storage, machine, transport, app).await
-    }
-
-    pub(crate) async fn start_with(
-        config: (NodeConfig, NodeOptions),
-        storage: Storage,
-        machine: Box<dyn StateMachine>,
-        transport: Arc<dyn Transport>,
-        app: Arc<dyn AppHandler>,
-    ) -> Result<Self, StartError> {
         let wal = storage.wal.clone();
         let started = Self::start_boxed(config, storage, machine, transport, app).await;
         if started.is_err()
@@ -91,7 +80,7 @@ impl Node {
     /// An `async fn` is compiled in each crate that polls it, and this one instantiates all of openraft. Boxing compiles it here.
     #[inline(never)]
     fn start_boxed(
-        config: (NodeConfig, NodeOptions),
+        config: NodeConfig,
         storage: Storage,
         machine: Box<dyn StateMachine>,
         transport: Arc<dyn Transport>,
@@ -101,7 +90,7 @@ impl Node {
     }
 
     async fn start_on(
-        (config, options): (NodeConfig, NodeOptions),
+        config: NodeConfig,
         mut storage: Storage,
         machine: Box<dyn StateMachine>,
         transport: Arc<dyn Transport>,
@@ -144,7 +133,6 @@ impl Node {
             app,
             phase: watch::Sender::new(Phase::Waiting { why: "starting".to_owned() }),
             changing: tokio::sync::Mutex::new(()),
-            options,
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
-use ruvector_cluster_storage::unstable::verified_rows;
-use ruvector_cluster_storage::{Disk, MemRows, OpenOptions, RealDisk, Rows, SimDisk};
+use ruvector_cluster_storage::{Disk, MemRows, OpenOptions, RealDisk, Rows, SimDisk, SledRows};
 
 use super::*;
 use crate::codec;
@@ -18,7 +17,7 @@ struct RealFiles;
 impl StoreBuilder<TypeConfig, LogStore, MachineStore, tempfile::TempDir> for RealFiles {
     async fn build(&self) -> Result<(tempfile::TempDir, LogStore, MachineStore), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let rows = Arc::new(verified_rows(dir.path().join("rows"), None));
+        let rows = Arc::new(SledRows::verifying(dir.path().join("rows"), None));
         let disk = Arc::new(RealDisk::new(dir.path().join("data")));
         let recovered = open(disk, rows, KvView::default()).await;
         tokio::spawn({

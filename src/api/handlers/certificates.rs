@@ -85,7 +85,7 @@ pub(crate) async fn rekey(
 
 /// Adds the roster and CA version to a heartbeat response. The version includes the term, since a new leader has no reports.
 pub(crate) fn with_version(app: &App, mut response: Response) -> Response {
-    if let Some(security) = app.security.get() {
+    if let Some(security) = app.security.as_ref() {
         let (revision, term) = (app.published().security().revision(), app.node.leadership().borrow().term);
         let version =
             HeaderValue::try_from(format!("{revision}/{}/{term}", security.dir().authority.stage()));

@@ -79,7 +79,7 @@ pub(crate) async fn end_restores(
 
 /// A limited token must cover the collection's name or one of its aliases, since it has no access to the data otherwise.
 fn check_scope(app: &App, caller: &Caller, row: &CollectionRow, need: Need) -> Result<(), HttpError> {
-    let (Some(security), Some(Identity::Token(token, _))) = (app.security.get(), &caller.identity) else {
+    let (Some(security), Some(Identity::Token(token, _))) = (app.security.as_ref(), &caller.identity) else {
         return Ok(());
     };
     let roster = security.roster(&app.published());

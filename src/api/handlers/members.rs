@@ -129,7 +129,7 @@ async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, HttpEr
     let chosen = app.node.successor(to.map(|name| raft_id(app, name)).transpose()?).await?;
     let members: Vec<raft::MemberInfo> = app.node.members().into_iter().map(|member| member.info).collect();
     let member = members.iter().find(|member| Some(member.raft_id) == chosen);
-    let (Some(security), Some(member)) = (app.security.get(), member) else { return Ok(chosen) };
+    let (Some(security), Some(member)) = (app.security.as_ref(), member) else { return Ok(chosen) };
     let Some(why) = handshakes::check(security, member).await else { return Ok(chosen) };
     for other in members.iter().filter(|other| to.is_none() && other.raft_id != member.raft_id) {
         if let Ok(Some(raft_id)) = app.node.successor(Some(other.raft_id)).await
@@ -283,7 +283,7 @@ async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<()
         client_url: body.client_url.clone(),
         peer_url: body.peer_url.clone(),
     };
-    if !body.learner_only && raft::unstable::refuses_to_vote(&app.node, &info).await {
+    if !body.learner_only && app.node.refuses_to_vote(&info).await {
         let detail =
             format!("{} runs with --learner-only; to let it vote, first restart it without that", info.name);
         return Err(HttpError::new(ErrorCode::Conflict, detail));

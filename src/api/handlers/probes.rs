@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use ruvector_cluster_raft::unstable::{MemberFault, member_faults};
+use ruvector_cluster_raft::MemberFault;
 use ruvector_cluster_raft::{Phase, ReadError};
 use serde_json::json;
 
@@ -39,7 +39,7 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> HandlerResult {
         return unready(format!("the cluster is not bootstrapped yet{why}"));
     }
     // A blocked port doesn't count: a load balancer may keep it closed until the node is ready.
-    if member_faults(&app.node).get(&app.node.raft_id()) == Some(&MemberFault::DiskStalled) {
+    if app.node.member_faults().get(&app.node.raft_id()) == Some(&MemberFault::DiskStalled) {
         return unready("the disk of this control node hangs, or is too slow to store its log".into());
     }
     let leader = || app.node.leadership().borrow().leader.clone();

@@ -34,7 +34,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     new_leader::wait_for_contact(&app).await;
     let confirmed = tokio::time::timeout(READY_TIMEOUT, app.node.read_index()).await;
     let has_leader = matches!(confirmed, Ok(Ok(_) | Err(ReadError::Overloaded)));
-    let mut scrape = Scrape::new("control", app.setup.get().and_then(|setup| DiskSpace::of(&setup.data_dir)));
+    let mut scrape = Scrape::new("control", DiskSpace::of(&app.setup.data_dir));
     scrape.gauge(
         "raft_has_leader",
         "1 if a quorum has confirmed a leader for this scrape",

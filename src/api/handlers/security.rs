@@ -109,7 +109,7 @@ async fn report_of(
 
 /// Returns the security findings about this control node.
 pub(crate) fn own_findings(app: &App) -> Vec<Issue> {
-    let Some(security) = app.security.get() else { return Vec::new() };
+    let Some(security) = app.security.as_ref() else { return Vec::new() };
     let (state, authority) = (app.published(), &security.dir().authority);
     let setup = ControlSecurity {
         stage: authority.stage(),
@@ -121,7 +121,7 @@ pub(crate) fn own_findings(app: &App) -> Vec<Issue> {
 
 /// Returns the TLS details that health compares between control nodes. `None` if security is disabled.
 pub(crate) fn tls_report(app: &App) -> Option<TlsReport> {
-    let security = app.security.get()?;
+    let security = app.security.as_ref()?;
     let authority = &security.dir().authority;
     Some(TlsReport {
         clock_ms: security.now_ms(),
@@ -133,7 +133,7 @@ pub(crate) fn tls_report(app: &App) -> Option<TlsReport> {
 
 /// Returns the security findings about data nodes. Only the leader has their reports.
 pub(crate) fn data_node_findings(app: &App, state: &Metadata) -> Vec<Issue> {
-    let Some(security) = app.security.get() else { return Vec::new() };
+    let Some(security) = app.security.as_ref() else { return Vec::new() };
     let reports = state.nodes().filter_map(|node| Some((&node.id, security.report_of(&node.id)?)));
     let validity = security.credentials().validity().map(|own| own.from_ms..=own.until_ms);
     security::of_data_nodes(reports, app.node.name(), validity, security.now_ms())
@@ -142,7 +142,7 @@ pub(crate) fn data_node_findings(app: &App, state: &Metadata) -> Vec<Issue> {
 /// Returns the expiry of each kind of certificate, in seconds since the Unix epoch. The leader adds the earliest among the data
 /// nodes.
 pub(crate) fn certificate_ends(app: &App) -> Vec<(String, i64)> {
-    let (Some(security), state) = (app.security.get(), app.published()) else { return Vec::new() };
+    let (Some(security), state) = (app.security.as_ref(), app.published()) else { return Vec::new() };
     let of_nodes =
         state.nodes().filter_map(|node| security.report_of(&node.id)).flat_map(|report| report.certificates);
     let earliest = of_nodes.map(|end| ("data_nodes".to_owned(), end.expires_at)).min();

@@ -59,6 +59,6 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
 
 /// `GET /v1/debug`.
 pub(crate) async fn debug(State(app): State<Arc<App>>) -> HandlerResult {
-    let settings = app.setup.get().map_or("", |setup| &setup.settings);
+    let settings = &app.setup.settings;
     response::ok(app.published().revision(), &DebugReport::new(settings, log::last_lines()))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::Node;
-use ruvector_cluster_raft::unstable::{blocking, loaded_state, replay_skipped};
+use ruvector_cluster_raft::{blocking, replay_skipped};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::error::{ErrorCode, HttpError};
@@ -30,7 +30,7 @@ impl EarlierHistory {
     /// Tries to extend `changes` back to `from`, if they lack it because of this node's start.
     pub(crate) async fn recover(&self, node: &Node, changes: &Arc<ChangeLog>, from: Revision) {
         let Err(compacted) = changes.after(from, from, 0) else { return };
-        if compacted.known_since.0 > loaded_state(node).index {
+        if compacted.known_since.0 > node.loaded_state().index {
             return;
         }
         let ended = self.ended.get_or_init(|| {

@@ -38,7 +38,7 @@ const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Rejects all requests except liveness probes if this node's security directory is missing or outdated.
 pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpError> {
-    let checked = enforcement::check(app.security.get().map(Arc::as_ref), &app.state.borrow());
+    let checked = enforcement::check(app.security.as_ref().map(Arc::as_ref), &app.state.borrow());
     match checked {
         Err(why) if route.path != "/livez" => {
             Err(HttpError::new(ErrorCode::Unready, format!("this control node rejects all requests: {why}")))
@@ -50,7 +50,7 @@ pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpErr
 /// Returns the gate and the caller's address, if the gate doesn't admit it. Only a request from the listener has that address: a
 /// follower has already judged the requests that it forwards.
 fn outsider<'a>(app: &'a App, parts: &Parts) -> Option<(&'a Gate, IpAddr)> {
-    let gate = &app.setup.get()?.gate;
+    let gate = &app.setup.gate;
     let caller = parts.extensions.get::<CallerAddress>()?.0;
     if gate.admits(caller) { None } else { Some((gate, caller)) }
 }
@@ -58,7 +58,7 @@ fn outsider<'a>(app: &'a App, parts: &Parts) -> Option<(&'a Gate, IpAddr)> {
 /// Rejects a caller outside the audience of a node without security.
 pub(super) fn check_audience(app: &App, parts: &Parts) -> Result<(), HttpError> {
     match outsider(app, parts) {
-        Some((gate, caller)) if app.security.get().is_none() => {
+        Some((gate, caller)) if app.security.as_ref().is_none() => {
             gate.check(caller).map_err(|denied| HttpError::from(&denied))
         }
         Some(_) | None => Ok(()),
@@ -67,7 +67,7 @@ pub(super) fn check_audience(app: &App, parts: &Parts) -> Result<(), HttpError> 
 
 /// Returns whether the caller must authenticate, and has neither a valid token nor a certificate of the cluster's CA.
 pub(super) fn is_anonymous(app: &App, parts: &Parts) -> bool {
-    app.security.get().is_some_and(|security| {
+    app.security.as_ref().is_some_and(|security| {
         let (roster, proof) =
             (security.roster(&app.published()), Peer::proof(&parts.headers, &parts.extensions));
         (roster.enforced || outsider(app, parts).is_some())
@@ -94,7 +94,7 @@ pub(super) struct Authorization {
 impl Authorization {
     /// Returns `None` if the request needs no authorization.
     pub(super) fn of(route: &'static Route, request: &Incoming<'_>) -> Option<Self> {
-        let (security, parts) = (request.app.security.get()?, request.parts);
+        let (security, parts) = (request.app.security.as_ref()?, request.parts);
         if route.need == Need::Anyone || (route.path == "/metrics" && security.has_open_metrics()) {
             return None;
         }

@@ -48,7 +48,7 @@ impl Observation {
         render_error(app, response, id);
         let (status, elapsed) = (response.status(), self.started.elapsed());
         let (method, path) = (&parts.method, parts.uri.path());
-        app.metrics.observe_route(self.route.into(), method, status, elapsed);
+        app.metrics.observe_request(self.route.into(), method, status, elapsed);
         // Probes poll several times a second, and each cause of their 503 is logged elsewhere.
         if status.is_server_error() && self.route != READY_ROUTE {
             tracing::warn!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request failed");

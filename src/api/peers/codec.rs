@@ -30,7 +30,7 @@ const URGENT_BYTES: usize = 64 << 10;
 
 /// Returns whether a forwarded message is a small heartbeat or a batch of follower reads. These don't queue behind client
 /// requests.
-pub fn is_urgent(message: &Bytes) -> bool {
+pub(crate) fn is_urgent(message: &Bytes) -> bool {
     message.len() <= URGENT_BYTES
         && path_is(message, |path| path == ROW_VIEWS_PATH || is_heartbeat_path(path))
 }
@@ -50,7 +50,7 @@ fn path_is(message: &Bytes, matches: impl FnOnce(&str) -> bool) -> bool {
 }
 
 /// Handles a request that another control node forwarded.
-pub async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
+pub(crate) async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
     let response = match decode_request(message) {
         Ok(request) => match router.oneshot(request).await {
             Ok(response) => response,
@@ -97,7 +97,7 @@ pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, HttpErro
         parts.headers.get_all(&name).iter().try_for_each(|value| add(&name, value))?;
     }
     add(&REQUEST_ID, request.id)?;
-    let proof = match request.app.security.get() {
+    let proof = match request.app.security.as_ref() {
         Some(_) => Some(Peer::proof(&parts.headers, &parts.extensions)),
         None => parts.extensions.get().cloned(),
     };

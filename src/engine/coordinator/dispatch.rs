@@ -83,7 +83,7 @@ impl<'a> Dispatch<'a> {
         'a: 's,
     {
         let shard = self.metadata.shard(step.shard)?;
-        Some(Parties { shard, kind: step.kind, from: step.from.as_ref(), to: step.to.as_ref() })
+        Some(Parties { shard, kind: step.kind, to: step.to.as_ref() })
     }
 
     fn note_repair(&mut self, parties: Option<Parties<'a>>) {

@@ -222,8 +222,7 @@ impl Case<'_> {
                 format!("the shard moved recently, so balancing does not move it again until {until}");
             waits.push(reason("cool_down", detail));
         }
-        let parties =
-            Parties { shard: self.row, kind: first.kind, from: first.from.as_ref(), to: first.to.as_ref() };
+        let parties = Parties { shard: self.row, kind: first.kind, to: first.to.as_ref() };
         let room = Room::of(self.metadata, self.view, self.metadata.policy());
         if let Some(to) = first.to.as_ref().filter(|to| !room.fits(to, first.shard, first.bytes)) {
             let detail = format!(

@@ -100,7 +100,7 @@ impl<'a> Heartbeat<'a> {
         let id_bound = if lists_unknown { u32::MAX } else { state.shard_id_bound() };
         let is_incomplete = view.record_heartbeat(node, request, id_bound, received.wall_ms);
         let times = request.search_times.as_deref().unwrap_or_default();
-        view.observe_timed_load(state, node, times, received.boot_ms);
+        view.observe_load(state, node, times, received.boot_ms);
         // A node that has yet to install its assignments must differ from them. A full list each time would only slow it down.
         let is_installing = state.assignments_changed(node, request.installed_revision);
         is_incomplete || (!is_installing && view.is_at_odds(state, node))

@@ -13,12 +13,7 @@ use crate::engine::metadata::{Metadata, NodeRow};
 impl LeaderView {
     /// Adds the rates in the node's last heartbeat to the averages of its primary shards. The averages of its former shards move
     /// to their new primaries, once those have sent a heartbeat.
-    pub fn observe_load(&mut self, metadata: &Metadata, node: &NodeId, boot_ms: u64) {
-        self.observe_timed_load(metadata, node, &[], boot_ms);
-    }
-
-    /// As [`LeaderView::observe_load`], with the heartbeat's `search_times`.
-    pub(crate) fn observe_timed_load(
+    pub(crate) fn observe_load(
         &mut self,
         metadata: &Metadata,
         node: &NodeId,

@@ -19,7 +19,7 @@ const COOL_DOWN_MS: u64 = 60_000;
 
 /// The shards that are in their balancing cool-down.
 #[derive(Clone, Debug, Default)]
-pub struct Cooling {
+pub(crate) struct Cooling {
     copies: BTreeMap<ShardId, u64>,
     primaries: BTreeMap<ShardId, u64>,
 }
@@ -27,7 +27,7 @@ pub struct Cooling {
 /// Returns the recently migrated shards, with the end of their cool-down (milliseconds since 1970) for copies and for primaries.
 /// A transfer that has yielded to a repair counts too, or it could start and yield again at once.
 /// Only 10,000 ended migrations are retained, so if more end within `COOL_DOWN_MS`, the earliest lose their cool-down.
-pub fn cooling(metadata: &Metadata) -> Cooling {
+pub(crate) fn cooling(metadata: &Metadata) -> Cooling {
     let mut cooling = Cooling::default();
     for row in metadata.migrations().filter(|row| row.phase == Phase::Done || row.has_yielded()) {
         let of_kind = match row.kind {
@@ -44,7 +44,7 @@ pub fn cooling(metadata: &Metadata) -> Cooling {
 
 impl Cooling {
     /// Returns the end of the shard's cool-down for this kind of migration, or `None` if it is not cooling down at `log_ms`.
-    pub fn until_ms(&self, shard: ShardId, kind: MigrationKind, log_ms: u64) -> Option<u64> {
+    pub(crate) fn until_ms(&self, shard: ShardId, kind: MigrationKind, log_ms: u64) -> Option<u64> {
         let of_kind = match kind {
             MigrationKind::Move | MigrationKind::Add | MigrationKind::Remove => &self.copies,
             MigrationKind::Promote => &self.primaries,
@@ -53,13 +53,13 @@ impl Cooling {
     }
 
     /// Returns whether the shard is still in its cool-down for this kind of migration.
-    pub fn is_cooling(&self, shard: ShardId, kind: MigrationKind, log_ms: u64) -> bool {
+    pub(crate) fn is_cooling(&self, shard: ShardId, kind: MigrationKind, log_ms: u64) -> bool {
         self.until_ms(shard, kind, log_ms).is_some()
     }
 }
 
 /// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
-pub fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
+pub(crate) fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
     let mut failures: BTreeMap<ShardId, (u32, u64)> = BTreeMap::new();
     for row in metadata.migrations().filter(|row| !row.by_operator && !row.has_yielded()) {
         match row.phase {

@@ -69,7 +69,7 @@ fn is_share(gone: u64, all: u64, policy: &RebalancePolicy) -> bool {
 
 /// Returns whether so many nodes went down within `mass_failure_hold_ms` that a partition is likely. Rebuilding then waits.
 /// Nodes that neither hold nor take copies don't count.
-pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, log_ms: u64) -> bool {
+pub(crate) fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, log_ms: u64) -> bool {
     let (mut all, mut gone) = (0_u64, 0_u64);
     for node in metadata.nodes_in_use() {
         all += 1;

@@ -31,7 +31,7 @@ use rebuild::Stranded;
 
 /// The planner's explanation for a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explained {
+pub(crate) struct Explained {
     /// The plan that the explanation is based on.
     pub planned: Planned,
     /// Every copy, and why it is there.
@@ -47,7 +47,7 @@ pub struct Explained {
 }
 
 /// Explains `shard` under the plan that `options` specify. Returns `None` for an unknown shard.
-pub fn explain(
+pub(crate) fn explain(
     metadata: &Metadata,
     leader_view: &LeaderView,
     policy: &RebalancePolicy,

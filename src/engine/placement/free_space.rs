@@ -45,7 +45,7 @@ impl fmt::Display for Limit {
 
 /// The free space of each node.
 #[derive(Clone, Debug)]
-pub struct Room<'a> {
+pub(crate) struct Room<'a> {
     metadata: &'a Metadata,
     leader_view: &'a LeaderView,
     policy: &'a RebalancePolicy,
@@ -61,7 +61,11 @@ pub struct Room<'a> {
 
 impl<'a> Room<'a> {
     /// Computes the free space, allowing for the migrations in flight.
-    pub fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, policy: &'a RebalancePolicy) -> Self {
+    pub(crate) fn of(
+        metadata: &'a Metadata,
+        leader_view: &'a LeaderView,
+        policy: &'a RebalancePolicy,
+    ) -> Self {
         let mut room = Self::of_reports(metadata, leader_view, policy);
         // Where there are named collections, a waiver for one must not let the copies of the others move to full nodes.
         if metadata.shard_counts().unassigned > 0 && metadata.named_collections().next().is_none() {
@@ -120,7 +124,7 @@ impl<'a> Room<'a> {
     }
 
     /// Returns the bytes below the node's watermark according to its reports, or `None` if it has no limit.
-    pub fn below_watermark(&self, node: &NodeRow) -> Option<u64> {
+    pub(crate) fn below_watermark(&self, node: &NodeRow) -> Option<u64> {
         let usage = match self.checks_disks {
             true => Self::fullest(node, self.leader_view, self.policy),
             false => of_capacity(node, self.leader_view),
@@ -247,22 +251,6 @@ impl<'a> Room<'a> {
     fn add_coming(&mut self, node: &'a NodeId, size: Size) {
         let coming = self.coming.entry(node).or_default();
         *coming = coming.plus(size);
-    }
-
-    /// Returns the bytes below both watermarks, capped by the free disk space, minus the bytes in flight.
-    pub fn left(&self, node: &NodeRow) -> Option<u64> {
-        self.space(node).least()
-    }
-
-    /// Returns whether the node has `bytes` left now, on disk and in memory.
-    pub fn has(&self, node: &NodeId, bytes: u64) -> bool {
-        let left = self.metadata.node(node).and_then(|row| self.left(row));
-        left.is_none_or(|left| left >= bytes)
-    }
-
-    /// Reserves `bytes` on the node for a transfer, on disk and in memory.
-    pub fn take(&mut self, node: &'a NodeId, bytes: u64) {
-        self.add_coming(node, Size { stored: bytes, disk: bytes, memory: bytes });
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) struct Goal<'a> {
     pub(crate) hot_factor: u64,
     /// The tolerance that counts stay within where they come first, in thousandths.
     pub(crate) counts_upto: u64,
-    /// False while an older leader may take over, which would balance the counts again.
+    /// Whether resources come before counts in a large cluster. Only tests turn it off, to check the exchanges that keep counts even.
     pub(crate) may_unbalance_counts: bool,
     pub(crate) doubt_of_counts: Doubt,
     pub(crate) shedding: Stage,

@@ -27,7 +27,7 @@ use crate::engine::metadata::{Metadata, MigrationRow};
 const MAX_REPORTED: usize = 1_000;
 
 /// Returns the current hotspots. Pure: the same state gives the same result.
-pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
+pub(crate) fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
     let policy = &RebalancePolicy { enabled: true, ..metadata.policy().clone() };
     let options = PlanOptions {
         purpose: Purpose::Automatic {

@@ -13,7 +13,7 @@ use crate::engine::metadata::Metadata;
 
 /// After a migration, automatic balancing of resources leaves the shard alone for this long. Its rates are measured again
 /// meanwhile, which prevents oscillation.
-pub const COOL_DOWN_MS: u64 = 300_000;
+pub(crate) const COOL_DOWN_MS: u64 = 300_000;
 
 /// A load below this many microseconds of work per second, a tenth of a core, is light. src/ui/format.js has both limits too.
 const LIGHT_US: u64 = 100_000;

@@ -27,7 +27,7 @@ const SHARD: usize = 0;
 /// - `to` is less fit to serve than `from`.
 ///
 /// Returns `None` if none of these applies, even if the move is invalid for another reason.
-pub fn objection(
+pub(crate) fn objection(
     metadata: &Metadata,
     leader_view: &LeaderView,
     policy: &RebalancePolicy,

@@ -335,7 +335,7 @@ async fn damaged_snapshot_is_refused_only_if_nothing_else_has_the_state() {
 }
 
 #[tokio::test]
-async fn fallback_rows_are_opened_only_without_a_snapshot() {
+async fn unsealed_rows_are_opened_only_without_a_snapshot() {
     for has_snapshot in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let storage = open_real(dir.path()).await.unwrap();
@@ -348,7 +348,7 @@ async fn fallback_rows_are_opened_only_without_a_snapshot() {
         storage.wal.close().await.unwrap();
         drop(storage);
         let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-        let rows = Arc::new(SledRows::fallback(dir.path().join("rows")));
+        let rows = Arc::new(SledRows::verifying(dir.path().join("rows"), None));
         let storage = Storage::open(disk, rows, OpenOptions::new("n1")).await.unwrap();
         assert_eq!(storage.image.is_none(), has_snapshot);
     }

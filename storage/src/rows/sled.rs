@@ -43,7 +43,6 @@ pub(super) enum Trust {
     /// The same, if they pass the verifier too.
     Verified(Verifier),
     Sealed,
-    Nothing,
 }
 
 #[derive(Default)]
@@ -64,14 +63,9 @@ impl SledRows {
         Self::on(Folder::new(dir), Trust::SealedOrSameBoot)
     }
 
-    /// Like [`SledRows::new`], but [`Rows::doubt`] reports all existing files, so they are loaded only if no snapshot has the
-    /// state. Use this if a panic aborts the process.
-    pub fn fallback(dir: PathBuf) -> Self {
-        Self::on(Folder::new(dir), Trust::Nothing)
-    }
-
-    /// Creates a store that verifies existing files before it opens them.
-    pub(crate) fn verifying(dir: PathBuf, verifier: Option<Verifier>) -> Self {
+    /// Creates a store that verifies existing files before it opens them. Without a `verifier`, it can do that only after a
+    /// graceful stop.
+    pub fn verifying(dir: PathBuf, verifier: Option<Verifier>) -> Self {
         Self::on(Folder::new(dir), verifier.map_or(Trust::Sealed, Trust::Verified))
     }
 
@@ -134,7 +128,6 @@ impl Opened {
             (Seal::Missing, _) if folder.has_rebooted() => {
                 Some("the machine rebooted without a graceful stop, possibly after a power failure")
             }
-            (_, Trust::Nothing) => Some("its files can't be verified before they are opened"),
             (Seal::Missing, Trust::Sealed) => {
                 Some("the node did not stop gracefully, so its files have no checksum")
             }
@@ -197,7 +190,7 @@ impl Opened {
         tree.flush(&folder.path)?;
         match trust {
             Trust::Sealed => rewrite(tree, folder, progress)?,
-            Trust::SealedOrSameBoot | Trust::Verified(_) | Trust::Nothing => drop(tree),
+            Trust::SealedOrSameBoot | Trust::Verified(_) => drop(tree),
         }
         progress.step().and_then(|()| folder.wait_closed()).map_err(io)?;
         seal::write(folder, progress).map_err(io)

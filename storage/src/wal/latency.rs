@@ -74,22 +74,24 @@ impl Active {
     }
 }
 
-/// Returns how long the last sync took, or the age of the disk operation in flight if that is longer.
-pub fn disk_latency(wal: &Wal) -> Duration {
-    let latency = &wal.shared().lock().latency;
-    latency.busy_since.map_or(Duration::ZERO, |since| since.elapsed()).max(latency.last_sync)
-}
-
-/// Starts a probe, unless a sync has ended within `max_age`. Doesn't wait for it.
-///
-/// # Errors
-/// If the log is closed or has failed, for example in an earlier probe.
-pub fn probe_disk(wal: &Wal, max_age: Duration) -> Result<(), WalError> {
-    let mut state = wal.shared().lock();
-    state.check()?;
-    if state.latency.last_sync_ended.is_none_or(|ended| ended.elapsed() >= max_age) {
-        state.latency.is_probe_due = true;
-        wal.shared().wake.notify_one();
+impl Wal {
+    /// Returns how long the last sync took, or the age of the disk operation in flight if that is longer.
+    pub fn disk_latency(&self) -> Duration {
+        let latency = &self.shared().lock().latency;
+        latency.busy_since.map_or(Duration::ZERO, |since| since.elapsed()).max(latency.last_sync)
     }
-    Ok(())
+
+    /// Starts a probe, unless a sync has ended within `max_age`. Doesn't wait for it.
+    ///
+    /// # Errors
+    /// If the log is closed or has failed, for example in an earlier probe.
+    pub fn probe_disk(&self, max_age: Duration) -> Result<(), WalError> {
+        let mut state = self.shared().lock();
+        state.check()?;
+        if state.latency.last_sync_ended.is_none_or(|ended| ended.elapsed() >= max_age) {
+            state.latency.is_probe_due = true;
+            self.shared().wake.notify_one();
+        }
+        Ok(())
+    }
 }

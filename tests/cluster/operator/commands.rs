@@ -138,6 +138,6 @@ fn each_command_and_option_has_help() {
             .for_each(|arg| assert!(arg.get_help().is_some(), "{command} {}", arg.get_id()));
         command.get_subcommands().for_each(check);
     }
-    check(&ruvector_cluster::cli::command());
-    ruvector_cluster::cli::command().debug_assert();
+    check(&ruvector_cluster::unstable::cli::command());
+    ruvector_cluster::unstable::cli::command().debug_assert();
 }

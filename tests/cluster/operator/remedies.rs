@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ruvector_cluster::api::ROUTES;
-use ruvector_cluster::config::{ENV_PREFIX, OPTIONS};
+use ruvector_cluster::unstable::api::ROUTES;
+use ruvector_cluster::unstable::config::{ENV_PREFIX, OPTIONS};
 
 use crate::support::process::program;
 
@@ -124,7 +124,7 @@ fn is_anywhere(command: &clap::Command, holds: &dyn Fn(&clap::Command) -> bool) 
 
 impl Known {
     fn new(names: BTreeSet<String>) -> Self {
-        let mut grammar = ruvector_cluster::cli::command();
+        let mut grammar = ruvector_cluster::unstable::cli::command();
         grammar.build();
         let help = |name: &str, command: Option<&str>| {
             let output = std::process::Command::new(program(name)).args(command).arg("--help").output();

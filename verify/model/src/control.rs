@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 
-use ruvector_cluster::leader_view::{LeaderView, Now};
-use ruvector_cluster::metadata::check::check;
-use ruvector_cluster::metadata::{
+use ruvector_cluster::unstable::leader_view::{LeaderView, Now};
+use ruvector_cluster::unstable::metadata::check::check;
+use ruvector_cluster::unstable::metadata::{
     Change, Command, Metadata, Outcome, RaiseCheckpoints, Replayed, Settings, ShardRow, SplitCommand,
     SplitStep,
 };

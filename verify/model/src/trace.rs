@@ -1,6 +1,6 @@
 //! Formats a counterexample as readable text.
 
-use ruvector_cluster::metadata::{Metadata, ShardRow};
+use ruvector_cluster::unstable::metadata::{Metadata, ShardRow};
 
 use crate::actions::Action;
 use crate::copy::{CopyId, LocalCopy};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster::unstable::metadata::Metadata;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::time::Instant;

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
-use ruvector_cluster::backup::Backup;
-use ruvector_cluster::config::{Config, LogFormat};
-use ruvector_cluster::metadata::Metadata;
-use ruvector_cluster::restore::{Target, restore_into};
-use ruvector_cluster::security::Security;
-use ruvector_cluster::server::{Parts, Running};
+use ruvector_cluster::unstable::backup::Backup;
+use ruvector_cluster::unstable::config::{Config, LogFormat, REPLACE_VOTER_AFTER_MS};
+use ruvector_cluster::unstable::metadata::Metadata;
+use ruvector_cluster::unstable::restore::{Target, restore_into};
+use ruvector_cluster::unstable::security::Security;
+use ruvector_cluster::unstable::server::{Parts, Running};
 use ruvector_cluster::unstable::start_queued;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::{Node, Phase, REMOVED_BEFORE, Timing};
@@ -264,6 +264,11 @@ impl ControlNode {
             bootstrap_expect: self.world.plan.expects,
             settings: self.world.plan.settings.clone(),
             max_voters: self.world.plan.control_nodes,
+            allowed_origins: Default::default(),
+            security: None,
+            is_learner_only: false,
+            replace_voter_after_ms: Some(REPLACE_VOTER_AFTER_MS),
+            is_upgrade_manual: false,
             timing: Timing::default(),
             gossip: false,
             log: String::new(),

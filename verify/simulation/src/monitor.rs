@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use ruvector_cluster::metadata::{Metadata, NodeRow, ShardRow, check};
+use ruvector_cluster::unstable::metadata::{Metadata, NodeRow, ShardRow, check};
 use ruvector_cluster::unstable::named_replication_factor;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ruvector_cluster::metadata::Settings;
+use ruvector_cluster::unstable::metadata::Settings;
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use ruvector_cluster_raft::Compaction;
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster::metadata::{EventRow, Metadata};
-use ruvector_cluster::state_machine::decode;
+use ruvector_cluster::unstable::metadata::{EventRow, Metadata};
+use ruvector_cluster::unstable::state_machine::decode;
 use ruvector_cluster::unstable::{LogEntry, Modified, apply_log_entry};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};

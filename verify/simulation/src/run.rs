@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::metadata::COMMAND_VERSION;
+use ruvector_cluster::unstable::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::wire::{RebalancePolicy, WithoutQuorum};
 use serde_json::{Value, json};
 use tokio::task::{JoinHandle, JoinSet};

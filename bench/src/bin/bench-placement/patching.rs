@@ -5,8 +5,8 @@ use std::ops::Range;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use ruvector_cluster::metadata::Wish;
 use ruvector_cluster::unstable;
+use ruvector_cluster::unstable::metadata::Wish;
 use ruvector_cluster_bench::figures::table;
 use ruvector_cluster_protocol::ids::NodeId;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::metadata::Wish;
-use ruvector_cluster::placement::{PlanOptions, plan};
+use ruvector_cluster::unstable::metadata::Wish;
+use ruvector_cluster::unstable::placement::{PlanOptions, plan};
 use ruvector_cluster_bench::figures::{Spread, table};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::MigrationKind;

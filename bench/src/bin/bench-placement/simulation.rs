@@ -14,9 +14,11 @@ mod transfers;
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
-use ruvector_cluster::leader_view::{LeaderView, Now};
-use ruvector_cluster::load::SHORT_MS;
-use ruvector_cluster::metadata::{Answer, Change, Command, Metadata, Register, Rejection, Settings, Wish};
+use ruvector_cluster::unstable::leader_view::{LeaderView, Now};
+use ruvector_cluster::unstable::load::SHORT_MS;
+use ruvector_cluster::unstable::metadata::{
+    Answer, Change, Command, Metadata, Register, Rejection, Settings, Wish,
+};
 use ruvector_cluster::unstable::plan_split_steps;
 use ruvector_cluster::unstable::{self, Lane, LogEntry, PlannedTransfers, apply_log_entry, decide};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId, Thousandths};

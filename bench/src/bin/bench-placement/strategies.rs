@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster::placement::{PlanOptions, planned};
+use ruvector_cluster::unstable::placement::{PlanOptions, planned};
 use ruvector_cluster_protocol::hashing::Ring;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy, Strategy};

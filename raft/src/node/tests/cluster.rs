@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ruvector_cluster_storage::unstable::verified_rows;
-use ruvector_cluster_storage::{MemRows, OpenError, OpenOptions, RealDisk, SimDisk, Storage};
+use ruvector_cluster_storage::{MemRows, OpenError, OpenOptions, RealDisk, SimDisk, SledRows, Storage};
 use tokio::time::Instant;
 
 use super::delay::{Delayed, RoundTrips};
@@ -52,7 +51,6 @@ pub(super) struct Cluster {
     pub(super) size: usize,
     pub(super) members: BTreeMap<usize, Member>,
     pub(super) adjust: fn(usize, &mut NodeConfig),
-    pub(super) options: crate::options::NodeOptions,
     /// The data directories of the nodes that use real files.
     pub(super) real: BTreeMap<usize, PathBuf>,
     pub(super) segment_bytes: u64,
@@ -133,7 +131,6 @@ impl Cluster {
             size,
             members: BTreeMap::new(),
             adjust: |_, _| {},
-            options: crate::options::NodeOptions::default(),
             real: BTreeMap::new(),
             segment_bytes,
             moved: BTreeSet::new(),
@@ -196,7 +193,10 @@ impl Cluster {
             }),
             command_version: 1,
             version_in_force: Arc::new(|| 1),
+            holds_version: false,
             max_voters: 5,
+            is_learner_only: false,
+            replace_voter_after_ms: None,
             // Generous timeouts, because tests share CPU cores. Timing is measured elsewhere.
             timing: Timing {
                 heartbeat_ms: 50,
@@ -227,7 +227,7 @@ impl Cluster {
             ..OpenOptions::new(name)
         };
         if let Some(dir) = self.real.get(&at) {
-            let rows = Arc::new(verified_rows(dir.join("rows"), None));
+            let rows = Arc::new(SledRows::verifying(dir.join("rows"), None));
             return Storage::open(Arc::new(RealDisk::new(dir.clone())), rows, options).await;
         }
         let member = self.members.entry(at).or_insert_with(|| Member {
@@ -265,7 +265,7 @@ impl Cluster {
         let view = KvView::default();
         let machine = Box::new(KvMachine::new(view.clone()));
         let app = Arc::new(Echo(config.name.clone()));
-        let node = Node::start_with((config, self.options), storage, machine, transport, app).await?;
+        let node = Node::start(config, storage, machine, transport, app).await?;
         self.members.insert(at, Member { disk, rows, view, node: Some(node) });
         Ok(())
     }

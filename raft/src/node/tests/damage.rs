@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ruvector_cluster_effort::quick_or_full;
-use ruvector_cluster_storage::rows::RowsIter;
+use ruvector_cluster_storage::RowsIter;
 use ruvector_cluster_storage::{Rows, RowsBatch, RowsError, RowsImage, Storage};
 use tokio::time::Instant;
 

@@ -143,8 +143,11 @@ async fn disk_probes_change_no_byte_and_a_failed_one_stops_the_node() {
 #[tokio::test(start_paused = true)]
 async fn spare_replaces_a_voter_that_responds_while_its_disk_hangs() {
     let mut cluster = Cluster::in_memory(4);
-    cluster.adjust = |_, config| (config.timing, config.max_voters) = (Timing::default(), 3);
-    cluster.options.replace_voter_after_ms = Some(3_000);
+    cluster.adjust = |_, config| {
+        config.timing = Timing::default();
+        config.max_voters = 3;
+        config.replace_voter_after_ms = Some(3_000);
+    };
     cluster.start_all(&[0, 1, 2, 3]).await;
     cluster.put("a", "1").await;
     cluster.converge("a", "1").await;

@@ -7,7 +7,7 @@ use axum::extract::State;
 use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Member;
-use ruvector_cluster_raft::unstable::{MemberFault, member_faults};
+use ruvector_cluster_raft::MemberFault;
 
 use crate::api::app::App;
 use crate::api::handlers::resume::recovery;
@@ -30,10 +30,10 @@ pub(crate) fn local(app: &App) -> SelfReport {
     let full = NodeId::new(app.node.name()).ok().filter(|_| app.node.status().disk_full);
     let findings =
         full.iter().map(control_nodes::disk_full).chain(faults(app)).chain(recovery::refusals(app));
-    let report = app.security.get().map(|security| security.report(&app.published()));
-    let (state, options) = (app.published(), app.setup.get().map(|setup| setup.options).unwrap_or_default());
-    let pending = control_nodes::upgrade_pending(&state).filter(|_| options.holds_version);
-    let replacement = options.replace_voter_after_ms.map_or(Replacement::Off, Replacement::AfterMs);
+    let report = app.security.as_ref().map(|security| security.report(&app.published()));
+    let state = app.published();
+    let pending = control_nodes::upgrade_pending(&state).filter(|_| app.setup.is_upgrade_manual);
+    let replacement = app.setup.replace_voter_after_ms.map_or(Replacement::Off, Replacement::AfterMs);
     SelfReport {
         replacement: Some(replacement),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
@@ -47,7 +47,7 @@ pub(crate) fn local(app: &App) -> SelfReport {
 
 /// Describes this node's fault. The leader also describes those of the other members.
 fn faults(app: &App) -> impl Iterator<Item = Issue> {
-    let mut faults = member_faults(&app.node);
+    let mut faults = app.node.member_faults();
     faults.retain(|raft_id, _| app.leads() || *raft_id == app.node.raft_id());
     app.node.members().into_iter().filter_map(move |member| {
         let describe = match faults.get(&member.info.raft_id)? {

@@ -109,7 +109,7 @@ pub(crate) fn returns(app: &App, state: &Metadata) -> Returns {
     if !state.is_suspended() {
         return returns;
     }
-    if let Some(security) = app.security.get() {
+    if let Some(security) = app.security.as_ref() {
         let led_for = Duration::from_millis(app.coordinator.led_for_ms().unwrap_or(0));
         // The data node of an embedded cluster has the credentials of its control node.
         let embedded = no_key();

@@ -72,7 +72,7 @@ impl World {
             .retain(|shard, _| retry_waits(state).get(shard).is_none_or(|until_ms| *until_ms <= self.now_ms));
         firsts.into_values().find_map(|step| {
             let shard = state.shard(step.shard).unwrap();
-            let parties = Parties { shard, kind: step.kind, from: step.from.as_ref(), to: step.to.as_ref() };
+            let parties = Parties { shard, kind: step.kind, to: step.to.as_ref() };
             // A handover may wait for another one.
             let awaits_hand_over = step.kind == MigrationKind::Promote
                 && state.live_migrations().any(|row| row.kind == MigrationKind::Promote);

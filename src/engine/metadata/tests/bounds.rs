@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::RebalancePolicy;
-use ruvector_cluster_storage::rows::MAX_VALUE_BYTES;
+use ruvector_cluster_storage::MAX_VALUE_BYTES;
 
 use super::super::versions::KEEPS_HISTORY;
 use super::super::*;

@@ -1,4 +1,4 @@
-//! Tests of the balancing of disks where the counts come first, as they do while an older leader may take over.
+//! Tests of the balancing of disks where the counts come first.
 
 use proptest::prelude::*;
 

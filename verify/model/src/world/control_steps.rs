@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register, Replayed};
+use ruvector_cluster::unstable::metadata::{
+    Answer, Change, Command, NewMigration, Outcome, Register, Replayed,
+};
 use ruvector_cluster::unstable::{Lane, full_assignments, register_with_minimums};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;

@@ -1,6 +1,6 @@
 //! Checks the invariants that relate the committed state to the disks.
 
-use ruvector_cluster::metadata::ShardRow;
+use ruvector_cluster::unstable::metadata::ShardRow;
 use ruvector_cluster_protocol::ids::Position;
 
 use super::World;

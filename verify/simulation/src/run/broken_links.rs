@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use ruvector_cluster::metadata::{Metadata, ShardRow};
+use ruvector_cluster::unstable::metadata::{Metadata, ShardRow};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use ruvector_cluster_witness::HistoryRecorder;

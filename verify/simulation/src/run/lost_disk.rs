@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ruvector_cluster::metadata::ShardRow;
+use ruvector_cluster::unstable::metadata::ShardRow;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_witness::HistoryRecorder;
 use tokio::time::{sleep, timeout};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Method;
-use ruvector_cluster::metadata::{Metadata, ShardRow};
+use ruvector_cluster::unstable::metadata::{Metadata, ShardRow};
 use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeAddr, Phase, WithoutQuorum};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster::unstable::metadata::Metadata;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_witness::ApiRequest;
 use serde_json::json;

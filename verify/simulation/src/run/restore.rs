@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use ruvector_cluster::backup::read_from;
+use ruvector_cluster::unstable::backup::read_from;
 use ruvector_cluster_data_node::replica::memory::MemoryCopy;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use http::Method;
-use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster::unstable::metadata::Metadata;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::ReportsResponse;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster::metadata::{Metadata, ShardRow};
+use ruvector_cluster::unstable::metadata::{Metadata, ShardRow};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Phase, Report};
 

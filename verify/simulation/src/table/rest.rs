@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster::unstable::metadata::Metadata;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{ReportsResponse, Role};
 

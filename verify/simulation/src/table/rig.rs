@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::metadata::{
+use ruvector_cluster::unstable::metadata::{
     Answer, Command, Metadata, NewMigration, Rejection, RejectionCode, Settings,
 };
 use ruvector_cluster::unstable::{LogEntry, propose};
@@ -416,7 +416,7 @@ impl Rig {
         let state = self.cluster.newest_state();
         let row = state.as_ref().and_then(|state| Some((state.clone(), state.shard(SHARDS.0)?.clone())));
         let Some((state, row)) = row else { return broken("a state", "there is none") };
-        let free = |node: &&ruvector_cluster::metadata::NodeRow| {
+        let free = |node: &&ruvector_cluster::unstable::metadata::NodeRow| {
             row.role_of(&node.id).is_none() && state.is_alive(&node.id)
         };
         let to = state.nodes().find(free).map(|node| node.id.clone());

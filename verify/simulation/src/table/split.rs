@@ -3,7 +3,7 @@
 //! A split sends no reports. Stalled disks keep it in its stage instead, or a migration of its shard while it is queued.
 
 use http::Method;
-use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster::unstable::metadata::Metadata;
 use ruvector_cluster_protocol::wire::{Phase, SplitPhase};
 use ruvector_cluster_witness::ApiRequest;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Tests the table itself: that it is complete, and that the witness detects violations.
 
-use ruvector_cluster::metadata::{Metadata, MigrationRow, ShardRow};
+use ruvector_cluster::unstable::metadata::{Metadata, MigrationRow, ShardRow};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
@@ -106,14 +106,14 @@ fn bad_epoch_and_unreleased_slot_are_detected() {
 fn false_done_and_abort_without_error_are_detected() {
     // A bootstrapped cluster whose shard has no copies, so the target received nothing.
     let mut state = Metadata::new();
-    let settings = ruvector_cluster::metadata::Settings {
+    let settings = ruvector_cluster::unstable::metadata::Settings {
         num_shards: 1,
         replication_factor: 3,
         failure_timeout_ms: 1_000,
         lease_ms: 800,
         heartbeat_interval_ms: 150,
     };
-    let command = ruvector_cluster::metadata::Command::Bootstrap {
+    let command = ruvector_cluster::unstable::metadata::Command::Bootstrap {
         cluster_id: "c".to_owned(),
         settings,
         first_tokens: None,

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use ruvector_cluster::metadata::{Metadata, MigrationRow, ShardRow};
+use ruvector_cluster::unstable::metadata::{Metadata, MigrationRow, ShardRow};
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use reqwest::Method;
-use ruvector_cluster::metadata::MAX_BATCH;
+use ruvector_cluster::unstable::metadata::MAX_BATCH;
 use ruvector_cluster_bench::figures::{Spread, median_of, rounded};
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};

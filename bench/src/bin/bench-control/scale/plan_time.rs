@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use reqwest::Method;
-use ruvector_cluster::metadata::MAX_BATCH;
+use ruvector_cluster::unstable::metadata::MAX_BATCH;
 use ruvector_cluster_bench::figures::{median, ratio_of, rounded, table};
 use ruvector_cluster_bench::random::log_normal;
 use ruvector_cluster_local::processes::Processes;

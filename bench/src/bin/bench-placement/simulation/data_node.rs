@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt;
-use ruvector_cluster::metadata::{Answer, Command, Metadata, ShardRow};
+use ruvector_cluster::unstable::metadata::{Answer, Command, Metadata, ShardRow};
 use ruvector_cluster::unstable::{Heartbeat, Observed, handle_heartbeat};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{

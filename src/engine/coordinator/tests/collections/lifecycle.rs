@@ -78,7 +78,7 @@ fn purge_during_moves_leaves_the_other_collections_balanced() {
         assert_eq!(collections.map(|id| world.copies_in(id)), [[2; 4], [0; 4], [2; 4]], "{phase:?}");
         // The purged shard's unknown size must not delay every later transfer.
         let shard = world.metadata.shard(ShardId(collections[0].0)).unwrap();
-        let parties = Parties { shard, kind: MigrationKind::Add, from: None, to: shard.replicas.first() };
+        let parties = Parties { shard, kind: MigrationKind::Add, to: shard.replicas.first() };
         let slots = Slots::wanted(&world.metadata, &world.leader_view, world.now());
         assert_eq!(slots.lacking(parties, Turn::Start { known_ms: 0 }), None);
     }

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster::config::{Config, LogFormat};
-use ruvector_cluster::metadata::Settings;
-use ruvector_cluster::server::{self, Parts};
+use ruvector_cluster::unstable::config::{Config, LogFormat, REPLACE_VOTER_AFTER_MS};
+use ruvector_cluster::unstable::metadata::Settings;
+use ruvector_cluster::unstable::server::{self, Parts};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Role, WithoutQuorum};
 use ruvector_cluster_raft::{Compaction, Timing};
@@ -74,6 +74,11 @@ impl Control {
                 heartbeat_interval_ms: 1_000,
             },
             max_voters: 5,
+            allowed_origins: Default::default(),
+            security: None,
+            is_learner_only: false,
+            replace_voter_after_ms: Some(REPLACE_VOTER_AFTER_MS),
+            is_upgrade_manual: false,
             timing: Timing::default(),
             log: String::new(),
             log_format: LogFormat::Text,
@@ -93,7 +98,7 @@ impl Control {
             observer: None,
             clients: None,
         };
-        let started = self.host.spawn(async move { server::start(&config, addr, parts).await });
+        let started = self.host.spawn(async move { server::start(&config, None, addr, parts).await });
         let running = started.await.unwrap().unwrap();
         net.listen_http(CONTROL, &self.host, running.router.clone());
         // Keep the server alive for as long as its process.
