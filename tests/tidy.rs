@@ -536,23 +536,20 @@ fn check_real_paths(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Only `compat` modules and re-exports of released paths import from a `compat` module.
-fn check_compat_imports(source: &Source) -> Vec<String> {
-    let is_compat = source.path.split(['/', '.']).any(|name| name == "compat");
-    if is_compat {
-        return Vec::new();
+/// No code is kept for older programs: no module is named `compat`, and no item is `#[deprecated]`.
+fn check_no_compat(source: &Source) -> Vec<String> {
+    let mut wrong = Vec::new();
+    if source.path.split(['/', '.']).any(|name| name == "compat") {
+        wrong.push(format!("{} belongs to a compat module", source.path));
     }
     let code = code_of(&source.text);
-    let is_re_export = |at: usize| {
-        let statement = code[..at].rsplit([';', ']']).next().unwrap_or_default();
-        statement.contains("pub use ")
-    };
-    let imports = paths_in(&code)
-        .into_iter()
-        .filter(|(at, path)| path.len() > 1 && path.contains(&"compat") && !is_re_export(*at));
-    imports
-        .map(|(at, _)| format!("{}:{} imports from a compat module", source.path, line_of(&code, at)))
-        .collect()
+    for line in lines_with(&code, "mod compat") {
+        wrong.push(format!("{}:{line} declares a compat module", source.path));
+    }
+    for (at, _) in code.match_indices("[deprecated") {
+        wrong.push(format!("{}:{} deprecates an item: delete it", source.path, line_of(&code, at)));
+    }
+    wrong
 }
 
 /// No import cycle crosses folders. A module's file counts as part of its folder, and may share items with its submodules.
@@ -622,7 +619,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_store_size,
     check_habits,
     check_real_paths,
-    check_compat_imports,
+    check_no_compat,
 ];
 
 // ---- reading Rust as text ----
@@ -1325,22 +1322,14 @@ fn import_through_a_re_export_is_refused() {
 }
 
 #[test]
-fn import_from_a_compat_module_is_refused() {
-    for bad in [
-        "use super::compat::ApiError;",
-        "use crate::api::{app::App, compat};",
-        "pub(crate) use compat::ApiError;",
-        "pub use app::App;\nfn f() { compat::news(); }",
-        "#[cfg(test)]\nmod tests { use crate::compat::*; }",
-    ] {
-        assert_refused(check_compat_imports, "src/api/routes.rs", bad);
+fn compat_module_and_deprecated_item_are_refused() {
+    assert_refused(check_no_compat, "src/api/compat.rs", "");
+    assert_refused(check_no_compat, "src/compat/error.rs", "");
+    for bad in ["pub mod compat {}", "#[deprecated]\nfn f() {}", "#[deprecated(note = \"use g\")]\nfn f() {}"]
+    {
+        assert_refused(check_no_compat, "src/api.rs", bad);
     }
-    assert_accepted(
-        check_compat_imports,
-        "src/api.rs",
-        "mod compat;\n#[allow(deprecated)]\npub use compat::{A, b};",
-    );
-    assert_accepted(check_compat_imports, "src/api/compat/error.rs", "use crate::compat::soft;");
+    assert_accepted(check_no_compat, "src/api.rs", "mod compatible;\n#[expect(deprecated)]\nfn f() {}");
 }
 
 #[test]
