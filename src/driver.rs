@@ -18,8 +18,8 @@
 //!    hides no dead node (`lateness.rs`).
 
 mod background;
+mod batching;
 mod blocking;
-mod gathering;
 mod lateness;
 mod observed;
 mod rounds;
@@ -42,11 +42,11 @@ use crate::engine::coordinator::routine::{LocalFacts, Observed};
 use crate::engine::coordinator::waiting::PlannedTransfers;
 use crate::engine::leader_view::{HeardOf, LeaderView, Now, Timeliness};
 use crate::engine::metadata::{LogEntry, Metadata, Outcome};
-use gathering::Gathering;
+use batching::HeartbeatBatches;
 use lateness::Lateness;
 use rounds::Driver;
 
-pub(crate) use blocking::aside;
+pub(crate) use blocking::run_blocking;
 
 /// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
@@ -144,7 +144,7 @@ struct Shared {
     /// Lock order: `leading` first.
     observed: Mutex<Observed>,
     lateness: Lateness,
-    gathering: Gathering,
+    batching: HeartbeatBatches,
 }
 
 struct Leading {
@@ -169,7 +169,7 @@ impl Leading {
     fn observe_confirmation(&mut self, lateness: &Lateness, boot_ms: u64) {
         // A late leader confirms nothing either. That must not restart the timers.
         if !self.has_recent_quorum(boot_ms) {
-            lateness.excuse_nodes(self, boot_ms);
+            lateness.pause_timers(self, boot_ms);
         }
         if !self.has_recent_quorum(boot_ms) {
             self.leader_view.liveness.restart_lease_timers(boot_ms);
@@ -217,7 +217,7 @@ impl Coordinator {
             heard_of: Mutex::default(),
             observed: Mutex::default(),
             lateness,
-            gathering: Gathering::default(),
+            batching: HeartbeatBatches::default(),
         });
         let driver = Driver { shared: shared.clone(), planner, failed_proposals: Default::default() };
         let task = async move {
@@ -240,8 +240,8 @@ impl Coordinator {
             // Releasing a lease needs no quorum. So the failover starts now, even if this request fails or is dropped.
             self.observe_trouble(node, request.incarnation, request.trouble.clone());
         }
-        let period_ms = gathering::period_ms(&self.shared.state(), &request.trouble);
-        self.shared.gathering.wait(period_ms, self.shared.clock.boot_ms()).await;
+        let period_ms = batching::period_ms(&self.shared.state(), &request.trouble);
+        self.shared.batching.wait(period_ms, self.shared.clock.boot_ms()).await;
         self.confirm_and_handle(node, request).await
     }
 
@@ -350,7 +350,7 @@ impl Coordinator {
 
     /// Returns a copy of the leader view, or `None` on a follower.
     pub(crate) fn leader_view(&self) -> Option<Arc<LeaderView>> {
-        self.heard().map(|(_, leader_view)| leader_view)
+        self.fenced_view().map(|(_, leader_view)| leader_view)
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -369,7 +369,7 @@ impl Coordinator {
     }
 
     /// Borrows the leader view without cloning it. Returns `None` on a follower. Heartbeats are blocked while `look` runs.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
+    pub(crate) fn with_leader_view<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         self.shared.leading().as_ref().map(|leading| look(&leading.leader_view))
     }
 
@@ -388,7 +388,7 @@ impl Coordinator {
 
     /// Returns a copy of the leader view and the leadership it belongs to. Decisions based on it must be fenced by that
     /// leadership.
-    pub(crate) fn heard(&self) -> Option<(Leadership, Arc<LeaderView>)> {
+    pub(crate) fn fenced_view(&self) -> Option<(Leadership, Arc<LeaderView>)> {
         let leading = self.shared.leading();
         let leading = leading.as_ref()?;
         Some((leading.leadership, Arc::new(leading.leader_view.clone())))
@@ -405,7 +405,7 @@ impl Coordinator {
         let metadata = self.shared.state();
         let is_down = metadata.node(node)?.is_down();
         let leading = leading.as_mut()?;
-        self.shared.lateness.excuse_nodes(leading, boot_ms);
+        self.shared.lateness.pause_timers(leading, boot_ms);
         if !is_down && !leading.has_recent_quorum(boot_ms) {
             return None;
         }

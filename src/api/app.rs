@@ -27,13 +27,13 @@ use crate::api::local::history::EarlierHistory;
 use crate::api::local::map_cache::MapCache;
 use crate::api::local::map_feed::MapFeed;
 use crate::api::local::nodes_ahead::NodesAhead;
-use crate::api::local::pace::Pace;
+use crate::api::local::pace::RateLimit;
 use crate::api::local::read_queue::Queue;
 use crate::api::local::settlements::Settlements;
 use crate::api::local::stalls::Stalls;
 use crate::api::local::vector_count::VectorCountCache;
 use crate::api::parameters::{Consistency, Params};
-use crate::driver::{Coordinator, aside};
+use crate::driver::{Coordinator, run_blocking};
 use crate::engine::admission::backups::ReportBudget;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::{
@@ -97,7 +97,7 @@ pub(crate) struct App {
     pub(crate) map_feed: MapFeed,
     pub(crate) assignment_polls: AssignmentPolls,
     /// The limit that all watchers share.
-    pub(crate) watch_pace: Pace,
+    pub(crate) watch_pace: RateLimit,
     /// Reads that are queued for the next request to the leader.
     pub(crate) leader_reads: Queue,
     /// Data nodes of other clusters that have contacted this node.
@@ -140,7 +140,7 @@ impl App {
             cluster_id: OnceLock::new(),
             map_feed: MapFeed::new(state.clone(), changes.clone()),
             assignment_polls: AssignmentPolls::new(state.clone()),
-            watch_pace: Pace::new(WATCH_ALLOWANCE, MAX_WATCH_DELAY),
+            watch_pace: RateLimit::new(WATCH_ALLOWANCE, MAX_WATCH_DELAY),
             node,
             state,
             news: wakeups,
@@ -288,7 +288,7 @@ impl App {
 
     /// Borrows the leader view without cloning it, for a response about one row. Returns `None` on a follower.
     pub(crate) fn with_leader_view<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
-        if self.leads() { self.coordinator.look(look) } else { None }
+        if self.leads() { self.coordinator.with_leader_view(look) } else { None }
     }
 
     pub(crate) fn enforces_security(&self) -> bool {
@@ -319,7 +319,7 @@ impl App {
             work()
         };
         let failed = |e| HttpError::new(ErrorCode::Internal, format!("planning failed: {e}"));
-        aside(work).await.map_err(failed)
+        run_blocking(work).await.map_err(failed)
     }
 
     /// Runs an assessment of health on a background thread. Its cost grows with the shards that have a problem. Assessments wait
@@ -331,7 +331,7 @@ impl App {
             work()
         };
         // A failure must not pass for a report without findings.
-        match aside(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        match run_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(assessed) => assessed,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down.

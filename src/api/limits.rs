@@ -26,7 +26,7 @@ pub(crate) const PARSED_PER_CONFIG_BYTE: usize = 256;
 
 /// The kind of permit that a request to the leader needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum PermitKind {
     /// A client write with a small body.
     Write,
     /// A heartbeat or reports. These have a large body and a separate concurrency limit.
@@ -37,7 +37,7 @@ pub enum Place {
     LeaderRead,
 }
 
-impl Place {
+impl PermitKind {
     /// Returns the body size limit for this kind of request.
     pub(crate) fn body_limit(self) -> usize {
         match self {
@@ -299,10 +299,10 @@ mod tests {
     #[test]
     fn registration_succeeds_while_write_permits_are_exhausted() {
         let (limits, mut writes) = (Limits::new(100), Vec::new());
-        while let Ok(permit) = Place::Write.acquire(&limits, true) {
+        while let Ok(permit) = PermitKind::Write.acquire(&limits, true) {
             writes.push(permit);
         }
-        assert!(Place::Registration.acquire(&limits, true).is_ok());
-        assert_eq!(Place::Registration.body_limit(), BODY_LIMIT_BYTES);
+        assert!(PermitKind::Registration.acquire(&limits, true).is_ok());
+        assert_eq!(PermitKind::Registration.body_limit(), BODY_LIMIT_BYTES);
     }
 }

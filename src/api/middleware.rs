@@ -42,7 +42,7 @@ use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::limits::{BODY_LIMIT_BYTES, Place};
+use crate::api::limits::{BODY_LIMIT_BYTES, PermitKind};
 use crate::api::local::foreign_nodes::check_early_write;
 use crate::api::parameters::Params;
 use crate::api::route::{AnsweredBy, Query, Route};
@@ -167,9 +167,9 @@ async fn dispatch(
         AnsweredBy::Any
             if route.path == "/v1/route"
                 && request.app.state.borrow().attached_storage().is_some()
-                && to_leader::needs_leader(Place::LeaderRead, &parts.uri) =>
+                && to_leader::needs_leader(PermitKind::LeaderRead, &parts.uri) =>
         {
-            return to_leader::serve(route, request, body, Place::LeaderRead, recheck).await;
+            return to_leader::serve(route, request, body, PermitKind::LeaderRead, recheck).await;
         }
         AnsweredBy::Peers if !request.is_forwarded() => return Err(HttpError::unknown_path()),
         AnsweredBy::Any | AnsweredBy::Leader(_) | AnsweredBy::Peers => {}

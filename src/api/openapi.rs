@@ -9,7 +9,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::api::error::PROBLEM_JSON;
-use crate::api::limits::Place;
+use crate::api::limits::PermitKind;
 use crate::api::response::MAX_LIMIT;
 use crate::api::route::{AnsweredBy, Query, Route};
 use crate::api::shapes::Responses;
@@ -151,7 +151,7 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         all.push(json!({ "name": name, "in": "header", "description": description, "schema": schema }));
     };
     if route.method != "GET"
-        && !matches!(route.answered_by, AnsweredBy::Any | AnsweredBy::Leader(Place::LeaderRead))
+        && !matches!(route.answered_by, AnsweredBy::Any | AnsweredBy::Leader(PermitKind::LeaderRead))
     {
         header(
             "Idempotency-Key",

@@ -32,7 +32,7 @@ use self::messages::{
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::limits::Place;
+use crate::api::limits::PermitKind;
 use crate::engine::health::cluster::LeaderReport;
 use crate::engine::metadata::RejectionCode;
 
@@ -65,11 +65,11 @@ impl<'a> Peers<'a> {
     pub(crate) async fn forward(
         self,
         leader: u64,
-        kind: Place,
+        kind: PermitKind,
         request: &Incoming<'_>,
     ) -> Result<Option<Response<Bytes>>, HttpError> {
         let message = codec::encode_forwarded(request)?;
-        if kind != Place::NodeWrite {
+        if kind != PermitKind::NodeWrite {
             return self.call_leader(leader, kind, message).await;
         }
         // A repeated request that waits for its turn is dropped when its sender gives it up, and then costs the leader nothing.
@@ -158,7 +158,7 @@ impl<'a> Peers<'a> {
         let body =
             serde_json::to_vec(request).map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
         let message = self.encode(&Method::POST, ROW_VIEWS_PATH, &body)?;
-        let Some(response) = self.call_leader(leader, Place::LeaderRead, message).await? else {
+        let Some(response) = self.call_leader(leader, PermitKind::LeaderRead, message).await? else {
             return Ok(None);
         };
         match response.status() {
@@ -183,7 +183,7 @@ impl<'a> Peers<'a> {
                 Leader::ThisNode => return self.app.linearizable_state().await.map(|_| None),
                 Leader::Other(leader) => {
                     if let Some(response) =
-                        self.call_leader(leader.raft_id, Place::LeaderRead, message.clone()).await?
+                        self.call_leader(leader.raft_id, PermitKind::LeaderRead, message.clone()).await?
                     {
                         return Ok(Some(response));
                     }
@@ -198,14 +198,14 @@ impl<'a> Peers<'a> {
     async fn call_leader(
         self,
         leader: u64,
-        kind: Place,
+        kind: PermitKind,
         message: Bytes,
     ) -> Result<Option<Response<Bytes>>, HttpError> {
         let call = self.app.node.call(leader, message, CALL_TIMEOUT);
         let result = match kind {
-            Place::Write | Place::NodeWrite | Place::Registration => call.await,
+            PermitKind::Write | PermitKind::NodeWrite | PermitKind::Registration => call.await,
             // Stop waiting for a hung leader once it is deposed.
-            Place::LeaderRead => match unless_deposed(self.app, leader, call).await {
+            PermitKind::LeaderRead => match unless_deposed(self.app, leader, call).await {
                 Some(result) => result,
                 None => return Ok(None),
             },
@@ -235,10 +235,10 @@ impl<'a> Peers<'a> {
 }
 
 /// Returns the error for a forwarded request that got no response.
-fn no_response(kind: Place) -> HttpError {
+fn no_response(kind: PermitKind) -> HttpError {
     match kind {
-        Place::Write | Place::NodeWrite | Place::Registration => HttpError::outcome_unknown(),
-        Place::LeaderRead => HttpError::new(ErrorCode::NoLeader, "the leader did not respond"),
+        PermitKind::Write | PermitKind::NodeWrite | PermitKind::Registration => HttpError::outcome_unknown(),
+        PermitKind::LeaderRead => HttpError::new(ErrorCode::NoLeader, "the leader did not respond"),
     }
 }
 

@@ -6,7 +6,7 @@ use schemars::{Schema, SchemaGenerator};
 
 use crate::api::error::HttpError;
 use crate::api::extract::{HandlerFuture, Incoming};
-use crate::api::limits::Place;
+use crate::api::limits::PermitKind;
 use crate::api::shapes::Responses;
 
 /// One endpoint.
@@ -66,7 +66,7 @@ pub enum AnsweredBy {
     /// Any control node, from its published state.
     Any,
     /// The leader. Followers forward the request, which takes this kind of permit.
-    Leader(Place),
+    Leader(PermitKind),
     /// Any control node, but only for requests from other control nodes.
     Peers,
 }

@@ -37,7 +37,7 @@ use crate::api::handlers::{
     row_views, scrape, security, settings, shards, splits, status, tokens, upgrade, vector_count,
     verifications, watch,
 };
-use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
+use crate::api::limits::PermitKind::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
 use crate::api::route::AnsweredBy::{Any, Leader, Peers};
 use crate::api::route::Query::{self, Ignored, Only};

@@ -11,7 +11,7 @@ use tokio::task::{JoinError, spawn_blocking};
 ///
 /// # Errors
 /// If the work panicked, or the runtime is shutting down.
-pub(crate) async fn aside<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     match Handle::current().runtime_flavor() {
@@ -36,7 +36,7 @@ mod tests {
         let permit = permits.clone().try_acquire_owned().unwrap();
         let (go_on, may_go_on) = channel::<()>();
         let (begun, has_begun) = tokio::sync::oneshot::channel();
-        let work = tokio::spawn(aside(move || {
+        let work = tokio::spawn(run_blocking(move || {
             let _permit = permit;
             begun.send(()).unwrap();
             may_go_on.recv().unwrap();

@@ -64,7 +64,7 @@ impl Lateness {
     }
 
     /// Records the arrivals in the leader view, and pauses its timers for the time that the leader has been late.
-    pub(super) fn excuse_nodes(&self, leading: &mut Leading, boot_ms: u64) {
+    pub(super) fn pause_timers(&self, leading: &mut Leading, boot_ms: u64) {
         let arrivals = std::mem::take(&mut *self.arrivals());
         let liveness = &mut leading.leader_view.liveness;
         for (node, &Arrival { incarnation, installed_revision, at_ms }) in &arrivals {
@@ -117,7 +117,7 @@ pub(super) async fn keep_probing(shared: &Shared) {
         drop(tokio::time::timeout(MAX_PROBE_QUEUED, shared.lateness.turns.acquire()).await);
         if let Some(leading) = shared.leading().as_mut() {
             let boot_ms = shared.clock.boot_ms();
-            shared.lateness.excuse_nodes(leading, boot_ms);
+            shared.lateness.pause_timers(leading, boot_ms);
             leading.timeliness.observe_probe(boot_ms);
         }
     }

@@ -19,11 +19,11 @@ impl Coordinator {
 
     /// Returns what the data nodes' current incarnations report about collections. There is nothing on a follower.
     pub(crate) fn collection_reports(&self) -> CollectionReports {
-        self.look(|view| CollectionReports::new(&self.shared.state(), view)).unwrap_or_default()
+        self.with_leader_view(|view| CollectionReports::new(&self.shared.state(), view)).unwrap_or_default()
     }
 
     /// Returns the data nodes' current reports. There are none on a follower.
     pub(crate) fn storage_reports(&self, state: &Metadata) -> StorageReports {
-        self.look(|view| StorageReports::new(state, view)).unwrap_or_default()
+        self.with_leader_view(|view| StorageReports::new(state, view)).unwrap_or_default()
     }
 }

@@ -30,7 +30,7 @@ use tracing::{debug, info, warn};
 
 use super::background::{BACKGROUND_AFTER, BACKGROUND_EVERY, Background, Planning, ViewUpdate};
 use super::lateness::keep_probing;
-use super::{Leading, Planner, Shared, aside};
+use super::{Leading, Planner, Shared, run_blocking};
 use crate::engine::coordinator::decide::{Lane, decide, decide_backlog};
 use crate::engine::leader_view::{LeaderView, Now, Timeliness};
 use crate::engine::metadata::integrity::IntegrityChange;
@@ -223,7 +223,7 @@ impl Driver {
         let mut leading = self.shared.leading();
         let metadata = self.shared.state();
         let leading = leading.as_mut()?;
-        self.shared.lateness.excuse_nodes(leading, now.boot_ms);
+        self.shared.lateness.pause_timers(leading, now.boot_ms);
         leading.leader_view.observe_state(&metadata, now.boot_ms);
         Some(step(metadata, leading, now))
     }
@@ -270,7 +270,7 @@ impl Driver {
             };
             (decision, began.elapsed())
         };
-        let decision = Box::pin(aside(work));
+        let decision = Box::pin(run_blocking(work));
         background.planning = Some(Planning { began: Instant::now(), base, is_plan, decision });
         true
     }

@@ -12,7 +12,7 @@ use ruvector_cluster_security::unstable::AtomicFile;
 use crate::catalog::{Catalog, Filter};
 use crate::client::collection_name;
 use crate::kind::Kind;
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::progress::{counted, print_line};
 use crate::store::{Store, StoreOptions, Target};
 use crate::{EXIT_CODES, until_signal};
@@ -40,7 +40,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         filter: Filter,
         #[command(flatten)]
-        pace: Pace,
+        pace: LoadLimits,
         #[command(flatten)]
         location: Location,
     },

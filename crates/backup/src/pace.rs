@@ -14,7 +14,7 @@ const MIN_BYTES_PER_S: u64 = 1_000;
 const BURST: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Pace {
+pub(crate) struct LoadLimits {
     /// How many key ranges or files to transfer at once. The command's memory grows with this, and not with the data.
     #[arg(long, value_name = "N", default_value = "4", value_parser = parallel)]
     pub(crate) parallel: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Limiter {
     bucket: Arc<Mutex<LeakyBucket>>,
 }
 
-impl Pace {
+impl LoadLimits {
     pub(crate) fn limiter(&self) -> Limiter {
         // No time is unused yet, so the first transfer gets no burst.
         let mut bucket = LeakyBucket::default();
@@ -70,7 +70,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn transfers_share_the_rate_and_a_pause_earns_only_a_short_burst() {
-        let limiter = Pace { parallel: 2, max_rate: rate("1kB/s").ok() }.limiter();
+        let limiter = LoadLimits { parallel: 2, max_rate: rate("1kB/s").ok() }.limiter();
         tokio::time::sleep(Duration::from_secs(100)).await;
         let started = Instant::now();
         tokio::join!(limiter.take(2_000), limiter.take(3_500));

@@ -45,7 +45,7 @@ use crate::cluster::Cluster;
 use crate::folder::Form;
 use crate::kind::Kind;
 use crate::manifest::Damaged;
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::progress::{counted, print_line};
 use crate::store::{self, Store, StoreOptions};
 use crate::{UsageError, until_signal};
@@ -82,7 +82,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     filter: Filter,
     #[command(flatten)]
-    pace: Pace,
+    pace: LoadLimits,
     #[command(flatten)]
     store: StoreOptions,
     #[command(flatten)]

@@ -46,7 +46,7 @@ use crate::client::{Endpoint, collection_name};
 use crate::cluster::{Cluster, OtherKind};
 use crate::kind::Kind;
 use crate::manifest::{Header, Other, new_backup_id};
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::progress::print_line;
 use crate::store::{Store, StoreOptions, Target};
 use crate::{folder, until_signal};
@@ -99,7 +99,7 @@ pub(crate) struct Options {
     #[arg(long = "defer-recent", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
     defer_recent_ms: Option<u64>,
     #[command(flatten)]
-    pace: Pace,
+    pace: LoadLimits,
     #[command(flatten)]
     store: StoreOptions,
     #[command(flatten)]

@@ -94,7 +94,7 @@ use lead::Lead;
 pub use limits::Limits;
 use ops::{Op, Then};
 use output::{Output, Reply};
-use pace::Pace;
+use pace::TransferSize;
 use store::{StoreAction, StoreState};
 use wire::Request;
 
@@ -205,7 +205,7 @@ pub struct Replica {
     lead: Option<Lead>,
     fill: Option<fill::Fill>,
     /// The transfer size for the links to fill sources.
-    fill_pace: Pace,
+    fill_pace: TransferSize,
     /// The size of this copy's last completed fill, in bytes.
     filled_bytes: Option<u64>,
     held: VecDeque<clients::Held>,
@@ -217,7 +217,7 @@ pub struct Replica {
 impl Replica {
     /// Creates the replica of `shard` on `node`. `found` is the state of its store, or `None` if there is no readable copy.
     pub fn new(node: NodeId, shard: ShardId, limits: Limits, found: Option<StoreState>) -> Self {
-        let fill_pace = Pace::careful(limits.chunk_bytes);
+        let fill_pace = TransferSize::careful(limits.chunk_bytes);
         let mut replica = Self {
             node,
             shard,

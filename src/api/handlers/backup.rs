@@ -23,7 +23,7 @@ use crate::api::limits::Permit;
 use crate::api::parameters::Params;
 use crate::api::response::{CLUSTER_REVISION, HandlerResult};
 use crate::backup;
-use crate::driver::aside;
+use crate::driver::run_blocking;
 use crate::engine::metadata::check::check;
 use crate::engine::metadata::{Metadata, view};
 
@@ -63,7 +63,7 @@ pub(crate) async fn snapshot(State(app): State<Arc<App>>, params: Params) -> Han
 async fn check_state(state: &Arc<Metadata>) -> Result<(), HttpError> {
     let state = Arc::clone(state);
     // The check walks the whole state, so it must not block other requests.
-    let violations = aside(move || check(&state))
+    let violations = run_blocking(move || check(&state))
         .await
         .map_err(|e| HttpError::new(ErrorCode::Internal, format!("cannot validate the state: {e}")))?;
     let Some(first) = violations.first() else { return Ok(()) };

@@ -20,7 +20,7 @@ use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::driver::aside;
+use crate::driver::run_blocking;
 use crate::engine::admission::collections::{
     check_known_fields, check_look_up, plan_aliases, plan_creation, plan_drop, plan_update,
 };
@@ -111,7 +111,7 @@ pub(super) async fn health(
     }
     let state = app.published();
     let view = app.leader_view().or_else(|| (consistency == Consistency::Stale).then(Arc::default))?;
-    aside(move || Assessor::new(&state, &view).assess(&row)).await.ok()
+    run_blocking(move || Assessor::new(&state, &view).assess(&row)).await.ok()
 }
 
 fn ends_wait(collection: &Collection, consistency: Consistency) -> bool {
@@ -260,7 +260,7 @@ async fn described(
     };
     let failed =
         |error| HttpError::new(ErrorCode::Internal, format!("cannot describe the collections: {error}"));
-    let mut collections: Vec<Collection> = aside(describe_all).await.map_err(failed)?;
+    let mut collections: Vec<Collection> = run_blocking(describe_all).await.map_err(failed)?;
     app.settlements.confirm(&mut collections).await;
     Ok(collections)
 }

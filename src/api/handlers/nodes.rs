@@ -27,7 +27,7 @@ use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::driver::aside;
+use crate::driver::run_blocking;
 use crate::engine::admission::nodes::{check_removal, plan_maintenance};
 use crate::engine::coordinator::maintenance::stop_safety;
 use crate::engine::coordinator::release;
@@ -150,7 +150,7 @@ async fn details(
     // After a stale read, this node may have been deposed without knowing it.
     let view = view.filter(|_| consistency == Consistency::Linearizable);
     let (state, row) = (Arc::clone(state), row.clone());
-    let stop = aside(move || stop_safety(&state, view.as_deref(), &row, now)).await;
+    let stop = run_blocking(move || stop_safety(&state, view.as_deref(), &row, now)).await;
     node.stop = stop.map_err(|_| HttpError::stopping())?;
     Ok(node)
 }

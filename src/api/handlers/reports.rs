@@ -166,7 +166,7 @@ async fn hold_minority_proposals(app: &App, node: &NodeId, reports: &[Report]) {
         let (state, times) = (app.published(), (arrived_ms, app.coordinator.now().boot_ms));
         reports.iter().take(MAX_BATCH).any(|report| must_wait(&state, view, (node, report), times))
     };
-    while app.coordinator.look(any_must_wait) == Some(true) {
+    while app.coordinator.with_leader_view(any_must_wait) == Some(true) {
         tokio::time::sleep(HOLD_POLL).await;
     }
 }

@@ -116,7 +116,7 @@ async fn survey(
     // Query all members, since a rejected data node may have contacted only one follower.
     let reports = self_report::collect(app, &members::members(app), &[]).await;
     let refusals = restore::refusals(reports.into_iter().flatten().flat_map(|report| report.findings));
-    let (leadership, leader_view) = app.coordinator.heard().ok_or_else(HttpError::no_leader)?;
+    let (leadership, leader_view) = app.coordinator.fenced_view().ok_or_else(HttpError::no_leader)?;
     let (leader_view, returns) = (Arc::unwrap_or_clone(leader_view), recovery::returns(app, state));
     // After the view, so that these are at least as new.
     let collections = app.coordinator.collection_reports();

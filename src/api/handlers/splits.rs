@@ -55,8 +55,9 @@ async fn admit(app: &App, split: &NewSplit) -> Result<SplitCommand, HttpError> {
         let state = app.published();
         let row = state.shard(split.shard).ok_or_else(|| no_shard(&state, split.shard))?;
         check_initialized(&state, split.shard, split.if_epoch)?;
-        let planned =
-            app.coordinator.look(|view| check_split(&state, view, row).map(|()| split.plan(&state, view)));
+        let planned = app
+            .coordinator
+            .with_leader_view(|view| check_split(&state, view, row).map(|()| split.plan(&state, view)));
         match planned.ok_or_else(HttpError::no_leader)?? {
             Some(command) => return Ok(command),
             None if Instant::now() >= deadline => return Err(unreported_partitions(split.shard).into()),

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::pace::Pace;
+use super::pace::RateLimit;
 use crate::engine::metadata::Metadata;
 
 /// The time that is set aside for a response. With the next request, it takes about 100 us, so the responses get a fifth of a core.
@@ -35,7 +35,7 @@ pub(crate) struct AssignmentPolls {
     waiting: Polls,
     /// The first poll starts the task that wakes them.
     task: Once,
-    pace: Pace,
+    pace: RateLimit,
 }
 
 impl AssignmentPolls {
@@ -44,7 +44,7 @@ impl AssignmentPolls {
             published,
             waiting: Polls::default(),
             task: Once::new(),
-            pace: Pace::new(ALLOWANCE, MAX_DELAY),
+            pace: RateLimit::new(ALLOWANCE, MAX_DELAY),
         }
     }
 

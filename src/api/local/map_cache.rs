@@ -18,7 +18,7 @@ use ruvector_cluster_protocol::ids::Revision;
 use tokio::sync::watch;
 
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
-use crate::driver::aside;
+use crate::driver::run_blocking;
 use crate::engine::metadata::{Metadata, view};
 
 /// The content encoding of a response body.
@@ -130,7 +130,7 @@ impl MapCache {
             *maps.cached() = Some(encoded.clone());
             Ok(encoded)
         };
-        aside(work).await.map_err(failed)?
+        run_blocking(work).await.map_err(failed)?
     }
 
     fn cached_at(&self, revision: Revision, coding: Coding) -> Option<EncodedMap> {

@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::map_cache::gzip;
-use super::pace::Pace;
+use super::pace::RateLimit;
 use crate::api::error::{ErrorCode, HttpError};
-use crate::driver::{Coordinator, aside};
+use crate::driver::{Coordinator, run_blocking};
 use crate::engine::metadata::Metadata;
 use crate::engine::metadata::view::{self, ChangedRows};
 use crate::state_machine::ChangeLog;
@@ -64,7 +64,7 @@ impl Encoded {
             GzDecoder::new(&self.body[..]).read_to_end(&mut json).map_err(failed)?;
             Ok(Self { body: json.into(), is_gzipped: false, ..self })
         };
-        aside(inflate).await.map_err(failed)?
+        run_blocking(inflate).await.map_err(failed)?
     }
 }
 
@@ -174,7 +174,7 @@ impl MapFeed {
             let rows = changed_rows(&changes, from, &state, usize::MAX)?.unwrap_or_default();
             Ok(cache.add(encode(&state, from, rows)?))
         };
-        aside(work).await.map_err(failed)?
+        run_blocking(work).await.map_err(failed)?
     }
 }
 
@@ -183,9 +183,9 @@ async fn send_rounds(
     rounds: watch::Sender<Arc<Metadata>>,
     is_overloaded: impl Fn() -> bool,
 ) {
-    let pace = Pace::new(ALLOWANCE, MAX_PAUSE);
+    let pace = RateLimit::new(ALLOWANCE, MAX_PAUSE);
     // A client may wait for its map to reach the revision of any write. Such rounds must not delay those with changes.
-    let pace_without_changes = Pace::new(ALLOWANCE, MAX_PAUSE);
+    let pace_without_changes = RateLimit::new(ALLOWANCE, MAX_PAUSE);
     loop {
         let sent = rounds.borrow().revision();
         if published.wait_for(|state| state.revision() > sent).await.is_err() {

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::unstable::LeakyBucket;
 use tokio::time::Instant;
 
 /// The rate limit of one kind of work.
-pub(crate) struct Pace {
+pub(crate) struct RateLimit {
     /// The costs that a burst may have without any delay.
     allowance: Duration,
     /// No work is delayed for longer, however much there is. That keeps the delay below the clients' timeouts.
@@ -20,7 +20,7 @@ pub(crate) struct Pace {
     bucket: Mutex<LeakyBucket>,
 }
 
-impl Pace {
+impl RateLimit {
     pub(crate) fn new(allowance: Duration, max_delay: Duration) -> Self {
         Self { allowance, max_delay, created: Instant::now(), bucket: Mutex::default() }
     }
@@ -57,7 +57,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn burst_passes_and_the_rest_is_spread_within_the_longest_delay() {
         let ms = Duration::from_millis;
-        let pace = Pace::new(ms(30), ms(25));
+        let pace = RateLimit::new(ms(30), ms(25));
         let delays = || (0..7).map(|_| pace.charge(ms(10)).as_millis()).collect::<Vec<_>>();
         assert_eq!(delays(), [0, 0, 0, 10, 20, 25, 25]);
         tokio::time::advance(ms(55)).await;

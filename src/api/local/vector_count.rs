@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::operator::VectorCount;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::driver::aside;
+use crate::driver::run_blocking;
 use crate::engine::health::vectors;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
@@ -42,6 +42,6 @@ impl VectorCountCache {
             *cached = Some((count, started + MAX_CACHED_FOR.min(started.elapsed() * CACHE_FACTOR)));
             count
         };
-        aside(count).await.ok()
+        run_blocking(count).await.ok()
     }
 }

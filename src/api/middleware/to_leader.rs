@@ -15,7 +15,7 @@ use super::body::RequestBody;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::limits::Place;
+use crate::api::limits::PermitKind;
 use crate::api::local::read_queue::Row;
 use crate::api::peers::Peers;
 use crate::api::peers::batched_reads;
@@ -30,9 +30,9 @@ const QUICK_BODY_BYTES: usize = 128 << 10;
 
 /// Returns `false` for a read that is served locally. Stale reads need no leader, and long polls wait locally before they query
 /// it.
-pub(super) fn needs_leader(kind: Place, uri: &Uri) -> bool {
+pub(super) fn needs_leader(kind: PermitKind, uri: &Uri) -> bool {
     let is_local = |pair: &str| pair == "consistency=stale" || pair.starts_with("wait_ms=");
-    kind != Place::LeaderRead || !uri.query().unwrap_or_default().split('&').any(is_local)
+    kind != PermitKind::LeaderRead || !uri.query().unwrap_or_default().split('&').any(is_local)
 }
 
 /// Runs the request locally on the leader, or forwards it.
@@ -40,7 +40,7 @@ pub(super) async fn serve(
     route: &Route,
     request: &mut Incoming<'_>,
     body: &mut RequestBody,
-    kind: Place,
+    kind: PermitKind,
     recheck: Option<&Authorization>,
 ) -> Result<Response, HttpError> {
     let (app, parts) = (request.app, request.parts);
@@ -52,7 +52,7 @@ pub(super) async fn serve(
     let deadline = LeaderWait::deadline();
     let mut failed_attempt = None;
     if leads {
-        if kind == Place::NodeWrite && request.body.len() > QUICK_BODY_BYTES {
+        if kind == PermitKind::NodeWrite && request.body.len() > QUICK_BODY_BYTES {
             Box::pin(wait_for_turn(app)).await;
         }
         check_admissible(request, recheck)?;
@@ -77,13 +77,13 @@ async fn wait_for_turn(app: &App) {
 async fn forward_or_retry(
     route: &Route,
     request: &mut Incoming<'_>,
-    kind: Place,
+    kind: PermitKind,
     recheck: Option<&Authorization>,
     mut wait: LeaderWait<'_>,
     mut failed_attempt: Option<Box<Response>>,
 ) -> Result<Response, HttpError> {
     let (app, parts, is_forwarded) = (request.app, request.parts, request.is_forwarded());
-    let is_read = kind == Place::LeaderRead;
+    let is_read = kind == PermitKind::LeaderRead;
     let row = if is_read { Row::of(&parts.method, &parts.uri) } else { None };
     let may_forward = !is_forwarded && (is_read || !parts.headers.contains_key(X_NO_FORWARD));
     // On 421, the forwarding node retries with the next leader.

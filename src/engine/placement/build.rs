@@ -304,10 +304,10 @@ impl<'a> Source<'a> {
             .filter_map(|(id, status, own)| Some((id, (status, collection_ids.binary_search(&own).ok()?))))
             .unzip();
         let gathered = Gathered::of(self, nodes, &ids, factors.iter().copied().max().unwrap_or(0));
-        let ailing = self.conditions().ailing();
+        let impaired = self.conditions().impaired();
         let spec = |(place, (id, (status, collection))): (usize, (&ShardId, &(ShardStatus, usize)))| {
             // An active shard has the wanted number of in-sync copies on live nodes, so each gathered copy is in sync.
-            let is_whole = *status == ShardStatus::Active && !ailing.contains(id);
+            let is_whole = *status == ShardStatus::Active && !impaired.contains(id);
             let whole = gathered.whole(place, factors[*collection]).filter(|_| is_whole);
             let unassigned = || ShardSpec::of(ShardUse::Unassigned, Copies::new());
             let mut spec = match whole {

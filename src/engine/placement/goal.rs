@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::objective::{Doubt, Loads};
+use super::objective::{Loads, NoiseMargin};
 use super::problem::{Action, NodeIndex, Step, Why};
 use super::space::Machine;
 
@@ -55,7 +55,7 @@ pub(crate) struct Goal<'a> {
     pub(crate) counts_upto: u64,
     /// Whether resources come before counts in a large cluster. Only tests turn it off, to check the exchanges that keep counts even.
     pub(crate) may_unbalance_counts: bool,
-    pub(crate) doubt_of_counts: Doubt,
+    pub(crate) noise_of_counts: NoiseMargin,
     pub(crate) shedding: Stage,
     /// For memory and disk.
     pub(crate) bytes: Stage,

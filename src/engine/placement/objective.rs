@@ -76,19 +76,19 @@ impl Loads {
     }
 }
 
-/// How far a gain distrusts the measurements.
+/// The error of the measurements that a gain must exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    /// Not at all.
+pub(crate) enum NoiseMargin {
+    /// They count as exact.
     None,
     /// Each load that moves may be off by 5%.
-    Some,
+    Narrow,
     /// It may be off by 10%, and the target may be fuller than reported. Balancing starts only with such a gain. It ends only
-    /// when even the smaller doubt leaves none, so noise can't start it again.
-    Much,
+    /// when even the narrow margin leaves none, so noise can't start it again.
+    Wide,
 }
 
-/// How much fuller a target may be under [`Doubt::Much`], in thousandths of its share.
+/// How much fuller a target may be under [`NoiseMargin::Wide`], in thousandths of its share.
 const UNSEEN: Amounts = [20, 20, 50];
 
 /// Converts thousandths to a ratio.
@@ -376,7 +376,7 @@ impl Objective {
         nodes: (NodeIndex, NodeIndex),
         (given, returned): (Amounts, Amounts),
     ) -> (i128, i128) {
-        let [memory, disk, load] = self.gains(nodes, (given, returned), Doubt::None);
+        let [memory, disk, load] = self.gains(nodes, (given, returned), NoiseMargin::None);
         let nearer = |it: Resource| self.approach(nodes, it, given[it as usize] - returned[it as usize]);
         (
             memory + disk + load / 4 + nearer(Resource::Memory) + 3 * nearer(Resource::Disk),
@@ -401,16 +401,16 @@ impl Objective {
         &self,
         (from, to): (NodeIndex, NodeIndex),
         (given, returned): (Amounts, Amounts),
-        doubt: Doubt,
+        noise: NoiseMargin,
     ) -> [i128; 3] {
         Resource::ALL.map(|resource| {
             let at = resource as usize;
             let (net, gross) = (given[at] - returned[at], given[at] + returned[at]);
-            let error = if at == LOAD { gross * doubt as i64 / 20 } else { 0 };
+            let error = if at == LOAD { gross * noise as i64 / 20 } else { 0 };
             let falls = |node: NodeIndex, change: i64| {
                 let used = self.used[node][at];
                 let unseen =
-                    if doubt == Doubt::Much && change > 0 { (UNSEEN[at] << PLACES) / 1_000 } else { 0 };
+                    if noise == NoiseMargin::Wide && change > 0 { (UNSEEN[at] << PLACES) / 1_000 } else { 0 };
                 let term = |amount| self.term(node, resource, self.ratio(node, resource, amount) + unseen);
                 term(used) - term(used + change)
             };

@@ -12,7 +12,7 @@ use super::goal::{Goal, Recent, Stage};
 use super::hashed::Orders;
 use super::layout::Layout;
 use super::loads::{LoadUnit, recent};
-use super::objective::{Doubt, FLOOR_BYTES, Loads, Objective};
+use super::objective::{FLOOR_BYTES, Loads, NoiseMargin, Objective};
 use super::problem::{Action, Problem, Step, Tolerance};
 use super::solve::{Balancing, Solution, solve_by_orders, solve_for};
 use super::space::Machine;
@@ -115,7 +115,7 @@ impl PlanOptions {
             hot_factor: policy.hot_factor.0,
             counts_upto: self.balancing(policy).unwrap_or(Balancing::FULL).stop.upto_thousandths,
             may_unbalance_counts: true,
-            doubt_of_counts: if is_starting { Doubt::Much } else { Doubt::None },
+            noise_of_counts: if is_starting { NoiseMargin::Wide } else { NoiseMargin::None },
             shedding: bytes,
             bytes,
             load: if self.load == LoadMoves::Watched { Stage::Watched } else { Stage::Begun },

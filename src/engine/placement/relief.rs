@@ -20,7 +20,7 @@ use super::change::ChangeKind;
 use super::count_limits::CountLimits;
 use super::goal::Goal;
 use super::layout::Layout;
-use super::objective::{Doubt, Objective, Resource, counts, ratio_of};
+use super::objective::{NoiseMargin, Objective, Resource, counts, ratio_of};
 use super::problem::{NodeIndex, ShardUse, Why};
 pub(crate) use rating::LEAST_GAIN;
 use rating::{Candidate, Choice, HAND_OVERS_PER_TRANSFER, Rated};
@@ -56,7 +56,7 @@ pub(crate) struct Search<'s> {
     pub(crate) resources: &'s [Resource],
     /// Only nodes whose pressure is above this many thousandths are relieved.
     pub(crate) above: u64,
-    pub(crate) doubt: Doubt,
+    pub(crate) noise: NoiseMargin,
     /// False if it makes only handovers.
     pub(crate) may_transfer: bool,
     /// Whether it also tries the shards that only a later plan may change.

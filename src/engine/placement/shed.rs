@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use super::change::{Change, ChangeKind, may_move};
 use super::goal::{Goal, Stage};
 use super::layout::{Counting, Layout};
-use super::objective::{Doubt, counts};
+use super::objective::{NoiseMargin, counts};
 use super::problem::{NodeIndex, ShardUse, Why};
 use super::relief::MAX_STEPS;
 use super::space::{Machine, Size, Space};
@@ -99,7 +99,7 @@ fn next(
             may_move(layout, shard, from, *to) && layout.keeps_margin(goal, *to, size(shard))
         };
         let rank = |to: &NodeIndex| {
-            let gain: i128 = objective.gains((from, *to), amounts, Doubt::None).iter().sum();
+            let gain: i128 = objective.gains((from, *to), amounts, NoiseMargin::None).iter().sum();
             (Reverse(gain), Reverse(layout.space()[*to].least().unwrap_or(u64::MAX)))
         };
         if let Some(to) = targets.iter().copied().filter(fits).min_by_key(rank) {

@@ -22,7 +22,7 @@ use super::forced::{self, Unplaced};
 use super::goal::{Goal, Stage};
 use super::hashed::{self, Orders};
 use super::layout::{CountScope, Layout, Unit};
-use super::objective::{Doubt, FLOOR_BYTES, Objective, Resource};
+use super::objective::{FLOOR_BYTES, NoiseMargin, Objective, Resource};
 use super::parallel::parallelize;
 use super::primaries::{self, balance_primaries};
 use super::problem::{Blocked, Problem, Step, Tolerance};
@@ -280,11 +280,11 @@ fn balance_resources(layout: &mut Layout<'_>, goal: &Goal<'_>) -> Option<Pending
     let all = Search {
         resources: &Resource::ALL,
         above: goal.stop,
-        doubt: Doubt::Some,
+        noise: NoiseMargin::Narrow,
         may_transfer: true,
         looks_ahead: false,
     };
-    let begins = |resources| Search { resources, above: goal.start, doubt: Doubt::Much, ..all };
+    let begins = |resources| Search { resources, above: goal.start, noise: NoiseMargin::Wide, ..all };
     let widest = if [goal.bytes, goal.load].contains(&Stage::Begun) { all } else { begins(all.resources) };
     let are_transfers_costly = layout.puts_resources_first(goal);
     let Some(mut relief) = Relief::of(layout, goal, widest) else { return Some(Pending::default()) };

@@ -14,10 +14,10 @@ use super::*;
 use crate::folder::{Entry, Form};
 use crate::kind::Page;
 use crate::manifest::{Content, Header, RUN, decode, encode};
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::segment::Builder;
 
-pub(crate) const PACE: Pace = Pace { parallel: 2, max_rate: None };
+pub(crate) const PACE: LoadLimits = LoadLimits { parallel: 2, max_rate: None };
 
 /// Backups that were made in format 1 must stay readable, so never change these bytes.
 const POINTS: &[u8] = b"\x01\0\0\0\x10\0\0\0a\0\0\x80\x3f\0\0\0\xc0{\"z\":1.50,\"a\":1}\

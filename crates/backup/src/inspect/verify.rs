@@ -8,7 +8,7 @@ use crate::UsageError;
 use crate::catalog::{Catalog, Filter, complete_in};
 use crate::folder::{Folder, Form};
 use crate::manifest::{Saved, Totals};
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::progress::{Progress, counted, print_line};
 use crate::store::StoreError;
 
@@ -25,7 +25,7 @@ pub(super) struct Report {
 
 struct Verifier<'a> {
     catalog: &'a Catalog,
-    pace: Pace,
+    pace: LoadLimits,
     noun: &'static str,
     report: Report,
     store_failures: u32,
@@ -36,7 +36,7 @@ pub(super) async fn verify(
     catalog: &Catalog,
     filter: &Filter,
     names: &[String],
-    pace: Pace,
+    pace: LoadLimits,
     noun: &'static str,
 ) -> anyhow::Result<Report> {
     let folders = catalog.matching(filter)?;

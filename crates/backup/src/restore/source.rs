@@ -17,7 +17,7 @@ use crate::catalog::select::Choice;
 use crate::catalog::{Catalog, Part, complete_in};
 use crate::kind::Row;
 use crate::manifest::{Plan, plan_name};
-use crate::pace::{Limiter, Pace};
+use crate::pace::{Limiter, LoadLimits};
 use crate::progress::{Progress, print_line};
 
 /// A tenth of a node's limit, so that a request finishes well within the node's deadline of 10 s.
@@ -42,7 +42,7 @@ impl<'a> Source<'a> {
     pub(super) async fn open(
         catalog: &'a Catalog,
         choice: Choice<'a>,
-        pace: Pace,
+        pace: LoadLimits,
         noun: &'static str,
     ) -> anyhow::Result<Self> {
         let limiter = pace.limiter();

@@ -19,7 +19,7 @@ use crate::client::{Client, RequestError};
 use crate::cluster::Cluster;
 use crate::folder::{Entry, Folder};
 use crate::manifest::{Header, Plan, Saved, Totals, new_token};
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::progress::{Progress, counted, print_line};
 use crate::source::{Source, lineages_of, live_primary, pieces_of};
 use crate::store::{Store, StoreError};
@@ -63,7 +63,7 @@ impl Run {
     pub(super) async fn start(
         cluster: Cluster,
         store: Store,
-        pace: Pace,
+        pace: LoadLimits,
         on_lost: OnLost,
         header: &Header,
     ) -> anyhow::Result<Self> {

@@ -29,7 +29,7 @@ use crate::kind::{Kind, Layout, Page, Row};
 use crate::manifest::{
     COMPLETE, Header, Plan, RUN, Saved, Totals, UNFINISHED, encode, is_backup_id, new_backup_id, new_token,
 };
-use crate::pace::Pace;
+use crate::pace::LoadLimits;
 use crate::progress::Progress;
 use crate::segment::Builder;
 use crate::source::Source;
@@ -86,8 +86,10 @@ impl Scripted {
             "replication_factor": 1, "nodes": {}, "shards": [],
         });
         let map = Arc::new(CompactMap::from_full(serde_json::from_value(map).unwrap()));
-        let (source, pace) =
-            (Source::new(&HEALTHY, client, CollectionId::DEFAULT, map), Pace { parallel, max_rate: None });
+        let (source, pace) = (
+            Source::new(&HEALTHY, client, CollectionId::DEFAULT, map),
+            LoadLimits { parallel, max_rate: None },
+        );
         let transfer = Transfer { pace, limiter: pace.limiter(), on_lost: self.on_lost, noun: "row" };
         transfer.run(draft, source, ledger, Progress::start("saved")).await
     }

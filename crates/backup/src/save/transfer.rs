@@ -17,7 +17,7 @@ use super::draft::{Draft, Pieces};
 use super::ledger::Ledger;
 use crate::kind::Page;
 use crate::manifest::{Saved, new_token};
-use crate::pace::{Limiter, Pace};
+use crate::pace::{Limiter, LoadLimits};
 use crate::progress::{Progress, describe_lost, print_line};
 use crate::segment::{Builder, record_bytes};
 use crate::source::{PAGE_BYTES, Source};
@@ -37,7 +37,7 @@ const PAGES_PER_S: usize = 4;
 /// What the transfers of all collections have in common.
 #[derive(Clone)]
 pub(super) struct Transfer {
-    pub(super) pace: Pace,
+    pub(super) pace: LoadLimits,
     pub(super) limiter: Limiter,
     pub(super) on_lost: OnLost,
     pub(super) noun: &'static str,

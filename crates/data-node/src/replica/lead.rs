@@ -26,7 +26,7 @@ use super::copy::CopyState;
 use super::in_sync::InSync;
 use super::input::ClientWrite;
 use super::origins::Origins;
-use super::pace::Pace;
+use super::pace::TransferSize;
 use super::peer::{Peer, PeerState};
 use super::rollback::Yielding;
 use super::tail::Tail;
@@ -88,7 +88,7 @@ pub(super) struct Lead {
     prepared: Option<MigrationId>,
     pub(super) in_sync: InSync,
     /// The initial pace of the stream to each copy.
-    pace: Pace,
+    pace: TransferSize,
 }
 
 impl Lead {
@@ -114,7 +114,7 @@ impl Lead {
             peers: BTreeMap::new(),
             prepared: None,
             in_sync: InSync::new(assignment),
-            pace: Pace::full(limits.batch_bytes as u64),
+            pace: TransferSize::full(limits.batch_bytes as u64),
         }
     }
 
@@ -272,7 +272,7 @@ impl Lead {
     }
 
     /// Returns the next writes after `position`: as many bytes as `pace` allows, exceeded by at most one write.
-    fn batch_after(&self, position: Position, pace: Pace, limits: &Limits) -> Vec<LogEntry> {
+    fn batch_after(&self, position: Position, pace: TransferSize, limits: &Limits) -> Vec<LogEntry> {
         let mut bytes = 0;
         let fits = |entry: &&LogEntry| {
             let fits = bytes < pace.bytes();

@@ -16,12 +16,12 @@ const UNDIVIDED: u64 = 16;
 
 /// The size of the next transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Pace {
+pub(crate) struct TransferSize {
     bytes: u64,
     most: u64,
 }
 
-impl Pace {
+impl TransferSize {
     /// Starts with a size that suits slow links.
     pub(crate) fn careful(most: u64) -> Self {
         Self { bytes: FIRST.min(most), most }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     /// Simulates transfers over a link of `bytes_per_ms`, and returns how long a transfer takes in the end.
-    fn settle(pace: &mut Pace, bytes_per_ms: u64) -> u64 {
+    fn settle(pace: &mut TransferSize, bytes_per_ms: u64) -> u64 {
         for _ in 0..12 {
             pace.moved(pace.bytes(), pace.bytes() / bytes_per_ms);
         }
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn transfer_size_adapts_to_link_speed() {
-        let mut pace = Pace::careful(1 << 20);
+        let mut pace = TransferSize::careful(1 << 20);
         assert!((500..=1_100).contains(&settle(&mut pace, 100)), "{pace:?}");
         settle(&mut pace, 100_000);
         assert_eq!(pace.bytes(), 1 << 20);
@@ -87,13 +87,13 @@ mod tests {
 
     #[test]
     fn small_transfers_are_ignored_and_size_is_clamped() {
-        let mut pace = Pace::full(1 << 20);
+        let mut pace = TransferSize::full(1 << 20);
         pace.moved(100, 5_000);
         pace.failed(100);
         assert_eq!(pace.bytes(), 1 << 20);
         (0..20).for_each(|_| pace.failed(1 << 20));
         assert_eq!(pace.bytes(), LEAST);
-        let mut tiny = Pace::careful(10);
+        let mut tiny = TransferSize::careful(10);
         tiny.moved(10, 0);
         tiny.failed(1 << 20);
         assert_eq!(tiny.bytes(), 10);

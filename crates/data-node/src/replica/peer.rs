@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
 use super::fencing::Confirmations;
-use super::pace::Pace;
+use super::pace::TransferSize;
 use super::wire::{Alignment, Answer};
 use super::{CallId, Limits, OpId};
 
@@ -61,7 +61,7 @@ pub(super) struct Peer {
     pub(super) quiet_until_ms: u64,
     pub(super) sent_ms: u64,
     /// The transfer size for its link.
-    pub(super) pace: Pace,
+    pub(super) pace: TransferSize,
     /// Bytes of the last request.
     sent_bytes: u64,
     /// Whether the copy was required when the last request was sent.
@@ -82,7 +82,7 @@ pub(super) enum Learned {
 }
 
 impl Peer {
-    pub(super) fn new(at: NodeAddr, incarnation: Incarnation, now_ms: u64, pace: Pace) -> Self {
+    pub(super) fn new(at: NodeAddr, incarnation: Incarnation, now_ms: u64, pace: TransferSize) -> Self {
         Self {
             at,
             incarnation,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ruvector_cluster_data_node::node::SearchFault;
 use ruvector_cluster_data_node::replica::Key;
 
-use super::pace::Pace;
+use super::pace::BatchSizer;
 use super::queue::{Kind, Queue};
 
 /// An index that needs at most this long to catch up is ready for a handover or a cut.
@@ -39,8 +39,8 @@ pub(super) struct Backlog {
     /// The [`end`](Backlog::end) after the last comparison.
     compared: u64,
     /// An index may remove keys far faster than it adds them, or far more slowly.
-    put_pace: Pace,
-    removal_pace: Pace,
+    put_pace: BatchSizer,
+    removal_pace: BatchSizer,
     late_since_ms: Option<u64>,
     /// Whether the index has ever received all keys of a comparison.
     was_filled: bool,
@@ -54,7 +54,7 @@ impl Backlog {
     pub(super) fn new(call_timeout: Duration, now_ms: u64) -> Self {
         let (queue, unsent, taken, compared, failure) = Default::default();
         let (put_pace, removal_pace, late_since_ms) =
-            (Pace::new(call_timeout), Pace::new(call_timeout), Some(now_ms));
+            (BatchSizer::new(call_timeout), BatchSizer::new(call_timeout), Some(now_ms));
         Self {
             phase: Phase::Closed,
             queue,

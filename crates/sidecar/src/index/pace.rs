@@ -16,7 +16,7 @@ const TIMEOUT_MARGIN: u32 = 5;
 const DECAY: f64 = 0.7;
 
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct BatchSizer {
     call_timeout: Duration,
     /// Decayed sums over the batches.
     seconds: f64,
@@ -24,7 +24,7 @@ pub(super) struct Pace {
     fastest: Duration,
 }
 
-impl Pace {
+impl BatchSizer {
     pub(super) fn new(call_timeout: Duration) -> Self {
         Self { call_timeout, seconds: 0.0, keys: 0.0, fastest: Duration::MAX }
     }
@@ -58,7 +58,7 @@ mod tests {
 
     /// Returns the size and the duration that batches converge to.
     fn settled(overhead_ms: u64, key_us: u64) -> (usize, Duration) {
-        let mut pace = Pace::new(Duration::from_secs(5));
+        let mut pace = BatchSizer::new(Duration::from_secs(5));
         let time = |keys: usize| Duration::from_micros(overhead_ms * 1_000 + key_us * keys as u64);
         for _ in 0..20 {
             let keys = pace.batch_keys();

@@ -81,7 +81,7 @@ pub(crate) async fn observe_registration(
     if state.restored().is_none() {
         return Ok(());
     }
-    let had_heartbeat = app.coordinator.look(|leader_view| leader_view.nodes.contains_key(node));
+    let had_heartbeat = app.coordinator.with_leader_view(|leader_view| leader_view.nodes.contains_key(node));
     if app.arrivals.observe_registration(node, incarnation, had_heartbeat.unwrap_or(true)) {
         let command = recovery::plan_next_generation(bootstrapped(&state)?);
         propose(app, caller, None, command).await?;

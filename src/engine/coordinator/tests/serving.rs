@@ -68,7 +68,7 @@ impl World {
     pub(super) fn check_lists_of_conditions(&self) {
         let conditions = self.leader_view.conditions(&self.metadata);
         let live = |node: &&NodeId| self.metadata.is_alive(node);
-        let (ailing, mut refused) = (conditions.ailing(), BTreeSet::new());
+        let (impaired, mut refused) = (conditions.impaired(), BTreeSet::new());
         let listed: Vec<_> = Cause::all().map(|cause| (cause, conditions.shards([cause]))).collect();
         for shard in self.metadata.shards() {
             for node in shard.copies().filter(live) {
@@ -85,7 +85,7 @@ impl World {
                     Need::Receive,
                 ];
                 let is_fine = needs.into_iter().all(|need| conditions.allows(node, shard.id, need));
-                assert!(is_fine || ailing.contains(&shard.id), "{node} in {}", shard.id);
+                assert!(is_fine || impaired.contains(&shard.id), "{node} in {}", shard.id);
             }
             let is_refused = |node| conditions.refuses(node, shard.id, Need::KeepPrimary);
             if !shard.lost && shard.primary.iter().filter(live).any(is_refused) {

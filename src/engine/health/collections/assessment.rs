@@ -182,7 +182,7 @@ impl<'a> Assessor<'a> {
     fn find_suspects(&self) -> BTreeMap<CollectionId, Vec<&'a ShardRow>> {
         let state = self.state;
         let conditions = self.view.conditions(state);
-        let mut shards = conditions.ailing();
+        let mut shards = conditions.impaired();
         shards.extend(state.incomplete_shards().map(|row| row.id));
         for row in state.nodes() {
             let is_impaired = row.is_down()

@@ -126,7 +126,7 @@ impl<'a> Conditions<'a> {
     }
 
     /// Returns the shards for which a condition of a live node may mean more than to avoid that node.
-    pub(crate) fn ailing(self) -> BTreeSet<ShardId> {
+    pub(crate) fn impaired(self) -> BTreeSet<ShardId> {
         let matters = |effects: &[Effect; 7]| effects.iter().any(|effect| *effect >= Effect::Wait);
         let rows = TABLE.iter().filter(|(cause, effects)| *cause != Cause::Down && matters(effects));
         self.shards(rows.map(|(cause, _)| *cause))

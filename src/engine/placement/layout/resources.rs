@@ -15,7 +15,7 @@ use std::cell::Cell;
 
 use super::{Layout, Unit};
 use crate::engine::placement::goal::Goal;
-use crate::engine::placement::objective::{Doubt, FLOOR_BYTES, Loads, Objective, as_gain, ratio_of};
+use crate::engine::placement::objective::{FLOOR_BYTES, Loads, NoiseMargin, Objective, as_gain, ratio_of};
 use crate::engine::placement::pairing::is_settled;
 use crate::engine::placement::problem::{NodeIndex, Problem};
 use crate::engine::placement::space::{Machine, Size, Space};
@@ -36,7 +36,7 @@ fn bulky_bytes(problem: &Problem, mean_bytes: u64) -> Option<u64> {
 /// The conditions for a step that balances counts.
 #[derive(Debug)]
 pub(super) struct Guard {
-    doubt: Doubt,
+    noise: NoiseMargin,
     /// By node.
     margins: Vec<Size>,
     may_fill: Vec<bool>,
@@ -62,7 +62,7 @@ impl Layout<'_> {
             objective.nodes().map(|node| objective.level_of_bytes(node) < underfull).collect();
         self.being_filled(goal).for_each(|node| may_fill[node] = true);
         self.guard = Some(Guard {
-            doubt: goal.doubt_of_counts,
+            noise: goal.noise_of_counts,
             margins: goal.machines.iter().map(|machine| machine.total.margin()).collect(),
             may_fill,
             parts: objective.parts(),
@@ -153,7 +153,7 @@ impl Layout<'_> {
         };
         let may_transfer = || (!self.is_bulky(shard) || fills()) && self.rates_truly(shard, from, to);
         let is_harmless = (unit == Unit::Primaries || may_transfer())
-            && objective.gains(nodes, amounts, guard.doubt).iter().sum::<i128>() >= 0;
+            && objective.gains(nodes, amounts, guard.noise).iter().sum::<i128>() >= 0;
         let against_cap =
             |node: NodeIndex| self.against_loose_cap(self.scope_of(shard), node, guard.parts[node]);
         let has_gathered = || unit == Unit::Copies && against_cap(from).is_gt() && against_cap(to).is_lt();

@@ -121,7 +121,7 @@ impl Relief<'_, '_> {
                 i128::from(objective.of_copy(one.shard, true)[Resource::Load as usize]) > self.hot_from;
             for other in returned.unwrap_or(&nothing) {
                 let change = Change { kind, shard: one.shard, from, to, back: returned.map(|_| other.shard) };
-                let mut gains = objective.gains((from, to), (one.amounts, other.amounts), search.doubt);
+                let mut gains = objective.gains((from, to), (one.amounts, other.amounts), search.noise);
                 if kind == ChangeKind::Move {
                     self.limit_gains(objective, change, one.amounts, other.amounts, &mut gains);
                 }

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::wire::RebalancePolicy;
 use super::super::balance::Targets;
 use super::super::goal::{Goal, Recent, Stage};
 use super::super::layout::{Layout, Unit};
-use super::super::objective::{Doubt, Loads, Resource};
+use super::super::objective::{Loads, NoiseMargin, Resource};
 use super::super::plan::{PlanOptions, chosen};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
 use super::super::relief::MAX_STEPS;
@@ -32,7 +32,7 @@ pub(super) fn goal(loads: Option<&Loads>) -> Goal<'_> {
         hot_factor: 2_000,
         counts_upto: STOP,
         may_unbalance_counts: true,
-        doubt_of_counts: Doubt::Much,
+        noise_of_counts: NoiseMargin::Wide,
         shedding: Stage::Begun,
         bytes: Stage::Begun,
         load: Stage::Begun,

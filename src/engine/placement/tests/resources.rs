@@ -10,7 +10,7 @@ use ruvector_cluster_effort::quick_or_full;
 
 use super::super::goal::{Goal, Recent};
 use super::super::layout::Layout;
-use super::super::objective::{Doubt, Loads, Resource};
+use super::super::objective::{Loads, NoiseMargin, Resource};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Why};
 use super::super::solve::{Balancing, solve, solve_for};
 use super::super::space::{Machine, Size, Space};
@@ -255,7 +255,7 @@ fn equal_shards_get_the_plans_that_counts_alone_would() {
                 1 => problem.nodes[0].usage = NodeUse::Draining,
                 _ => problem.nodes[1].capacity = 2_000,
             }
-            let goal = Goal { is_complete: true, doubt_of_counts: Doubt::None, ..goal(None) };
+            let goal = Goal { is_complete: true, noise_of_counts: NoiseMargin::None, ..goal(None) };
             let solution = solve_for(&problem, Some(Balancing::FULL), Some(&goal));
             assert_eq!(
                 solution.steps,
@@ -326,7 +326,7 @@ proptest! {
             objective.nodes().flat_map(|node| Resource::BYTES.map(|resource| objective.factor(node, resource))).max()
         };
         let mut placements = BTreeSet::new();
-        let goal = Goal { machines: &machines, is_complete: is_operator, doubt_of_counts: Doubt::None, ..goal(Some(&loads)) };
+        let goal = Goal { machines: &machines, is_complete: is_operator, noise_of_counts: NoiseMargin::None, ..goal(Some(&loads)) };
         let mut recent = Recent::default();
         for round in 0.. {
             let goal = Goal { recent: &recent, ..goal };

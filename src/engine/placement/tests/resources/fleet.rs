@@ -2,7 +2,7 @@
 
 use super::super::super::goal::{Goal, Recent, Stage};
 use super::super::super::layout::Layout;
-use super::super::super::objective::{Doubt, Loads, Resource};
+use super::super::super::objective::{Loads, NoiseMargin, Resource};
 use super::super::super::problem::{Access, Action, Class, NodeUse, Problem, ShardSpec, Tolerance};
 use super::super::super::resources::held;
 use super::super::super::solve::{Balancing, Solution, solve, solve_for};
@@ -188,15 +188,15 @@ impl Fleet {
         let [start, stop] = [START, STOP].map(|upto_thousandths| Tolerance { upto_thousandths });
         let [_, bytes, load] =
             self.begun.map(|is_begun| if is_begun { Stage::Begun } else { Stage::Watched });
-        let (balancing, doubt_of_counts) = if self.begun[0] {
-            (Balancing::continued(stop), Doubt::None)
+        let (balancing, noise_of_counts) = if self.begun[0] {
+            (Balancing::continued(stop), NoiseMargin::None)
         } else {
-            (Balancing::between(start, stop), Doubt::Much)
+            (Balancing::between(start, stop), NoiseMargin::Wide)
         };
         let goal = Goal {
             machines: &self.machines,
             recent,
-            doubt_of_counts,
+            noise_of_counts,
             shedding: bytes,
             bytes,
             load,
@@ -209,7 +209,7 @@ impl Fleet {
         self.report();
         let goal = Goal {
             machines: &self.machines,
-            doubt_of_counts: Doubt::None,
+            noise_of_counts: NoiseMargin::None,
             is_complete: true,
             ..goal(Some(&self.loads))
         };

@@ -23,12 +23,12 @@ pub(super) fn period_ms(state: &Metadata, trouble: &Trouble) -> u64 {
 }
 
 #[derive(Default)]
-pub(super) struct Gathering {
+pub(super) struct HeartbeatBatches {
     arrived: AtomicUsize,
     has_enough: Notify,
 }
 
-impl Gathering {
+impl HeartbeatBatches {
     /// Waits for the other heartbeats of this period.
     pub(super) async fn wait(&self, period_ms: u64, boot_ms: u64) {
         let Some(passed_ms) = boot_ms.checked_rem(period_ms) else { return };
@@ -50,9 +50,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn heartbeats_wait_for_the_end_of_the_period_unless_they_are_enough() {
         for (count, period_ms, waited_ms) in [(3, 25, 15), (ENOUGH, 25, 0), (3, 0, 0)] {
-            let gathering = Gathering::default();
+            let batching = HeartbeatBatches::default();
             let began = Instant::now();
-            join_all((0..count).map(|_| gathering.wait(period_ms, 1_010))).await;
+            join_all((0..count).map(|_| batching.wait(period_ms, 1_010))).await;
             assert_eq!(began.elapsed().as_millis(), waited_ms);
         }
     }
