@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::wire::MemberRole;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::support::{ControlCluster, DEADLINE, Options, wait_for};
 
@@ -84,4 +86,28 @@ async fn new_cluster_enables_the_command_version_of_its_build() {
         if events.any(|event| event["kind"] == "upgraded") { Ok(()) } else { Err(response.to_string()) }
     })
     .await;
+}
+
+/// Regression: the response named no cluster, so a client of the cluster that had this address before would have accepted it.
+#[tokio::test(flavor = "multi_thread")]
+async fn response_names_a_cluster_that_was_bootstrapped_during_its_request() {
+    let mut cluster = ControlCluster::prepare(Options::default());
+    cluster.spawn(0);
+    let api = cluster.api(0);
+    wait_for("the process to answer", DEADLINE, async || api.get("/livez").await?.ok::<Value>()).await;
+    let body = r#"{"keys": []}"#;
+    let head = format!(
+        "POST /v1/route HTTP/1.1\r\nhost: n1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    let mut stream = TcpStream::connect(cluster.addr(0)).await.unwrap();
+    stream.write_all(head.as_bytes()).await.unwrap();
+
+    cluster.spawn(1);
+    cluster.spawn(2);
+    let view = wait_for("the bootstrap", DEADLINE, async || cluster.view(0).await).await;
+    stream.write_all(body.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(&format!("x-cluster-id: {}", view.cluster_id)), "{response}");
 }

@@ -67,7 +67,9 @@ impl Observation {
             headers.insert(CONTROL_NODES, urls);
         }
         headers.insert(REQUEST_ID, unindexed(self.request_id));
-        if let Some(cluster) = self.cluster {
+        // The node may have bootstrapped a cluster since the request arrived. A client of another one must reject this response.
+        let current = || ClusterIdentity::of(&app.state.borrow(), &parts.headers, &app.cluster_id);
+        if let Some(cluster) = self.cluster.or_else(current) {
             cluster.add_to(headers);
         }
         if !headers.contains_key(CLUSTER_REVISION) {
