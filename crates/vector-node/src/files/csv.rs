@@ -46,6 +46,10 @@ pub(super) struct Csv<R> {
     row: u64,
     /// Other kinds of quoting are common with this delimiter, and neither an option nor quotes in the header rule them out.
     is_quoting_unknown: bool,
+    /// A cell so far has a quote that a CSV writer would have doubled.
+    has_bare_quote: bool,
+    /// A cell so far is in quotes only for a comma or a bar that is not the delimiter. Spreadsheets write that, and so do quotations.
+    has_optional_quotes: bool,
 }
 
 impl<R: BufRead> Csv<R> {
@@ -70,6 +74,8 @@ impl<R: BufRead> Csv<R> {
             is_quoting_unknown: matches!(dialect.delimiter, b'\t' | b'|')
                 && columns.csv.quoting.is_none()
                 && !header.has_quotes,
+            has_bare_quote: false,
+            has_optional_quotes: false,
             header,
             columns,
             metadata,
@@ -159,7 +165,7 @@ impl<R: BufRead> Csv<R> {
     }
 
     /// Refuses a cell whose value depends on the program that wrote the file.
-    fn check_quoting(&self, cells: &[Cell<'_>]) -> anyhow::Result<()> {
+    fn check_quoting(&mut self, cells: &[Cell<'_>]) -> anyhow::Result<()> {
         let metadata = self.metadata.iter().map(|column| column.position);
         for at in metadata.chain(self.header.id).chain(self.header.partition) {
             let text = &*cells[at].text;
@@ -170,6 +176,11 @@ impl<R: BufRead> Csv<R> {
                     "the quotes around `{}` may be a part of the text: pass --quoting csv to remove them; {IF_UNQUOTED}",
                     excerpt(text)
                 );
+                let delimiter = char::from(self.syntax.delimiter);
+                if text.is_empty() || text.contains([delimiter, '\r', '\n', '"']) {
+                    continue;
+                }
+                self.has_optional_quotes = true;
             } else {
                 ensure!(
                     text != POSTGRES_NULL && unescape(text).is_none(),
@@ -177,7 +188,16 @@ impl<R: BufRead> Csv<R> {
                      or --quoting csv to keep them",
                     excerpt(text)
                 );
+                if !text.contains('"') {
+                    continue;
+                }
+                self.has_bare_quote = true;
             }
+            ensure!(
+                !(self.has_bare_quote && self.has_optional_quotes),
+                "some cells are in quotes, and others have quotes in their text: pass --quoting csv to remove the former; \
+                 {IF_UNQUOTED}"
+            );
         }
         Ok(())
     }

@@ -190,7 +190,9 @@ fn misfit_after_the_sample_keeps_its_value_unless_the_type_is_declared() {
 
 #[test]
 fn tsv_whose_quoting_matters_needs_the_option() {
-    let literal: [&[&str]; 5] = [
+    let literal: [&[&str]; 7] = [
+        &["5\" disk", "\"We ship, if it works\""],
+        &["\"We ship, if it works\"", "5\" disk"],
         &["\"We ship,", "if", "it works,\" she said."],
         &["\"We ship,", "if it works\""],
         &["\"Heroes\""],
