@@ -41,8 +41,7 @@ impl Arrivals {
     }
 
     /// Records a registration. `had_heartbeat` says whether the previous incarnation sent a heartbeat. Returns whether the node seems
-    /// to reject the cluster's generation. A node of an older build doesn't report its own generation, and just keeps
-    /// registering.
+    /// to reject the cluster's generation. A node that doesn't report its own generation just keeps registering.
     pub(crate) fn observe_registration(
         &self,
         node: &NodeId,

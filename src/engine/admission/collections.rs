@@ -17,8 +17,8 @@ use crate::engine::metadata::view::collections::{MAX_CONFIG_DEPTH, config_text, 
 /// How long a dropped collection can be undropped, unless the request says otherwise.
 const DEFAULT_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Checks a data node's look-up of a name. A released node finds no partitioned collection in its map, so it would repeat a
-/// successful look-up without a pause until its request times out. It passes a refusal on to its client at once.
+/// Checks a data node's look-up of a name. A node without partitions finds no partitioned collection in its map, so it would
+/// repeat a successful look-up without a pause until its request times out. It passes a refusal on to its client at once.
 pub(crate) fn check_look_up(state: &Metadata, row: &CollectionRow, node: &NodeId) -> Result<(), Refusal> {
     // Other callers send their id too, such as an embedded control node.
     let is_older_gateway = state.supports_collections(node) && !state.supports_partitions(node);

@@ -48,7 +48,7 @@ pub(crate) fn must_wait(
     }
     let (suspicions, conditions) = (leader_view.liveness.suspicions(), leader_view.conditions(metadata));
     let decides_within_ms = Suspicions::decides_within_ms(founded.settings.heartbeat_interval_ms);
-    // A copy that is known to be at fault is dropped at once. The leader keeps no reports about nodes of older builds.
+    // A copy that is known to be at fault is dropped at once. The leader keeps no reports about nodes that only a lease fences.
     let could_take_over = |other: &&NodeId| {
         metadata.is_alive(other)
             && metadata.is_fenced_by_copies(other)

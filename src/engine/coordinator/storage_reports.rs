@@ -111,7 +111,7 @@ impl StorageReports {
             let progress = requests.into_iter().flatten().find(|progress| progress.id == row.id.0);
             // An assigned copy that the node lacks counts as unverified.
             let copies = progress.map_or(assigned, |progress| progress.copies.max(assigned));
-            // An older node ignores the request to compact.
+            // A node may ignore the request to compact.
             let obeyed = progress.filter(|progress| progress.compact || !row.compact);
             let verified = obeyed.map_or(0, |progress| progress.done.saturating_sub(progress.incomplete));
             result.copies = result.copies.saturating_add(copies);

@@ -1,7 +1,7 @@
 //! Finds the few of a node's copies that a heartbeat or a health check has to look at, without visiting the others.
 //!
-//! The summary is stored in [`NodeLoad`](crate::engine::load::NodeLoad), because `LastHeartbeat` is frozen. There is none before a
-//! node's first full list, and all copies are visited then.
+//! The summary is stored in [`NodeLoad`](crate::engine::load::NodeLoad). There is none before a node's first full list, and
+//! all copies are visited then.
 
 use ruvector_cluster_protocol::wire::HeldShard;
 

@@ -38,7 +38,7 @@ pub(super) struct NodeLease {
     /// The node registered under an earlier leader and has sent this one no heartbeat, or has been silent for long.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_unheard: bool,
-    /// Opaque to this module. It is stored here because it ends with the lease entry, and `LeaderView` is frozen.
+    /// Opaque to this module. It is stored here because it ends with the lease entry.
     #[serde(flatten)]
     pub(super) report: Arc<NodeReport>,
     /// When a connection last broke while the node waited for assignments.

@@ -45,7 +45,7 @@ pub struct CollectionsReport {
     /// The last 1,000 collections whose files the node has deleted because they were purged. They are sent when `records` are.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub purged: Vec<StoredCollection>,
-    /// The field `partitions` of the node's registration, which older control nodes may have dropped.
+    /// The field `partitions` of the node's registration. Only a leader of 0.1.17 reads it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub partitions: bool,
 }
