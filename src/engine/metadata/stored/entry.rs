@@ -152,4 +152,15 @@ mod tests {
         assert!(matches!(command, Command::Replayed(Replayed::SetWithoutQuorum { .. })));
         assert!(decode("collection").unwrap_err().to_string().contains("unknown variant"));
     }
+
+    #[test]
+    fn entry_with_the_reserved_key_of_serde_json_is_decoded() {
+        let register = r#"{"node":"a","addr":"a:1","store_id":"s","accept_data_loss":false,
+            "labels":{"$serde_json::private::RawValue":"x"}}"#;
+        let extension =
+            format!(r#"{{"collection":{{"register":{{"register":{register},"named_only":false}}}}}}"#);
+        let json = format!(r#"{{"version":8,"actor":"a","extension":{extension}}}"#);
+        let entry: LogEntry = serde_json::from_str(&json).unwrap();
+        assert!(matches!(entry.command, Command::Replayed(Replayed::RegisterCollections { .. })));
+    }
 }

@@ -1,11 +1,11 @@
 //! The form of the commands from version 5 on in the log: an object whose only key names the subject.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::NodeId;
-use serde::de::{self, DeserializeOwned};
+use serde::de::{self, DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::replayed::Replayed;
 use crate::engine::metadata::attached::TakeOver;
@@ -90,17 +90,18 @@ fn collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Subject<Coll
     )
 }
 
-/// Chooses the type by the command's name. serde's `untagged` would try both types, and lose the cause of an error.
+/// Chooses the type by the command's name. serde's `untagged` would try both types, and lose the cause of an error. A
+/// `Value` would fail on the key that serde_json reserves, which older releases accepted in labels and placement rules.
 fn decode_subject<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     deserializer: D,
     superseded_names: &[&str],
 ) -> Result<Subject<T>, D::Error> {
-    let json = Value::deserialize(deserializer)?;
-    let is_superseded = superseded_names.iter().any(|name| json.get(name).is_some());
-    let decoded = if is_superseded {
-        Replayed::deserialize(&json).map(Subject::Superseded)
+    let raw = Box::<RawValue>::deserialize(deserializer)?;
+    let names = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(raw.get()).unwrap_or_default();
+    let decoded = if superseded_names.iter().any(|name| names.contains_key(*name)) {
+        serde_json::from_str(raw.get()).map(Subject::Superseded)
     } else {
-        T::deserialize(&json).map(Subject::Current)
+        serde_json::from_str(raw.get()).map(Subject::Current)
     };
     decoded.map_err(de::Error::custom)
 }
