@@ -43,7 +43,7 @@ use ruvector_cluster_protocol::origin::AllowedOrigins;
 pub(crate) use app::{App, Setup};
 pub(crate) use error::{HttpError, no_place};
 pub(crate) use limits::Limits;
-pub(crate) use local::pace::Pace;
+pub(crate) use local::pace::RateLimit;
 pub(crate) use peers::codec::{answer_forwarded, is_heartbeat, is_urgent};
 pub use route::{AnsweredBy, Query, Route};
 pub use routes::ROUTES;

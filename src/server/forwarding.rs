@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::FINISH_WAIT;
-use crate::api::{self, HttpError, Pace};
+use crate::api::{self, HttpError, RateLimit};
 
 /// The time that is set aside for a heartbeat on the consensus runtime. It takes about 100 us, so 500 per second get a twentieth of
 /// a thread. Further ones wait on the clients' runtime, like those that arrive directly.
@@ -25,12 +25,12 @@ pub(super) struct Forwarding {
     clients: Option<Handle>,
     router: Mutex<Option<Router>>,
     in_flight: watch::Sender<usize>,
-    heartbeats: Pace,
+    heartbeats: RateLimit,
 }
 
 impl Forwarding {
     pub(super) fn new(clients: Option<Handle>) -> Self {
-        let heartbeats = Pace::new(HEARTBEAT_ALLOWANCE, Duration::ZERO);
+        let heartbeats = RateLimit::new(HEARTBEAT_ALLOWANCE, Duration::ZERO);
         Self { clients, router: Mutex::default(), in_flight: watch::Sender::default(), heartbeats }
     }
 

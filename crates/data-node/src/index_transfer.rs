@@ -26,7 +26,7 @@ use tokio::time::sleep;
 
 use crate::copies::{Blocking, CopyStore as _};
 use crate::peers::{Peers, Timeouts};
-use crate::replica::pace::Pace;
+use crate::replica::pace::TransferSize;
 use crate::storage::journaled::Kept;
 use crate::storage::journaled::index_files::Incoming;
 use crate::storage::node_store::NodeCopies;
@@ -251,7 +251,7 @@ impl<S: ShardStore> IndexTransfers<S> {
         (source, offer): (&NodeAddr, Offer),
         incoming: &Arc<Incoming>,
     ) -> Result<(), StoreFault> {
-        let (path, mut pace) = (format!("shards/{shard}/index-part"), Pace::careful(MAX_PART_BYTES));
+        let (path, mut pace) = (format!("shards/{shard}/index-part"), TransferSize::careful(MAX_PART_BYTES));
         let (mut offset, mut failures) = (0, 0);
         while offset < offer.bytes {
             if !self.is_assigned(shard) {

@@ -47,7 +47,7 @@ pub(super) fn finding<'a>(
 }
 
 /// Whether the rows are a crash's writes in flight, unless two disks were rolled back. A primary that needs a second copy continues
-/// only with one that agrees. That proves nothing if the control nodes were rolled back, which a restore follows.
+/// only with one that agrees.
 fn were_in_flight(state: &Metadata, rows: &DisplacedRows) -> bool {
-    rows.may_be_in_flight && state.min_in_sync_of(rows.shard) > 1 && state.restored().is_none()
+    rows.may_be_in_flight && state.min_in_sync_of(rows.shard) > 1
 }

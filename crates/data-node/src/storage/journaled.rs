@@ -329,14 +329,12 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
-        self.yield_to_primary(alignment.last)?;
-        self.log(vec![Record::Align(alignment.clone())])
+        self.yield_to_primary(alignment.last, Record::Align(alignment.clone()))
     }
 
     fn begin_fill_with(&self, base: Position, writers: &WriterTable) -> Result<(), StoreError> {
         self.make_space_for_fill();
-        self.yield_to_primary(base)?;
-        self.log(vec![Record::BeginFill { base, writers: writers.clone() }])
+        self.yield_to_primary(base, Record::BeginFill { base, writers: writers.clone() })
     }
 
     fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {

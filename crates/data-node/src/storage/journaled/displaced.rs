@@ -35,6 +35,9 @@ pub(crate) struct Header {
     /// The last position of the copy that had the rows.
     last: Position,
     rows: u64,
+    /// The cluster was restored meanwhile, perhaps because its control nodes were rolled back too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
 }
 
 impl Header {
@@ -67,7 +70,7 @@ impl DisplacedFiles {
         let number = disk::parent_of(path).file_stem().and_then(|stem| stem.to_str()?.parse().ok());
         entry.shard = ShardId(number.unwrap_or_default());
         entry.rows = header.map_or(0, |header| header.rows);
-        entry.may_be_in_flight = header.is_some_and(Header::may_be_in_flight);
+        entry.may_be_in_flight = header.is_some_and(|header| header.may_be_in_flight() && !header.restored);
         entry.file = path.display().to_string();
         self.listed().insert(path.to_owned(), entry);
     }
@@ -244,7 +247,7 @@ impl<S: ShardStore> Kept<S> {
     fn save_rows(&self, copy: &Copy<S>, fork: Fork, until: Epoch) -> Result<(), StoreError> {
         let state = copy.state();
         let last = state.tail.last();
-        let mut header = Header { fork, last, rows: 0 };
+        let mut header = Header { fork, last, rows: 0, restored: self.is_restored_since(last) };
         // No write waits for a copy that is being filled, so it is usually ahead of a primary that crashes.
         if !state.full && header.may_be_in_flight() {
             return Ok(());

@@ -63,6 +63,11 @@ struct Stored {
     forks: Vec<Fork>,
 }
 
+/// Whether the cluster was restored between the write at `position` and `epoch`.
+fn precedes_restore(position: Position, epoch: Epoch) -> bool {
+    epoch.0.saturating_sub(position.epoch.0) > EPOCH_JUMP
+}
+
 impl Forks {
     /// Returns the forks of a log that ends at `last`, and is continued in `epoch`.
     fn in_epoch(&self, last: Position, epoch: Epoch) -> Vec<Fork> {
@@ -141,7 +146,7 @@ impl<S: ShardStore> Kept<S> {
         }
         let own_last = own.map(|(_, last)| last);
         // At other times, forks differ only for harmless reasons, such as a primary of 0.1.17.
-        let before_restore = own_last.filter(|own| epoch.0.saturating_sub(own.epoch.0) > EPOCH_JUMP);
+        let before_restore = own_last.filter(|own| precedes_restore(*own, epoch));
         let branch = before_restore.and_then(|own| branch_point(own, &state.own, &forks));
         // A copy that is beyond a fork keeps its own, since the primary may yet yield to it.
         let prefix = own_last.filter(|own| *own <= last && !forks.iter().any(|fork| fork.skips(*own)));
@@ -182,16 +187,29 @@ impl<S: ShardStore> Kept<S> {
         self.save_forks()
     }
 
-    /// Saves the rows that an alignment or a fill is about to displace, and takes the primary's forks.
-    pub(super) fn yield_to_primary(&self, last: Position) -> Result<(), StoreError> {
+    /// Logs the `record` of an alignment or a fill, which ends at `last`. First saves the rows that it displaces. Also takes the
+    /// primary's forks.
+    pub(super) fn yield_to_primary(&self, last: Position, record: Record) -> Result<(), StoreError> {
         let primary = unpoison(self.forks.lock()).primary.clone();
-        match primary {
-            Some(Primary { branch: Some(branch), .. }) => self.displace_branch(branch)?,
-            Some(Primary { forks, .. }) => self.displace(&forks)?,
-            None => {}
+        if let Some(branch) = primary.as_ref().and_then(|primary| primary.branch) {
+            self.displace_branch(branch)?;
+            // Only its own forks tell this log from the primary's, so it keeps them until it has changed.
+            self.log(vec![record])?;
+            let _changing = unpoison(self.actions.lock());
+            unpoison(self.forks.lock()).follow(last);
+            return Ok(self.save_forks()?);
         }
+        self.displace(&primary.map(|primary| primary.forks).unwrap_or_default())?;
         unpoison(self.forks.lock()).follow(last);
-        Ok(())
+        self.log(vec![record])
+    }
+
+    /// Whether the latest primary leads in a cluster that was restored after the write at `last`.
+    pub(super) fn is_restored_since(&self, last: Position) -> bool {
+        unpoison(self.forks.lock())
+            .primary
+            .as_ref()
+            .is_some_and(|primary| precedes_restore(last, primary.epoch))
     }
 
     /// Makes the forks durable that `records` depend on. The caller has locked the actions.
