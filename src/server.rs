@@ -146,11 +146,7 @@ pub(crate) async fn start_queued(
         let relaying = gossip::pass_on(gossip, node.clone(), coordinator.clone(), ending.clone());
         tasks.push((node.spawn(relaying), "gossip"));
     }
-    let (wakeups, notifying) = api::wakeups(state.clone(), ending.clone());
-    match &parts.clients {
-        Some(clients) => drop(clients.spawn(notifying)),
-        None => tasks.push((node.spawn(notifying), "change notifications")),
-    }
+    let wakeups = start_wakeups(&node, parts.clients.as_ref(), &state, &ending, &mut tasks);
     let app = App::new(
         node.clone(),
         state.clone(),
@@ -171,6 +167,22 @@ pub(crate) async fn start_queued(
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);
     Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
+}
+
+/// Starts the task that wakes waiting requests. It runs on the `clients`' runtime if they have one, and is else added to `tasks`.
+fn start_wakeups(
+    node: &Node,
+    clients: Option<&Handle>,
+    state: &watch::Receiver<Arc<Metadata>>,
+    ending: &CancellationToken,
+    tasks: &mut Vec<(JoinHandle<()>, &'static str)>,
+) -> watch::Receiver<()> {
+    let (wakeups, notifying) = api::wakeups(state.clone(), ending.clone());
+    match clients {
+        Some(clients) => drop(clients.spawn(notifying)),
+        None => tasks.push((node.spawn(notifying), "change notifications")),
+    }
+    wakeups
 }
 
 /// Stops the node if its cluster enforces security, and it has none.

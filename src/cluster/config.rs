@@ -169,17 +169,19 @@ fn within(field: &'static str, value: usize, low: u32, high: u32) -> Result<u32>
     }
 }
 
+fn node_id(config: &ClusterConfig) -> Result<NodeId> {
+    match NodeId::new(&config.node_id) {
+        // The id is used as a directory name and in API paths.
+        Ok(id) if [".", ".."].contains(&id.as_str()) => refuse("node_id", "must not be `.` or `..`"),
+        Ok(id) => Ok(id),
+        Err(error) => refuse("node_id", error),
+    }
+}
+
 impl Checked {
     /// Validates all fields, then binds the address.
     pub(super) async fn of(config: ClusterConfig) -> Result<(Self, TcpListener)> {
-        let node_id = match NodeId::new(&config.node_id) {
-            // The id is used as a directory name and in API paths.
-            Ok(id) if [".", ".."].contains(&id.as_str()) => {
-                return refuse("node_id", "must not be `.` or `..`");
-            }
-            Ok(id) => id,
-            Err(error) => return refuse("node_id", error),
-        };
+        let node_id = node_id(&config)?;
         let settings = settings(&config)?;
         let seeds = seeds(&config)?;
         let max_voters = within("max_voters", config.max_voters, 1, 9)? as usize;

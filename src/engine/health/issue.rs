@@ -133,7 +133,7 @@ impl From<Issue> for Sent {
 
 impl From<Sent> for Issue {
     fn from(Sent { finding, command, quotes }: Sent) -> Self {
-        let remedy = serde_json::from_value(command).unwrap_or_else(|_| Remedy::Verbatim(finding.remedy));
+        let remedy = serde_json::from_value(command).unwrap_or(Remedy::Verbatim(finding.remedy));
         let detail = match serde_json::from_value(quotes) {
             Ok(quotes) => Message { text: finding.detail, quotes },
             Err(_) => Message::sentence(finding.detail),

@@ -117,30 +117,34 @@ fn results_of(request: &ReportsRequest) -> Response {
 }
 
 impl Control {
+    fn register(&self, generation: u64) -> Response {
+        match self.failing.load(Ordering::SeqCst) {
+            0 => {}
+            left => {
+                self.failing.fetch_sub(1, Ordering::SeqCst);
+                return if left > 1 { problem(503, "no_leader") } else { problem(409, "node_alive") };
+            }
+        }
+        let incarnation = self.incarnation.fetch_add(1, Ordering::SeqCst) + 1;
+        let interval_ms = self.interval_ms.load(Ordering::SeqCst).max(20);
+        let node = r#"{"id":"d1","addr":"h:1","store_id":"s","zone":null,"rack":null,"labels":{},"capacity":1,
+                "capacity_bytes":null,"status":"alive","intent":"schedulable","incarnation":1,"shards":[],"primaries":0,
+                "size_bytes":null,"last_heartbeat":null,"revision":1}"#;
+        Response::Json(
+            200,
+            format!(
+                r#"{{"node":{node},"incarnation":{incarnation},"lease_ms":1000,"heartbeat_interval_ms":{interval_ms},
+                    "generation":{generation},"revision":1,"assigned_revision":1}}"#
+            ),
+        )
+    }
+
     fn answer(&self, request: &Request) -> Response {
         let (incarnation, generation) =
             (self.incarnation.load(Ordering::SeqCst), self.generation.load(Ordering::SeqCst));
         let published = self.published.load(Ordering::SeqCst);
         if request.method == "PUT" {
-            match self.failing.load(Ordering::SeqCst) {
-                0 => {}
-                left => {
-                    self.failing.fetch_sub(1, Ordering::SeqCst);
-                    return if left > 1 { problem(503, "no_leader") } else { problem(409, "node_alive") };
-                }
-            }
-            let incarnation = self.incarnation.fetch_add(1, Ordering::SeqCst) + 1;
-            let interval_ms = self.interval_ms.load(Ordering::SeqCst).max(20);
-            let node = r#"{"id":"d1","addr":"h:1","store_id":"s","zone":null,"rack":null,"labels":{},"capacity":1,
-                "capacity_bytes":null,"status":"alive","intent":"schedulable","incarnation":1,"shards":[],"primaries":0,
-                "size_bytes":null,"last_heartbeat":null,"revision":1}"#;
-            return Response::Json(
-                200,
-                format!(
-                    r#"{{"node":{node},"incarnation":{incarnation},"lease_ms":1000,"heartbeat_interval_ms":{interval_ms},
-                    "generation":{generation},"revision":1,"assigned_revision":1}}"#
-                ),
-            );
+            return self.register(generation);
         }
         if request.target.contains("/assignments") {
             let waits = request.target.contains(&format!("since={published}&"))

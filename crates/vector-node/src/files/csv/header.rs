@@ -117,16 +117,7 @@ impl Header {
             && columns.vector_column.as_deref() != Some("*")
             && names.iter().all(|name| is_component(name))
         {
-            ensure!(
-                columns.id_column.is_none() && columns.vector_column.is_none(),
-                "the file has no header, so its columns have no names: pass them, such as --column-names 'id,*'"
-            );
-            let counts_from_one = names.iter().enumerate().all(|(at, name)| *name == (at + 1).to_string());
-            ensure!(
-                names.len() == 1 || !counts_from_one,
-                "the row 1, 2 and so on may be a header or a vector: pass --vector-column '*' if it is a header, \
-                 or else write its first number as 1.0"
-            );
+            check_first_vector(&names, columns)?;
             let vector = Vector::Components((0..names.len()).collect());
             return Ok(Self {
                 names: owned(),
@@ -181,6 +172,21 @@ impl Header {
             is_padded: false,
         })
     }
+}
+
+/// Checks that a first row of numbers is a vector, and that no option needs a header.
+fn check_first_vector(names: &[&str], columns: &Columns) -> anyhow::Result<()> {
+    ensure!(
+        columns.id_column.is_none() && columns.vector_column.is_none(),
+        "the file has no header, so its columns have no names: pass them, such as --column-names 'id,*'"
+    );
+    let counts_from_one = names.iter().enumerate().all(|(at, name)| *name == (at + 1).to_string());
+    ensure!(
+        names.len() == 1 || !counts_from_one,
+        "the row 1, 2 and so on may be a header or a vector: pass --vector-column '*' if it is a header, \
+                 or else write its first number as 1.0"
+    );
+    Ok(())
 }
 
 impl Vector {
