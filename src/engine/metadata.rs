@@ -36,6 +36,7 @@ pub(crate) mod profile;
 mod promotion;
 mod read;
 mod recovery;
+mod register;
 pub(crate) mod removals;
 pub(crate) mod restarts;
 mod restore;
@@ -58,9 +59,7 @@ mod wall_clock;
 pub(crate) use apply::{CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection};
 pub use apply::{MAX_BATCH, end_the_drain};
 pub use checkpoints::RaiseCheckpoints;
-pub use command::{
-    Change, Choice, Command, HeardNode, NewMigration, Register, RequestKey, Resume, Step, Wish,
-};
+pub use command::{Change, Choice, Command, HeardNode, NewMigration, RequestKey, Resume, Step, Wish};
 pub use effects::{Effects, Modified};
 pub(crate) use entry::LogEntry;
 pub use events::EventRow;
@@ -72,6 +71,7 @@ pub use migration::MigrationRow;
 pub use node::{NodeRow, Verdict};
 pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
 pub use recovery::RecoveryCommand;
+pub use register::Register;
 pub use restarts::RestartSettings;
 pub use restore::RESTORE_STEP;
 pub(crate) use rows::RowId;

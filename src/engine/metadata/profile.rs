@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::Register;
+use super::register::Register;
 
 /// Registers a new data node, or a new incarnation of a known one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

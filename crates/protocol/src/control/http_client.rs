@@ -6,11 +6,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderValue, header};
+use ruvector_cluster_security::unstable::with_causes;
 use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 
 use super::exchange::{Body, Exchange, ExchangeError};
 use super::{ControlError, gzip};
-use crate::causes::with_causes;
 
 /// An HTTP/1.1 and HTTP/2 client. It requests gzip compression for JSON responses.
 pub struct Http {

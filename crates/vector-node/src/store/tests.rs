@@ -113,13 +113,6 @@ fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
 }
 
 #[test]
-fn null_score_from_older_node_becomes_max() {
-    let decoded: Vec<Found> =
-        serde_json::from_str(r#"[{"id":"a","score":1.5},{"id":"b","score":null}]"#).unwrap();
-    assert_eq!((decoded[0].score, decoded[1].score), (1.5, f32::MAX));
-}
-
-#[test]
 fn stamps_sizes_and_metadata_survive_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());

@@ -13,13 +13,13 @@ use ruvector_cluster_protocol::wire::{Intent, Phase, Role};
 
 use super::tx::{About, Tx};
 use super::{check_match, reject};
-use crate::engine::metadata::command::Register;
 use crate::engine::metadata::events::Edit;
 use crate::engine::metadata::labels::Labels;
 use crate::engine::metadata::messages::{BroughtReason, Message, Reason};
 use crate::engine::metadata::migration::MigrationRow;
 use crate::engine::metadata::node::{NodeRow, Verdict};
 use crate::engine::metadata::outcome::{Answer, Rejection, RejectionCode};
+use crate::engine::metadata::register::Register;
 use crate::engine::metadata::removals::DrainNotice;
 use crate::engine::metadata::shard::ShardRow;
 use crate::engine::metadata::versions::REMEMBERS_REMOVALS;

@@ -1,11 +1,13 @@
 //! The form of the commands from version 5 on in the log: an object whose only key names the subject.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::marker::PhantomData;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use serde::de::{self, DeserializeOwned, IgnoredAny};
+use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
+use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::value::RawValue;
 
 use super::replayed::Replayed;
 use crate::engine::metadata::attached::TakeOver;
@@ -90,18 +92,51 @@ fn collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Subject<Coll
     )
 }
 
-/// Chooses the type by the command's name. serde's `untagged` would try both types, and lose the cause of an error. A
-/// `Value` would fail on the key that serde_json reserves, which older releases accepted in labels and placement rules.
-fn decode_subject<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+/// Chooses the type by the command's name, in one pass. serde's `untagged` would try both types, and lose the cause of an error.
+/// A `Value` or a `RawValue` would fail on the key that serde_json reserves, which releases have accepted in labels.
+fn decode_subject<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
     superseded_names: &[&str],
 ) -> Result<Subject<T>, D::Error> {
-    let raw = Box::<RawValue>::deserialize(deserializer)?;
-    let names = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(raw.get()).unwrap_or_default();
-    let decoded = if superseded_names.iter().any(|name| names.contains_key(*name)) {
-        serde_json::from_str(raw.get()).map(Subject::Superseded)
-    } else {
-        serde_json::from_str(raw.get()).map(Subject::Current)
-    };
-    decoded.map_err(de::Error::custom)
+    deserializer.deserialize_enum("Subject", &[], SubjectVisitor { superseded_names, current: PhantomData })
+}
+
+struct SubjectVisitor<'a, T> {
+    superseded_names: &'a [&'a str],
+    current: PhantomData<T>,
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for SubjectVisitor<'_, T> {
+    type Value = Subject<T>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a command")
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, command: A) -> Result<Self::Value, A::Error> {
+        let (name, fields) = command.variant::<String>()?;
+        let is_superseded = self.superseded_names.contains(&name.as_str());
+        let command = EnumAccessDeserializer::new(Named { name, fields });
+        if is_superseded {
+            Replayed::deserialize(command).map(Subject::Superseded)
+        } else {
+            T::deserialize(command).map(Subject::Current)
+        }
+    }
+}
+
+/// A command whose name has been read already.
+struct Named<V> {
+    name: String,
+    fields: V,
+}
+
+impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Named<V> {
+    type Error = V::Error;
+    type Variant = V;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, V), V::Error> {
+        let name = seed.deserialize(StringDeserializer::<V::Error>::new(self.name))?;
+        Ok((name, self.fields))
+    }
 }

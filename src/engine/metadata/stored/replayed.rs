@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::metadata::command::Register;
+use crate::engine::metadata::register::Register;
 
 /// A command that is decoded and applied, but never proposed.
 ///

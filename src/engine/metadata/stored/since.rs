@@ -20,12 +20,13 @@ use super::versions::{
 use crate::engine::metadata::checkpoints::RaiseCheckpoints;
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection};
 use crate::engine::metadata::command::{
-    Change, Choice, Command, HeardNode, NewMigration, Register, Resume, Step, Wish,
+    Change, Choice, Command, HeardNode, NewMigration, Resume, Step, Wish,
 };
 use crate::engine::metadata::integrity::IntegrityChange;
 use crate::engine::metadata::maintenance::GrantMaintenance;
 use crate::engine::metadata::profile::{Feature, NodeProfile, RegisterNode};
 use crate::engine::metadata::recovery::RecoveryCommand;
+use crate::engine::metadata::register::Register;
 use crate::engine::metadata::restarts::{RecordStart, RestartSettings};
 use crate::engine::metadata::runtime_settings::SettingsCommand;
 use crate::engine::metadata::security::{FirstTokens, SecurityChange, TokenRow};

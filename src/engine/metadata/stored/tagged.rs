@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::logged::{self, List, Maybe};
 use super::replayed::Replayed;
-use crate::engine::metadata::command::{Change, Command, NewMigration, Register, Resume, Wish};
+use crate::engine::metadata::command::{Change, Command, NewMigration, Resume, Wish};
 use crate::engine::metadata::outcome::Rejection;
+use crate::engine::metadata::register::Register;
 use crate::engine::metadata::security::{FirstTokens, SecurityChange};
 use crate::engine::metadata::settings::Settings;
 use crate::engine::metadata::wall_clock::DayOffset;

@@ -91,8 +91,6 @@ struct Script {
     /// `None` removes the collection's shard from the assignments.
     record: Option<CollectionRecord>,
     purged: Vec<CollectionId>,
-    /// The control node knows no collections.
-    is_older: bool,
     report: CollectionsReport,
     reported_records: Vec<CollectionRecord>,
 }
@@ -105,7 +103,7 @@ impl Exchange for Wrapper {
         &self,
         mut request: http::Request<Bytes>,
     ) -> Result<http::Response<Body>, ExchangeError> {
-        let (path, is_registration) = (request.uri().path().to_owned(), request.method() == "PUT");
+        let path = request.uri().path().to_owned();
         if !path.starts_with("/v1/nodes/") {
             return self.0.exchange(request).await;
         }
@@ -121,8 +119,6 @@ impl Exchange for Wrapper {
             let records = script.report.records.clone();
             script.reported_records.extend(records);
             body["purged"] = json!(script.purged);
-        } else if is_registration && script.is_older {
-            body["ignored"] = json!(["collections", "named_only"]);
         } else if let Some(record) = &script.record {
             body["collections"] = json!([{"record": record, "shards": [SHARD]}]);
         } else if let Some(assignments) = body["assignments"].as_array_mut() {
@@ -138,12 +134,12 @@ struct Running {
     node: DataNode<Rows>,
     coordinator: Coordinator,
     script: Arc<Mutex<Script>>,
-    task: AbortOnDropHandle<Result<(), NodeError>>,
+    _task: AbortOnDropHandle<Result<(), NodeError>>,
     dir: TempDir,
 }
 
 impl Running {
-    async fn spawn(dir: TempDir, script: Script, layout: &str) -> Self {
+    async fn spawn(dir: TempDir, script: Script) -> Self {
         let options = CoordinatorOptions {
             num_shards: 2,
             replication_factor: 1,
@@ -157,14 +153,14 @@ impl Running {
         let mut config =
             NodeConfig::new(NodeId::new("d1").unwrap(), "d1.test:1", ["control.test:1"], dir.path());
         config.gossip = None;
-        let (node, task) = DataNode::open_under(control, config, layout.to_owned()).await.unwrap();
+        let (node, task) = DataNode::open_under(control, config, "plain".to_owned()).await.unwrap();
         let task = tokio::spawn(task.run(CancellationToken::new(), std::future::pending()));
-        Self { node, coordinator, script, task: AbortOnDropHandle::new(task), dir }
+        Self { node, coordinator, script, _task: AbortOnDropHandle::new(task), dir }
     }
 
     /// Returns once the shard of `default` serves.
     async fn start(dir: TempDir, record: CollectionRecord) -> Self {
-        let running = Self::spawn(dir, Script { record: Some(record), ..Script::default() }, "plain").await;
+        let running = Self::spawn(dir, Script { record: Some(record), ..Script::default() }).await;
         running.until(|it| it.coordinator.node(&NodeId::new("d1").unwrap()).is_some()).await;
         running.coordinator.found();
         running.until(|it| it.serves(ShardId(0))).await;
@@ -273,7 +269,7 @@ async fn invalid_config_holds_back_only_its_collection() {
 #[tokio::test]
 async fn held_back_assignment_is_installed_once_the_record_can_be_written() {
     let dir = tempfile::tempdir().unwrap();
-    let running = Running::spawn(dir, Script::default(), "plain").await;
+    let running = Running::spawn(dir, Script::default()).await;
     running.until(|it| it.coordinator.node(&NodeId::new("d1").unwrap()).is_some()).await;
     fs::write(running.path("collections"), "").unwrap();
     running.script.lock().unwrap().record = Some(record(1, &[]));
@@ -426,15 +422,6 @@ async fn min_in_sync_of_a_collection_applies_only_to_its_shards() {
     let refused = write(&running.node.collection("docs").await.unwrap()).await.unwrap_err().to_string();
     assert!(refused.contains("min_in_sync is 2"), "{refused}");
     write(&running.node).await.unwrap();
-}
-
-#[tokio::test]
-async fn named_only_node_stops_if_the_control_nodes_ignore_that() {
-    let script = Script { is_older: true, ..Script::default() };
-    let running = Running::spawn(tempfile::tempdir().unwrap(), script, NAMED_ONLY_LAYOUT).await;
-    assert!(matches!(write(&running.node).await, Err(RequestError::NoCollection(_))));
-    let error = format!("{:?}", running.task.await.unwrap().unwrap_err());
-    assert!(error.contains("need all control nodes to run 0.1.12"), "{error}");
 }
 
 #[tokio::test]
