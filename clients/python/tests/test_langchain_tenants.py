@@ -41,7 +41,7 @@ class Tenants(Scripted):
 
     def serve_search(self, asked: Asked) -> Reply:
         hit = {"id": "acme/a", "score": -0.5 if self.target == DOT else 0.25, "metadata": {"page_content": "text"}}
-        return Reply(200, {"searches": [{"results": [hit], "shards_searched": 1}]}, {"X-Collection-Id": str(self.target)})
+        return Reply(200, {"results": [hit], "shards_searched": 1}, {"X-Collection-Id": str(self.target)})
 
     def switch(self, target: int) -> None:
         self.target, self.revision = target, self.revision + 1
@@ -66,7 +66,7 @@ class Tenants(Scripted):
         retriever = self.all.as_retriever(filter={"owner": "acme"}, search_kwargs={"k": 2})
         for search in (retriever.invoke, lambda query: asyncio.run(retriever.ainvoke(query))):
             search("query")
-            [sent] = json.loads(self.data.asked[-1].body)["searches"]
+            sent = json.loads(self.data.asked[-1].body)
             self.assertEqual((sent["filter"], sent["k"]), ({"owner": "acme"}, 2))
         self.assertRaisesRegex(TypeError, "only one", self.all.as_retriever, filter={"a": 1}, search_kwargs={"filter": {"b": 1}})
 

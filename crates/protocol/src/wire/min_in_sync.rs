@@ -105,6 +105,15 @@ impl de::Visitor<'_> for NumberOrAuto {
         u32::try_from(copies).map(MinInSync::Fixed).map_err(too_large)
     }
 
+    /// As in JSON Schema, `2.0` is an integer.
+    fn visit_f64<E: de::Error>(self, copies: f64) -> Result<MinInSync, E> {
+        if copies.fract() == 0.0 && copies >= 0.0 {
+            self.visit_u64(copies as u64)
+        } else {
+            Err(E::invalid_type(de::Unexpected::Float(copies), &self))
+        }
+    }
+
     fn visit_str<E: de::Error>(self, text: &str) -> Result<MinInSync, E> {
         if text == "auto" {
             Ok(MinInSync::Auto)
@@ -166,6 +175,7 @@ mod tests {
             assert_eq!(json!(setting), value);
             assert_eq!(setting.to_string().parse(), Ok(setting));
         }
+        assert_eq!(from_value::<MinInSync>(json!(2.0)).unwrap(), MinInSync::Fixed(2));
         for value in [json!("2"), json!(-1), json!(1.5), json!(1_u64 << 32), json!(true)] {
             let why = from_value::<MinInSync>(value).unwrap_err().to_string();
             assert!(why.contains("a number of copies, or \"auto\""), "{why}");
