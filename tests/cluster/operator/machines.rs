@@ -49,13 +49,23 @@ impl World {
     }
 }
 
-/// Writes the vectors `8..24`, some before and some after the rollback, and then follows the advice of health.
-async fn recover_all_writes(before: &[(usize, usize)], after: &[(usize, usize)]) {
+/// Writes the vectors `8..24`, some before and some after the rollback. The second machine stays away.
+async fn write_on_both_sides(before: &[(usize, usize)], after: &[(usize, usize)]) -> World {
     let mut world = World::stopped_machines().await;
     world.write_on(&[0, 1], before).await;
-    world.stop_machines(&[0, 1]);
+    // At an orderly stop, the data node has saved the last state that it saw.
+    world.cluster.kill(0);
+    world.cluster.kill(1);
+    world.nodes[0].kill();
+    world.nodes[1].stop().await;
     world.roll_back_first_machine();
     world.write_on(&[0, 2], after).await;
+    world
+}
+
+/// Starts the second data node, and then follows the advice of health.
+async fn recover_all_writes(before: &[(usize, usize)], after: &[(usize, usize)]) {
+    let mut world = write_on_both_sides(before, after).await;
     world.nodes[1].spawn();
     world.reason("nodes_ahead", true).await;
 
@@ -67,6 +77,10 @@ async fn recover_all_writes(before: &[(usize, usize)], after: &[(usize, usize)])
     world.cluster.spawn(0);
     world.until("cluster resume", 0, &[]).await;
     world.until("health", 3, &["rows_displaced", "may have been acknowledged"]).await;
+    restore_displaced_rows(&world).await;
+}
+
+async fn restore_displaced_rows(world: &World) {
     wait_for("all vectors", DEADLINE, async || {
         world.attempt("shards verify --displaced restore --wait", 0, &[]).await?;
         let counted: Value = world.nodes[0].api().post_as("/v1/count", &json!({})).await?;
@@ -80,6 +94,16 @@ async fn recover_all_writes(before: &[(usize, usize)], after: &[(usize, usize)])
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_of_an_epoch_that_was_assigned_twice_are_recovered() {
     recover_all_writes(&[(8, 20)], &[(20, 24)]).await;
+}
+
+/// A node that crashes within moments of its start hasn't saved what it saw, so nothing reports the rollback.
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_are_recovered_if_the_rollback_goes_unnoticed() {
+    let mut world = write_on_both_sides(&[(8, 20)], &[(20, 24)]).await;
+    std::fs::write(world.nodes[1].folder().join("seen.json"), "").unwrap();
+    world.nodes[1].spawn();
+    world.reason("rows_displaced", true).await;
+    restore_displaced_rows(&world).await;
 }
 
 /// Regression: the writes after the rollback were discarded, and health was `healthy`.

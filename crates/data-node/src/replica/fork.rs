@@ -40,6 +40,12 @@ pub(crate) fn branch_point(last: Position, ours: &[Fork], theirs: &[Fork]) -> Op
     Some(Fork { after, ..**first })
 }
 
+/// Whether each of two logs was continued from a disk without the other, and ours, which ends at `last`, has a write since.
+pub(crate) fn both_forked(last: Position, ours: &[Fork], theirs: &[Fork]) -> bool {
+    ours.iter().any(|fork| fork.epoch <= last.epoch && !theirs.contains(fork))
+        && theirs.iter().any(|fork| !ours.contains(fork))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,6 +72,8 @@ mod tests {
         assert_eq!(branch_point(at(2, 11), &[ours], &[fork(at(1, 10), 2, 8)]), Some(ours));
         assert_eq!(branch_point(at(2, 11), &[ours], &[]), Some(ours));
         assert_eq!(branch_point(at(2, 11), &[], &[ours]), Some(ours));
+        assert!(both_forked(at(2, 11), &[ours], &[fork(at(1, 10), 2, 8)]));
+        assert!(!both_forked(at(2, 11), &[ours], &[]) && !both_forked(at(2, 11), &[], &[ours]));
     }
 
     #[test]

@@ -13,8 +13,8 @@
 //!
 //! A failover to a running replica makes no fork, and so displaces nothing.
 //!
-//! If the control nodes were rolled back too, two copies may have written on different branches. They first meet after a restore.
-//! The copy that doesn't become primary then saves all rows of its branch.
+//! If the control nodes were rolled back too, two copies may have written on different branches. They usually first meet after
+//! a restore. The copy that isn't primary then saves all rows of its branch.
 //!
 //! Caveat: if a primary crashes, and continues without a replica, that replica's writes in flight are displaced too. Nothing
 //! distinguishes that from a rollback.
@@ -29,7 +29,7 @@ use super::Kept;
 use super::copy::unpoison;
 use crate::agent::EPOCH_JUMP;
 use crate::files::{read_json, write_json};
-use crate::replica::fork::{Fork, MAX_FORKS, branch_point};
+use crate::replica::fork::{Fork, MAX_FORKS, both_forked, branch_point};
 use crate::replica::store::StoreError;
 use crate::replica::wire::Request;
 use crate::store::ShardStore;
@@ -145,9 +145,10 @@ impl<S: ShardStore> Kept<S> {
             return None;
         }
         let own_last = own.map(|(_, last)| last);
-        // At other times, forks differ only for harmless reasons, such as a primary of 0.1.17.
-        let before_restore = own_last.filter(|own| precedes_restore(*own, epoch));
-        let branch = before_restore.and_then(|own| branch_point(own, &state.own, &forks));
+        // At other times, a fork on one side alone has harmless reasons, such as a primary of 0.1.17.
+        let may_branch =
+            |own: &Position| precedes_restore(*own, epoch) || both_forked(*own, &state.own, &forks);
+        let branch = own_last.filter(may_branch).and_then(|own| branch_point(own, &state.own, &forks));
         // A copy that is beyond a fork keeps its own, since the primary may yet yield to it.
         let prefix = own_last.filter(|own| *own <= last && !forks.iter().any(|fork| fork.skips(*own)));
         state.primary = Some(Primary { epoch, last, forks, branch });
