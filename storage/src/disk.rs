@@ -109,7 +109,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Runs `write_at` and then `sync_data`, in one blocking step if that is cheaper.
     ///
     /// # Errors
-    /// [`WriteSyncError`] shows which step failed, since only the write can be retried.
+    /// The error shows which step failed, since only the write can be retried.
     async fn write_synced(&self, offset: u64, bytes: Bytes) -> Result<(), WriteSyncError> {
         self.write_at(offset, bytes).await.map_err(WriteSyncError::Write)?;
         self.sync_data().await.map_err(WriteSyncError::Sync)

@@ -52,7 +52,7 @@ pub type RowsIter = Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send>;
 /// Why rows were not read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
-    /// A key is longer than [`MAX_KEY_BYTES`], or a value than [`MAX_VALUE_BYTES`].
+    /// A key is longer than 1 KiB, or a value than [`MAX_VALUE_BYTES`].
     #[error(
         "a row of the stored state is too large: its key has {key_bytes} bytes, and its value {value_bytes} bytes"
     )]

@@ -53,7 +53,7 @@ pub enum SlotError {
         /// Its format.
         found: u8,
     },
-    /// The value is larger than [`MAX_VALUE_BYTES`].
+    /// The value is larger than 1 MiB.
     #[error("the value for {file} is too large: {bytes} bytes, but the limit is {MAX_VALUE_BYTES}")]
     TooLarge {
         /// The file.

@@ -86,7 +86,7 @@ pub enum WalError {
         /// The first index of the append.
         found: u64,
     },
-    /// One record is larger than [`MAX_RECORD_BYTES`].
+    /// One record is larger than 64 MiB.
     #[error("record {index} is too large: {bytes} bytes, but the limit is {MAX_RECORD_BYTES}")]
     TooLarge {
         /// Its index.

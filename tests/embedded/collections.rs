@@ -16,7 +16,8 @@ async fn start(layout: &Layout) -> (Cluster, ScriptedNode) {
     let config = ClusterConfig { seeds: Vec::new(), replication_factor: 1, ..layout.config(0) };
     let cluster = settled([config]).await.remove(0);
     let api = Api::new(cluster.advertised());
-    (cluster, ScriptedNode::start_named_only(vec![api], "d1", json!({})).await)
+    let features = json!({"splits": true, "collections": true, "partitions": true, "named_only": true});
+    (cluster, ScriptedNode::start_with(vec![api], "d1", features).await)
 }
 
 fn request(name: &str) -> CreateCollectionRequest {

@@ -71,7 +71,7 @@ impl ScriptedNode {
     }
 
     /// Registers with these `fields`, besides an address and a store id.
-    async fn start_with(apis: Vec<Api>, name: &str, fields: Value) -> Self {
+    pub async fn start_with(apis: Vec<Api>, name: &str, fields: Value) -> Self {
         let id = NodeId::new(name).unwrap();
         let client = Client { id: id.clone(), apis, state: Arc::default() };
         client.register(fields).await;

@@ -169,7 +169,9 @@ impl Run {
     async fn begin_cut(&mut self) {
         self.cluster.set_stalls(|| Some(Stall::BeforeCut));
         self.watching(self.faults.clone().commit_cut()).await;
-        self.watching(sleep(POLL)).await;
+        // A data node may poll a follower, which learns of the commit later.
+        let round_trip = Duration::from_millis(self.world().plan.control_round_trip_ms);
+        self.watching(sleep(POLL + round_trip)).await;
     }
 
     /// Waits up to `bound` until the cluster has settled, and every in-sync copy serves stale reads. A replica learns that it is in
