@@ -209,7 +209,7 @@ fn take(content: &mut Bytes) -> Option<Bytes> {
 /// Reads and validates a backup.
 ///
 /// # Errors
-/// [`BackupError`] if the file is not a usable backup.
+/// `BackupError` if the file is not a usable backup.
 pub fn read(path: &Path) -> Result<Backup, BackupError> {
     let file = path.display().to_string();
     let input = std::fs::File::open(path).map_err(|source| BackupError::Io { file: file.clone(), source })?;

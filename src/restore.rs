@@ -57,7 +57,7 @@ ruvector_cluster_protocol::debug_with_causes!(RestoreError);
 /// Restores a backup for the control node that `config` describes. Its data directory must be empty or missing.
 ///
 /// # Errors
-/// [`RestoreError`]. After an interrupted restore, the directory is unusable until it is emptied.
+/// `RestoreError`. After an interrupted restore, the directory is unusable until it is emptied.
 pub async fn restore(from: &Path, config: &Config) -> Result<Restored, RestoreError> {
     let target = Target {
         disk: Arc::new(RealDisk::new(config.data_dir.clone())),

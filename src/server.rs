@@ -83,7 +83,7 @@ pub struct Running {
 /// `security`, the transport in `parts` must admit only control nodes, as that of [`Parts::new`] does.
 ///
 /// # Errors
-/// [`ServerError`], in which case nothing is left running. It also fails if `security` is missing, and the cluster enforces it or
+/// `ServerError`, in which case nothing is left running. It also fails if `security` is missing, and the cluster enforces it or
 /// `config` asks for it.
 pub async fn start(
     config: &Config,
@@ -328,7 +328,7 @@ impl Drop for Running {
 /// listening and calls `listening` once the node can serve.
 ///
 /// # Errors
-/// [`ServerError`] if the node fails to start, or after a fatal error.
+/// `ServerError` if the node fails to start, or after a fatal error.
 pub async fn run(
     config: Config,
     security: Option<Arc<Security>>,

@@ -18,7 +18,7 @@ const OF_OTHER_COMMANDS: [&str; 5] = ["ACCESS", "FAIL_POINTS", "MUTANT", "TOKEN"
 /// Converts the environment to strings. Skips other programs' variables that are not UTF-8.
 ///
 /// # Errors
-/// [`ConfigError`] naming a variable that has this program's prefix and is not UTF-8.
+/// `ConfigError` naming a variable that has this program's prefix and is not UTF-8.
 pub fn environment(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<BTreeMap<String, String>, ConfigError> {

@@ -31,10 +31,10 @@ pub(crate) fn encode(value: &impl serde::Serialize) -> Result<Bytes, CodecError>
     Ok(bytes.into())
 }
 
-/// Decodes a value that [`encode`] wrote.
+/// Decodes a value that `encode` wrote.
 ///
 /// # Errors
-/// [`CodecError`] for anything else.
+/// `CodecError` for anything else.
 pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     match bytes.split_first() {
         Some((&FORMAT_JSON, json)) => Ok(serde_json::from_slice(json)?),
