@@ -35,9 +35,9 @@
 #                                 also take --rounds)
 #   --compare DIR                 compares reads, writes, searches and one slow node with the ruvector-cluster and vector-node in DIR,
 #                                   which may be .xz files (availability)
-#                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
-#                                 or restarts, moves and splits (operations), or backups and restores (backups), from version 0.1.12 on
-#                                 or the part neighbour, from version 0.1.15 on (tenants)
+#                                 or compares loading, copying and searching with them (search)
+#                                 or restarts, moves and splits (operations), or backups and restores (backups)
+#                                 or the part neighbour (tenants)
 #                                 or writes, with the last release's Python client (puts)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, writes, searches, stale, hand-over, slow-cpu, slow-link,

@@ -9,7 +9,7 @@
 #   scripts/chaos.sh --built DIR ..          uses the binaries in DIR instead of building
 #   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too; adds
 #                                            long outages of all control nodes, during which the data nodes must serve;
-#                                            splits shards and cancels splits, except with --beside
+#                                            splits shards and cancels splits
 #   scripts/chaos.sh --sidecars ..           like --vector-nodes, but with ruvector-sidecar and a Python program; also kills and
 #                                            pauses that program, damages its files, and checks its indexes
 #   scripts/chaos.sh --late-writes ..        with --vector-nodes or --sidecars: holds attempts of writes and their forwards, and

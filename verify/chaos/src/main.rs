@@ -216,22 +216,6 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         anyhow::bail!("--only {} requires --sidecars", kind.name());
     }
     anyhow::ensure!(
-        options.beside.is_none() || !options.only.iter().any(|kind| kind.is_lasting()),
-        "--beside excludes the faults of links between data nodes, because older builds don't route around them"
-    );
-    anyhow::ensure!(
-        options.beside.is_none() || !options.only.iter().any(|kind| kind.is_stall()),
-        "--beside excludes the faults of data nodes' disks, because older builds don't notice a stalled disk"
-    );
-    anyhow::ensure!(
-        options.beside.is_none() || !options.only.iter().any(|kind| kind.needs_short_grace()),
-        "--beside excludes slow-start and index-damage, because older builds neither report a start nor transfer an index"
-    );
-    anyhow::ensure!(
-        options.beside.is_none() || !options.only.iter().any(|kind| kind.awaits_judgement()),
-        "--beside excludes slow-node and maintenances, because older builds neither set a node aside nor say when it may stop"
-    );
-    anyhow::ensure!(
         options.vector_nodes || !options.only.contains(&Kind::IndexDamage),
         "--only index-damage requires --vector-nodes"
     );
@@ -287,10 +271,6 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     if options.new_control_nodes {
         programs.truncate(1);
     }
-    anyhow::ensure!(
-        options.without_quorum.is_none() || programs.len() == 1,
-        "--without-quorum with --beside requires --new-control-nodes, because older control nodes lack that setting"
-    );
     if options.secure {
         secure::init(work.path())?;
     }
@@ -298,7 +278,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     let config = RunConfig {
         seed: options.seed.unwrap_or_else(|| SystemClock.wall_ms()),
         duration: Duration::from_secs(seconds),
-        splits_shards: vector_programs.len() == 1 && kinds.iter().any(|kind| kind.is_split()),
+        splits_shards: kinds.iter().any(|kind| kind.is_split()),
         clients: options.clients,
         programs,
         vector_programs,

@@ -28,18 +28,11 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// The typical duration of an outage of all control nodes, including the checks before and after it.
 const OUTAGE_DURATION: Duration = Duration::from_secs(13);
 
-/// Faults that an older build can't tolerate. They are skipped in a mixed-version cluster, with the reason.
-const NOT_IN_MIXED: [(Kind, &str); 3] = [
-    (Kind::Timeout, "control nodes before 0.1.16 keep the failure timeout from changing"),
-    (
-        Kind::MemberReplaced,
-        "while the older node is removed, the cluster enables commands that the older build does not support",
-    ),
-    (
-        Kind::Partial,
-        "in commit 1089ecb, a leader without a quorum prevents the nodes that it reaches from voting",
-    ),
-];
+/// Faults that a mixed-version cluster skips, with the reason.
+const NOT_IN_MIXED: [(Kind, &str); 1] = [(
+    Kind::MemberReplaced,
+    "while the older node is removed, the cluster enables commands that the older build does not support",
+)];
 
 /// With `--late-writes`, how many of 1,000 writes a proxy holds or leaves without a response.
 const HELD_PER_MILLE: u32 = 200;
@@ -88,10 +81,6 @@ pub(crate) async fn run(config: &RunConfig, mut kinds: Vec<Kind>) -> Result<Summ
         let nodes = prepare_data_nodes(&cluster, &kinds, &rng).await?;
         if let [_, other] = config.vector_programs.as_slice() {
             println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
-            let splits = kinds.extract_if(.., |kind| kind.is_split());
-            skipped.extend(
-                splits.map(|kind| format!("{}: builds before 0.1.7 can't split shards", kind.name())),
-            );
         }
         cluster.vectors = Some(nodes);
     }

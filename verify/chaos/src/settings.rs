@@ -55,21 +55,19 @@ pub(crate) async fn shorten_down_grace(cluster: &Cluster) -> Result<(), String> 
         .map(drop)
 }
 
-/// Reads the setting at every control node. Returns `None` if they differ, which is possible only if their builds differ.
+/// Reads the setting at every control node. Returns `None` if they differ.
 ///
 /// # Errors
 /// If a control node does not respond, or returns an unknown value.
 pub(crate) async fn read(cluster: &Cluster) -> Result<Option<WithoutQuorum>, String> {
     let mut values = Vec::new();
     for node in cluster.members() {
-        let is_final = |response: &ApiResponse| matches!(response.status, 200 | 404);
+        let is_final = |response: &ApiResponse| response.status == 200;
         let response =
             retry_until(&cluster.api, &[cluster.addr(node)], &ApiRequest::get(PATH), TIMEOUT, is_final)
                 .await?;
         values.push(match response.body["without_quorum"].as_str() {
             Some(name) => WithoutQuorum::from_str(name, false)?,
-            // A build without the route never lets a data node serve without a lease.
-            None if response.status == 404 && cluster.config.has_mixed_control_nodes() => WithoutQuorum::Stop,
             None => return Err(format!("GET {PATH}: {} {}", response.status, response.body)),
         });
     }

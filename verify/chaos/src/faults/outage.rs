@@ -86,7 +86,7 @@ impl Faults {
         kind: Kind,
         remaining: Duration,
     ) -> Result<()> {
-        if cluster.config.without_quorum.is_none() && !cluster.config.has_mixed_control_nodes() {
+        if cluster.config.without_quorum.is_none() {
             let value = if self.rng.per_mille(250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
             settings::write(cluster, value).await;
         }
@@ -231,9 +231,8 @@ impl Outage {
             Ok(events) => events,
             Err(why) => return cluster.recorder.violation("the event log is readable after an outage", why),
         };
-        let forbids_failover = kind == Kind::Outage && !cluster.config.has_mixed_control_nodes();
         for event in events {
-            if event.kind == "failover" && forbids_failover {
+            if event.kind == "failover" && kind == Kind::Outage {
                 let rule = "an outage of the control nodes causes no failover";
                 cluster.recorder.violation(rule, format!("{event:?}"));
             } else if event.migration.is_some() && event.revision <= last_before {

@@ -1,4 +1,4 @@
-//! Records which data nodes the leader names as slow, and which it sets aside. A build before 0.1.16 does neither.
+//! Records which data nodes the leader names as slow, and which it sets aside.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
