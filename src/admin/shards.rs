@@ -153,7 +153,9 @@ async fn catalog_for(cluster: &Connected, shard: &Shard) -> Result<Catalog, Fail
 /// Describes what is lost if `node` is forced to become the primary.
 fn consequences(shard: &Shard, catalog: &Catalog, node: &NodeId) -> String {
     let loss = newest_copy::content_of(shard, node);
-    let (id, status, stop) = (shard.id, word(&shard.status), must_stop::warning(&shard.must_stop));
+    let id = shard.id;
+    let status = word(&shard.status);
+    let stop = must_stop::warning(&shard.must_stop);
     let of = shard.collection.map(|_| format!(" of {}", catalog.name_of(shard))).unwrap_or_default();
     let mut lines =
         vec![format!("Shard {id}{of} is {status}. {node} will become its primary. {loss}.{stop}")];

@@ -251,7 +251,8 @@ impl<S: ShardStore> IndexTransfers<S> {
         (source, offer): (&NodeAddr, Offer),
         incoming: &Arc<Incoming>,
     ) -> Result<(), StoreFault> {
-        let (path, mut pace) = (format!("shards/{shard}/index-part"), TransferSize::careful(MAX_PART_BYTES));
+        let path = format!("shards/{shard}/index-part");
+        let mut pace = TransferSize::careful(MAX_PART_BYTES);
         let (mut offset, mut failures) = (0, 0);
         while offset < offer.bytes {
             if !self.is_assigned(shard) {

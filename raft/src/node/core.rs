@@ -129,7 +129,8 @@ impl Core {
     }
 
     pub(crate) fn report(&self) -> Report {
-        let (state, disk) = (self.leadership(), self.wal.disk_latency());
+        let state = self.leadership();
+        let disk = self.wal.disk_latency();
         self.fitness().report(disk, state.leader.map(|_| state.term))
     }
 

@@ -126,7 +126,8 @@ pub(crate) async fn create(
     write: Write<CreateCollectionRequest>,
 ) -> HandlerResult {
     check_known_fields(&write.ignored).map_err(HttpError::invalid)?;
-    let (name, command) = (write.body.name.clone(), Command::Collection(plan_creation(write.body)?));
+    let name = write.body.name.clone();
+    let command = Command::Collection(plan_creation(write.body)?);
     match app.propose_for(&write.caller, write.key, command).await {
         Ok(outcome) => changed(&app, StatusCode::ACCEPTED, &name, outcome).await,
         Err(mut error) => {

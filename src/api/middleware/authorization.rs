@@ -94,7 +94,8 @@ pub(super) struct Authorization {
 impl Authorization {
     /// Returns `None` if the request needs no authorization.
     pub(super) fn of(route: &'static Route, request: &Incoming<'_>) -> Option<Self> {
-        let (security, parts) = (request.app.security.as_ref()?, request.parts);
+        let security = request.app.security.as_ref()?;
+        let parts = request.parts;
         if route.need == Need::Anyone || (route.path == "/metrics" && security.has_open_metrics()) {
             return None;
         }

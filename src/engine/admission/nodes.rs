@@ -123,7 +123,7 @@ pub(crate) fn plan_registration(
     ];
     let profile = NodeProfile {
         features: declared.into_iter().filter_map(|(feature, is_on)| is_on.then_some(feature)).collect(),
-        kind: request.kind.filter(|_| has_kind),
+        kind: if has_kind { request.kind } else { None },
         named_only: request.named_only,
     };
     Command::RegisterNode(RegisterNode { register, profile })

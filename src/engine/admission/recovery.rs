@@ -60,7 +60,10 @@ fn plan_labels(state: &Metadata, node: &NodeId, history: &NodeHistory) -> Option
 /// Returns the commands that keep a restore from reusing numbers, reviving credentials or overlooking nodes.
 fn plan_safeguards(state: &Metadata, node: &NodeId, history: NodeHistory) -> Vec<RecoveryCommand> {
     let mut commands = Vec::new();
-    let Some(own) = state.founded().filter(|_| state.restored().is_some()) else { return commands };
+    if state.restored().is_none() {
+        return commands;
+    }
+    let Some(own) = state.founded() else { return commands };
     let confirms_store = state.confirms_store(node, &history);
     let is_other_cluster = history.cluster_id.is_some_and(|id| id != own.cluster_id);
     if history.generation > own.generation || (history.generation == own.generation && is_other_cluster) {

@@ -49,7 +49,10 @@ impl PendingCheckpoints {
         node: &NodeId,
         shards: &[ShardId],
     ) {
-        let Some(last) = leader_view.nodes.get(node).filter(|_| !state.is_suspended()) else { return };
+        if state.is_suspended() {
+            return;
+        }
+        let Some(last) = leader_view.nodes.get(node) else { return };
         for held in shards.iter().filter_map(|shard| last.held.get(shard)).filter(|held| held.position > 0) {
             let known = self.checkpoint(state, held.id);
             if (Position { epoch: held.epoch, n: held.position }) <= known {

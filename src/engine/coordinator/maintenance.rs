@@ -19,7 +19,8 @@ use crate::engine::text::counted;
 /// Returns the grants that are due, in the order of the requests. A node that can't be granted now is passed over.
 /// `changes` are those that the same decision makes.
 pub(super) fn plan_grants(state: &Metadata, view: &LeaderView, changes: &[Change], now: Now) -> Vec<Command> {
-    let (queue, mut commands) = (state.maintenance_queue(), Vec::new());
+    let queue = state.maintenance_queue();
+    let mut commands = Vec::new();
     if queue.is_empty() {
         return commands;
     }

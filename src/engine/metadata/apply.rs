@@ -121,7 +121,9 @@ fn apply_unchecked(
     let result =
         if returns_row(&entry.command) { result.map(|answer| as_stored(state, answer)) } else { result };
     let outcome = Outcome { revision: state.head.revision, result };
-    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.command, &outcome)) {
+    if let Some(key) = &entry.key
+        && is_final(&entry.command, &outcome)
+    {
         idempotency::remember(state, Revision(index), key, &outcome, &mut rows);
     }
     rows.push(RowId::Head);

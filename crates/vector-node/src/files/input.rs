@@ -165,7 +165,9 @@ fn read_points(
         (start, reader) = peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder)))?;
     }
     let binary = Format::of_binary(&start, named)?;
-    if let Some(encoding) = encoding::declared(&start, encoding).filter(|_| binary.is_none()) {
+    if binary.is_none()
+        && let Some(encoding) = encoding::declared(&start, encoding)
+    {
         print_line(&format!("encoding: {}", encoding.name()));
         (start, reader) =
             peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, Decoded::new(reader, encoding))))?;
