@@ -35,6 +35,13 @@ impl Stored {
         Self { folder, control: PortPair::reserve(), data: PortPair::reserve(), expected: expected.unwrap() }
     }
 
+    /// Marks the control node's rows as written during this boot. After a reboot, it would discard unsealed rows and rebuild them.
+    pub(super) fn without_reboot(self) -> Self {
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+        std::fs::write(self.path("control/rows.boot"), boot_id.trim()).unwrap();
+        self
+    }
+
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -170,21 +177,35 @@ pub(super) async fn wait_for_command_version(api: &Api, version: u32) {
     .await;
 }
 
+/// Starts both nodes, and requires all that the release stored. Returns the control node's log.
+async fn assert_opens_with_all_data(stored: &Stored, release: &Path) -> String {
+    let control = stored.spawn_control_node("control");
+    // The new leader may already have declared the absent nodes down.
+    stored.assert_fields("/v1/map", "map", &["revision", "nodes"]).await;
+    stored.assert_fields("/v1/rebalance/policy", "policy", &[]).await;
+    stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
+    let events = stored.get(&stored.control, "/v1/events?limit=1000").await;
+    let count = events["events"].as_array().unwrap().len() as u64;
+    assert!(count >= stored.expected["events"].as_u64().unwrap(), "{count} events");
+    let _data = stored.spawn_data_node("");
+    stored.assert_vectors().await;
+    stored.assert_without_quorum(release).await;
+    control.log()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_of_each_release_open_with_all_data() {
     for release in super::stored_releases() {
-        let stored = Stored::unpack(&release, "stored");
-        let _control = stored.spawn_control_node("control");
-        // The new leader may already have declared the absent nodes down.
-        stored.assert_fields("/v1/map", "map", &["revision", "nodes"]).await;
-        stored.assert_fields("/v1/rebalance/policy", "policy", &[]).await;
-        stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
-        let events = stored.get(&stored.control, "/v1/events?limit=1000").await;
-        let count = events["events"].as_array().unwrap().len() as u64;
-        assert!(count >= stored.expected["events"].as_u64().unwrap(), "{count} events");
-        let _data = stored.spawn_data_node("");
-        stored.assert_vectors().await;
-        stored.assert_without_quorum(&release).await;
+        assert_opens_with_all_data(&Stored::unpack(&release, "stored"), &release).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_of_each_release_load_without_a_rebuild() {
+    for release in super::stored_releases() {
+        let stored = Stored::unpack(&release, "stored").without_reboot();
+        let log = assert_opens_with_all_data(&stored, &release).await;
+        assert!(log.contains("loaded the state source=sled"), "{}: {log}", release.display());
     }
 }
 

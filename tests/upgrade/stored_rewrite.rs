@@ -1,6 +1,5 @@
 //! A control node rewrites the rows that a release stored in the combined layout, and loses nothing if it is killed meanwhile.
 
-use std::fs;
 use std::path::Path;
 
 use crate::support::{DEADLINE, wait_for};
@@ -11,14 +10,6 @@ const RELEASE: &str = "296cfed";
 
 /// The node logs these lines before its first entry, soon after that entry, and once it has raised the command version.
 const KILL_POINTS: [&str; 3] = ["source=sled", "leader elected", "the cluster now uses command version"];
-
-/// Returns the release's directories as a kill would leave them. After a reboot, the node would discard its rows and rebuild them.
-fn killed_during_this_boot() -> Stored {
-    let stored = Stored::unpack(Path::new(RELEASE), "stored-split");
-    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-    fs::write(stored.path("control/rows.boot"), boot_id.trim()).unwrap();
-    stored
-}
 
 /// Requires the settings and the cuts that the release stored.
 async fn assert_tables(stored: &Stored) {
@@ -34,7 +25,7 @@ async fn assert_tables(stored: &Stored) {
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_during_the_rewrite_of_combined_rows_loses_nothing() {
     for line in KILL_POINTS {
-        let stored = killed_during_this_boot();
+        let stored = Stored::unpack(Path::new(RELEASE), "stored-split").without_reboot();
         let control = stored.spawn_control_node("control");
         control.wait_for_log(line).await;
         control.kill();
