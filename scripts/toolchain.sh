@@ -58,7 +58,7 @@ build_programs() {
 
 # build_revision REVISION PACKAGE...: builds the packages' binaries from the git history, and sets $revision_dir to their directory.
 build_revision() {
-    local source target code=0 its_profile=$profile
+    local source target code=0
     need_toolchain
     git cat-file -e "$1^{commit}" 2>/dev/null || fail "there is no revision $1"
     # All revisions share this directory, and so their compiled dependencies.
@@ -66,15 +66,13 @@ build_revision() {
     source=$(mktemp -d)
     # With the commit's times, Cargo would take the last revision's build of a package for this one's.
     git archive "$1" | tar -x --touch -C "$source"
-    # Up to 0.1.12, there is no profile `optimized`.
-    grep -qF "[profile.$profile]" "$source/Cargo.toml" || its_profile=dev
     shift
-    (use_profile "$its_profile" && cd "$source" &&
+    (cd "$source" &&
         CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$target" --profile "$profile" "${@/#/--package=}") || code=$?
     rm -rf "$source"
     [ $code = 0 ] || fail "the revision does not build"
     # shellcheck disable=SC2034
-    revision_dir=$target/${its_profile/#dev/debug}
+    revision_dir=$target/${profile/#dev/debug}
 }
 
 # last_release: prints the commit of the last release.
