@@ -30,6 +30,7 @@ pub(super) struct Fields(BTreeMap<String, Field>);
 struct Field {
     kind: Type,
     may_be_millis: bool,
+    may_be_dates: bool,
     nested_timestamp: Option<String>,
     has_warned: bool,
 }
@@ -45,15 +46,17 @@ impl Fields {
         };
         let may_be_millis =
             choice == Choice::Infer && json.parse::<u64>().is_ok_and(|n| RECENT_MILLIS.contains(&n));
+        let may_be_dates = choice == Choice::Infer && unquoted(json).is_some_and(timestamp::resembles_date);
         let nested = (kind == Type::Json).then(|| timestamp::find_unconverted(json)).flatten();
         let nested_timestamp = nested.map(str::to_owned);
         if let Some(field) = self.0.get_mut(name) {
             field.nested_timestamp = field.nested_timestamp.take().or(nested_timestamp);
             field.kind = common_type(field.kind, kind);
             field.may_be_millis &= may_be_millis;
+            field.may_be_dates &= may_be_dates;
         } else if self.0.len() < MAX_FIELDS {
-            self.0
-                .insert(name.to_owned(), Field { kind, may_be_millis, nested_timestamp, has_warned: false });
+            let field = Field { kind, may_be_millis, may_be_dates, nested_timestamp, has_warned: false };
+            self.0.insert(name.to_owned(), field);
         }
     }
 
@@ -68,6 +71,13 @@ impl Fields {
                 "note: if `{}` has milliseconds since 1970, as pandas saves a timestamp, pass {}",
                 excerpt(name),
                 type_option(name, Type::Timestamp)
+            ));
+        }
+        for (name, _) in self.0.iter().filter(|(_, field)| field.may_be_dates && field.kind == Type::Text) {
+            print_line(&format!(
+                "warning: `{}` is text: if it has dates, save them as 2024-03-01, so that filters compare them by time; {} confirms it",
+                excerpt(name),
+                type_option(name, Type::Text)
             ));
         }
     }

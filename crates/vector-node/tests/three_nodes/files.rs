@@ -116,12 +116,17 @@ fn cell_that_may_be_misread_gets_advice() {
         ("id,c,vector\na,\"[hr, legal team]\",[1]\nb,[],[2]\n", "save the table as JSON Lines or Parquet"),
         ("id,metadata,vector\na,{'at': '2024-03-01 15:00:05'},[1]\n", nested),
         (r#"{"id":"a","vector":[1],"metadata":{"at":"2024-03-01 15:00:05"}}"#, nested),
+        ("id,c,vector\na,45352,[1]\nb,45397.5,[2]\n", "if `c` has a spreadsheet's dates"),
+        (r#"{"id":"a","vector":[1],"c":"01/03/2024"}"#, "`c` is text: if it has dates"),
+        (r#"{"id":"a","vector":[1],"c":"1 Mar 2024"}"#, "`c` is text: if it has dates"),
     ] {
         let stderr = dry_run(text);
         assert!(stderr.contains(advice) && !stderr.contains("c=json"), "{text}: {stderr}");
     }
     for text in [
         "id;c;0;1\na;1.200;0.1;0.2\n",
+        "id,c,vector\na,45352,[1]\nb,12,[2]\n",
+        r#"{"id":"a","vector":[1],"c":"2024-03-01"}"#,
         r#"{"id":"a","vector":[1],"metadata":{"at":"2024-03-01T15:00:05.000000Z","on":"2024-03-01"}}"#,
     ] {
         let stderr = dry_run(text);

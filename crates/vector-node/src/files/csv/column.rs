@@ -63,6 +63,13 @@ impl Column {
         {
             print_line(&format!("warning: {doubt}"));
         }
+        if self.typing == Typing::Inferred(Type::Number) && self.evidence.may_be_day_numbers() {
+            print_line(&format!(
+                "note: if `{}` has a spreadsheet's dates, format it as dates and save it again; {} confirms numbers",
+                excerpt(&self.name),
+                type_option(&self.name, Type::Number)
+            ));
+        }
         if matches!(self.typing, Typing::Inferred(kind) if kind != Type::Text)
             && let Some(marker) = self.evidence.markers.iter().find(|marker| !marker.is_empty())
         {

@@ -1,8 +1,7 @@
 //! Infers the type of a CSV column from its cells in the sample. It is text unless all of them fit one other type.
 
 use std::collections::BTreeSet;
-
-use chrono::NaiveDate;
+use std::ops::Range;
 
 use super::cell::{Syntax, is_european_number};
 use super::records::Cell;
@@ -39,8 +38,8 @@ const MARKERS: [&str; 15] = [
     "Infinity",
     "-Infinity",
 ];
-/// Dates as spreadsheets display them. `%B` also accepts an abbreviation.
-const NAMED_MONTHS: [&str; 3] = ["%d %B %Y", "%d-%B-%Y", "%B %d, %Y"];
+/// The years 2010 to 2039 as a spreadsheet saves a date without a format: in days since 1900.
+const RECENT_DAY_NUMBERS: Range<f64> = 40_179.0..51_136.0;
 /// A text column gets a warning if one in this many of its values fits another type.
 const MIXED_RATIO: usize = 10;
 
@@ -82,6 +81,8 @@ pub(super) struct Evidence {
     quoted_numbers: usize,
     /// The number of values such as `12`, `1,5` or `1.250,5`.
     european_numbers: usize,
+    /// The number of values such as `45352`, which is 2024-03-01 to a spreadsheet.
+    day_numbers: usize,
     pub(super) nested_timestamp: Option<String>,
     /// The form that all values have.
     form: Option<Form>,
@@ -109,6 +110,8 @@ impl Evidence {
         self.values += 1;
         self.quoted_numbers += usize::from(cell.is_quoted && is_number(text));
         self.european_numbers += usize::from(is_european_number(text));
+        self.day_numbers +=
+            usize::from(text.parse().is_ok_and(|days: f64| RECENT_DAY_NUMBERS.contains(&days)));
         if self.nested_timestamp.is_none() && text.starts_with(['[', '{']) {
             self.nested_timestamp = timestamp::find_unconverted(text).map(str::to_owned);
         }
@@ -158,6 +161,10 @@ impl Evidence {
         ))
     }
 
+    pub(super) fn may_be_day_numbers(&self) -> bool {
+        self.values > 0 && self.day_numbers == self.values
+    }
+
     /// A program that leaves other numbers unquoted has quoted these because they are strings.
     fn is_quoted_as_text(&self, syntax: &Syntax) -> bool {
         syntax.has_unquoted_numbers && self.quoted_numbers > 0 && self.quoted_numbers == self.fits[0].count
@@ -173,13 +180,7 @@ impl Evidence {
 fn form_of(text: &str) -> Option<Form> {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let first_word = text.split(' ').next()?;
-    let parts =
-        first_word.splitn(4, ['/', '.', '-']).map(|part| if is_digits(part) { part.len() } else { 0 });
-    let is_date = match parts.collect::<Vec<_>>()[..] {
-        [1 | 2, 1 | 2, 4] | [4, 1 | 2, 1 | 2] | [2, 2, 2] => true,
-        [1 | 2, 1 | 2, 2] => first_word.contains('/'),
-        _ => NAMED_MONTHS.iter().any(|format| NaiveDate::parse_and_remainder(text, format).is_ok()),
-    };
+    let is_date = timestamp::resembles_date(text);
     let amount = text.trim_matches(['-', '$', '€', '£', '%', ' ', '\u{a0}']);
     if is_date && first_word.contains('.') {
         Some(Form::DottedDate)

@@ -8,6 +8,19 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta,
 const MIN_MILLIS: f64 = 1e11;
 /// Few zones are further behind UTC than Pacific time, and few periods end before 09:00.
 const MAX_ZONE_HOURS: u32 = 8;
+/// Dates as spreadsheets display them. `%B` also accepts an abbreviation.
+const NAMED_MONTHS: [&str; 3] = ["%d %B %Y", "%d-%B-%Y", "%B %d, %Y"];
+
+/// Whether the text starts like a date in some common spelling, such as `01/03/2024` or `1 Mar 2024`.
+pub(in crate::files) fn resembles_date(text: &str) -> bool {
+    let first_word = text.split_once(' ').map_or(text, |(word, _)| word);
+    let digits_in = |part: &str| if part.bytes().all(|byte| byte.is_ascii_digit()) { part.len() } else { 0 };
+    match first_word.splitn(4, ['/', '.', '-']).map(digits_in).collect::<Vec<_>>()[..] {
+        [1 | 2, 1 | 2, 4] | [4, 1 | 2, 1 | 2] | [2, 2, 2] => true,
+        [1 | 2, 1 | 2, 2] => first_word.contains('/'),
+        _ => NAMED_MONTHS.iter().any(|format| NaiveDate::parse_and_remainder(text, format).is_ok()),
+    }
+}
 
 /// Parses exactly `YYYY-MM-DD`.
 pub(super) fn parse_date(text: &str) -> Option<NaiveDate> {
