@@ -21,7 +21,7 @@ mod membership_query;
 mod peers;
 mod probes;
 mod propose;
-mod quorum_log;
+mod quorum;
 mod raft_config;
 mod read_queue;
 mod reads;

@@ -428,6 +428,23 @@ impl App {
         Err(HttpError::new(ErrorCode::Unready, detail))
     }
 
+    /// Runs the wait of a long poll. A node without a current leader receives no changes, so it must not claim that there are
+    /// none. Only a stale read waits regardless.
+    ///
+    /// # Errors
+    /// 503 as soon as this node has no current leader, unless `wait` is over.
+    pub(crate) async fn long_poll<T>(
+        &self,
+        consistency: Consistency,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, HttpError> {
+        tokio::select! {
+            biased;
+            outcome = wait => Ok(outcome),
+            () = self.node.loses_leader(), if consistency != Consistency::Stale => Err(HttpError::no_leader()),
+        }
+    }
+
     /// Waits until `done` holds for the published state, `wait` elapses or this node stops. Returns the latest state.
     pub(crate) async fn wait_until(
         &self,

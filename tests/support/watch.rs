@@ -117,6 +117,8 @@ fn record(message: &str, seen: &mut Seen) {
             let id = field("id").and_then(|id| id.parse().ok()).unwrap_or(0);
             seen.revision = seen.revision.max(Revision(id));
         }
+        // The stream ends next.
+        Some("no_leader") => {}
         other => seen.wrong.push(format!("an event of type {other:?}")),
     }
 }

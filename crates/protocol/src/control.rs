@@ -54,6 +54,7 @@ use serde::de::DeserializeOwned;
 use crate::ids::NodeId;
 use crate::wire::Problem;
 
+pub use attempt::NO_LEADER;
 use attempt::{Attempt, Raw, classify, is_blocking_status, plain_problem};
 pub use backoff::Backoff;
 use binding::ClusterBinding;
@@ -61,6 +62,7 @@ pub use binding::{CLUSTER_ID, NODE_ID, RESTORED_FROM, Stranger};
 pub use budget::RetryBudget;
 use budget::Tokens;
 pub use call::Call;
+pub(crate) use calls::LocalRead;
 pub use calls::{Changed, StaleReads};
 use endpoints::Endpoints;
 #[doc(hidden)]
@@ -323,6 +325,13 @@ impl ControlClient {
         let body = read_body(body, MAX_RESPONSE_BYTES).await?;
         if parts.status.is_success() || parts.status == StatusCode::NOT_MODIFIED {
             return Ok(Attempt::Answer(Raw::new(&parts, body)));
+        }
+        // The follower of the map chooses the next control node itself, since its map ages meanwhile.
+        if call.is_stale_read
+            && let Ok(problem) = serde_json::from_slice::<Problem>(&body)
+            && problem.code == "no_leader"
+        {
+            return Ok(Attempt::Refused(Box::new(problem)));
         }
         Ok(classify(parts.status, &parts.headers, &body))
     }

@@ -2,7 +2,7 @@
 //!
 //! A [`Router`] never contacts the control nodes while routing. It uses the map that [`watch`](crate::watch) keeps up to date.
 //! When a data node rejects a request (stale epoch, or not the primary), the client calls [`Router::refresh`] to wait for a newer
-//! map. At most one request for a newer map is in flight, and its response wakes all waiting callers.
+//! map. All waiting callers share the requests for it.
 
 mod refresh;
 #[cfg(test)]

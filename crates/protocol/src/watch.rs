@@ -10,6 +10,9 @@
 //! All reads of the map are stale reads, which any control node serves from its local state. A stale map is better than none, and
 //! using it is safe, because data nodes reject requests with a stale epoch.
 //!
+//! A control node without a current leader says so, and ends the long polls that wait at it. The client then moves to the next
+//! node. Such a node never confirms the map, so the map ages until the client has reached one with a leader.
+//!
 //! [`EventReader`] is for programs that read the event stream of `GET /v1/watch` themselves.
 
 mod poll;
@@ -19,6 +22,7 @@ pub(crate) mod tests;
 
 use std::time::Duration;
 
+use ruvector_cluster_security::redact;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -80,9 +84,9 @@ impl Follower {
     async fn run(&mut self) {
         let mut backoff = first_backoff();
         loop {
-            self.control.keep_members().await;
+            self.control.keep_members(self.at).await;
             let step = if self.cache.version().is_none() {
-                self.reader.read_map().await.map(|()| Next::Now)
+                self.read_map().await.map(|()| Next::Now)
             } else if self.blocked_until.is_some_and(|until| Instant::now() < until) {
                 self.poll_map().await
             } else {
@@ -117,13 +121,18 @@ impl Follower {
         match difference {
             Difference::Applied(by) => {
                 let is_empty = self.cache.version() == before;
-                // A control node that is cut off from the others has no changes either. So the next one is tried eventually.
+                // A control node of 0.1.17 doesn't say that it is cut off. So the next one is tried eventually.
                 self.idle_polls = if is_empty { (self.idle_polls + 1) % IDLE_POLLS } else { 0 };
                 self.at = by.wrapping_add(usize::from(self.idle_polls == IDLE_POLLS - 1));
                 Ok(if is_empty && begun.elapsed() < MIN_EMPTY_POLL { Next::AfterPause } else { Next::Now })
             }
             Difference::Behind(by) => {
                 self.at = by.wrapping_add(1);
+                Ok(Next::AfterPause)
+            }
+            Difference::NoLeader(by) => {
+                self.leave(by);
+                // The pause is random, so the followers of one node don't arrive at the next together.
                 Ok(Next::AfterPause)
             }
             Difference::Blocked => {
@@ -143,8 +152,25 @@ impl Follower {
         self.control.read_cluster_id(at).await.is_ok() && self.reader.read_difference(0, at).await.is_err()
     }
 
+    /// Moves on from the control node at index `by`, which has no current leader.
+    fn leave(&mut self, by: usize) {
+        self.cache.note_error(format!("{} has no current leader", redact(&self.control.url_of(by))));
+        self.at = by.wrapping_add(1);
+    }
+
+    /// Loads the whole map. After a failure, it doesn't ask the preferred control node, which may be the cause.
+    async fn read_map(&mut self) -> Result<(), ControlError> {
+        let has_failed = self.cache.freshness().last_error.is_some();
+        let at = self.control.preferred().wrapping_add(usize::from(has_failed));
+        match self.reader.read_map(at).await? {
+            Difference::NoLeader(by) => self.leave(by),
+            Difference::Applied(_) | Difference::Behind(_) | Difference::Blocked => {}
+        }
+        Ok(())
+    }
+
     async fn poll_map(&mut self) -> Result<Next, ControlError> {
-        self.reader.read_map().await?;
+        self.read_map().await?;
         tokio::time::sleep(jittered(self.polling.map_every_ms)).await;
         Ok(Next::Now)
     }

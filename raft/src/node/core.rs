@@ -71,6 +71,8 @@ pub(crate) struct Core {
     pub(crate) announcements: Announcements,
     /// When the last message from a leader arrived. `None` if none has since startup.
     pub(super) leader_contact: watch::Sender<Option<Instant>>,
+    /// See [`Node::has_current_leader`](crate::Node::has_current_leader).
+    pub(super) has_current_leader: watch::Sender<bool>,
     /// Signals that a stream of Raft messages from the current leader has ended.
     pub(crate) leader_stream_ended: Notify,
     /// When the last probe from another node arrived.
@@ -166,6 +168,11 @@ impl Core {
         let now = Instant::now();
         self.leader_contact.send_replace(Some(now));
         self.links.ended_lease().observe_message(now);
+    }
+
+    /// Publishes whether this node has a current leader. Wakes the waiters only if that has changed.
+    pub(super) fn set_has_current_leader(&self, has_one: bool) {
+        self.has_current_leader.send_if_modified(|had_one| std::mem::replace(had_one, has_one) != has_one);
     }
 
     /// Returns this node's entry in the latest membership.

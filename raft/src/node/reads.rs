@@ -95,6 +95,9 @@ pub(super) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
                 Ok(index) => core_of_round.wait_published(index, deadline).await.map(|()| index),
                 Err(error) => Err(error),
             };
+            if published.is_ok() {
+                core_of_round.set_has_current_leader(true);
+            }
             respond(readers, &published);
         });
     }
@@ -129,7 +132,7 @@ fn respond(readers: Vec<Reader>, published: &Result<u64, ReadError>) {
 }
 
 impl Core {
-    async fn find_read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
+    pub(super) async fn find_read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         let mut leader_seen = false;
         while Instant::now() < deadline {
             match tokio::time::timeout_at(deadline, self.request_read_index()).await {
@@ -160,7 +163,7 @@ impl Core {
         codec::decode(RpcKind::ReadIndex.name(), &response).map_err(|_| NoReadIndex::NoQuorum)
     }
 
-    async fn wait_published(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {
+    pub(super) async fn wait_published(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {
         let mut applied = self.applied.clone();
         match tokio::time::timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await {
             Ok(Ok(_)) => Ok(()),

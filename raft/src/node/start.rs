@@ -30,8 +30,8 @@ use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
 use super::{
-    Node, batcher, faults, full_disk, heartbeats, killed_leader, probes, quorum_log, raft_config, reads,
-    removed, watch_leader,
+    Node, batcher, faults, full_disk, heartbeats, killed_leader, probes, quorum, raft_config, reads, removed,
+    watch_leader,
 };
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
@@ -136,6 +136,7 @@ impl Node {
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),
+            has_current_leader: watch::Sender::new(true),
             leader_stream_ended: Notify::new(),
             probed: watch::Sender::new(None),
             fitness: Mutex::new(Fitness::new(identity.raft_id)),
@@ -187,7 +188,7 @@ fn spawn_tasks(
     scope.spawn(removed::save_membership(core.clone()));
     scope.spawn(reads::run(core.clone(), readers));
     scope.spawn(membership::steps::run(core.clone()));
-    scope.spawn(quorum_log::run(core.clone()));
+    scope.spawn(quorum::run(core.clone()));
     scope.spawn(bootstrap::run(core.clone()));
     scope.spawn(announce::run(core.clone()));
 }

@@ -6,6 +6,7 @@ mod blocked_ports;
 mod bootstrap;
 mod cancellation;
 mod cluster;
+mod current_leader;
 mod damage;
 mod delay;
 mod disk_use;

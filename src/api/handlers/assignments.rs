@@ -30,7 +30,11 @@ pub(crate) async fn assignments(
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, HttpError> {
-    let subscription = Subscription { node: node_id(&id)?, delta: params.switch("delta")? };
+    let subscription = Subscription {
+        node: node_id(&id)?,
+        delta: params.switch("delta")?,
+        consistency: params.consistency()?,
+    };
     let since = Revision(params.integer("since")?.unwrap_or(0));
     let wait = params.wait()?;
     let permit = app.limits.stream_permit()?;
@@ -54,8 +58,10 @@ pub(crate) async fn assignments(
     if !wait.is_zero() && since > Revision(0) {
         let mut waiting = Waiting { app: app.clone(), node: Some(subscription.node.clone()) };
         let update = app.assignment_polls.wait(&subscription.node, since, &app.shutdown);
-        app.shutdown.run_until_cancelled(tokio::time::timeout(wait, update)).await;
+        let update = app.shutdown.run_until_cancelled(tokio::time::timeout(wait, update));
+        let waited = app.long_poll(subscription.consistency, update).await;
         waiting.node = None;
+        waited?;
     }
     subscription.respond_in_turn(&app, since).await
 }
@@ -84,6 +90,7 @@ fn wants_stream(headers: &HeaderMap) -> bool {
 struct Subscription {
     node: NodeId,
     delta: bool,
+    consistency: Consistency,
 }
 
 impl Subscription {
@@ -142,7 +149,8 @@ fn events(updates: Updates) -> impl Stream<Item = Result<Event, Infallible>> {
 }
 
 impl Updates {
-    /// Waits for the next update. Returns `None` if the data node was deleted, its changes were compacted, or this node stops.
+    /// Waits for the next update. Returns `None` if the data node was deleted, its changes were compacted, or this node stops or
+    /// has no current leader.
     async fn next(&mut self) -> Option<AssignmentsResponse> {
         loop {
             self.wakeups.mark_unchanged();
@@ -156,7 +164,7 @@ impl Updates {
                 return Some(body);
             }
             tokio::select! {
-                changed = self.wakeups.changed() => changed.ok()?,
+                changed = self.app.long_poll(self.subscription.consistency, self.wakeups.changed()) => changed.ok()?.ok()?,
                 () = self.app.shutdown.cancelled() => return None,
             }
         }

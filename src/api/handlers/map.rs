@@ -53,8 +53,11 @@ pub(crate) async fn changes(
     if !wait.is_zero() {
         let mut rounds = app.map_feed.rounds(&app.coordinator, &app.shutdown);
         // The rounds also end when this control node stops.
-        let waited = tokio::time::timeout(wait, rounds.wait_for(|state| state.revision() > from)).await;
-        round = waited.ok().and_then(Result::ok).map(|state| state.clone());
+        let next = async {
+            let waited = tokio::time::timeout(wait, rounds.wait_for(|state| state.revision() > from)).await;
+            waited.ok().and_then(Result::ok).map(|state| state.clone())
+        };
+        round = app.long_poll(params.consistency()?, next).await?;
     }
     let mut encoded = app.map_feed.difference(from, round.unwrap_or_else(|| app.published())).await?;
     if accepted(&headers) == Coding::Identity {

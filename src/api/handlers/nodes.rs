@@ -123,7 +123,8 @@ pub(crate) async fn get(
             Some(Intent::Maintenance) => !state.awaits_grant(&id),
             Some(Intent::Schedulable | Intent::Drained) | None => true,
         };
-        app.wait_until(deadline.saturating_duration_since(Instant::now()), may_be_safe).await;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        app.long_poll(consistency, app.wait_until(remaining, may_be_safe)).await?;
     }
 }
 

@@ -54,7 +54,8 @@ pub(crate) async fn get(
     let mut state = app.read(&params).await?;
     if !wait.is_zero() {
         let _permit = app.limits.stream_permit()?;
-        state = app.wait_until(wait, |state| state.running_verifications().all(|row| row.id.0 != id)).await;
+        let ended = app.wait_until(wait, |state| state.running_verifications().all(|row| row.id.0 != id));
+        state = app.long_poll(params.consistency()?, ended).await?;
     }
     // A long poll also runs on a follower, but only the leader has the data nodes' reports.
     let is_linearizable = params.consistency()? == Consistency::Linearizable;

@@ -3,6 +3,9 @@
 //!
 //! Each watcher gets every step of every change, so all watchers together can cost more than anything else. They share a limit on
 //! their rate. It slows them down, but refuses none, and lets none fall silent.
+//!
+//! A node without a current leader sends the changes that it has, and then ends the stream with the event `no_leader`. It doesn't
+//! refuse a stream, since a browser's `EventSource` never reconnects after an error status.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -14,6 +17,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode, header};
 use ruvector_cluster_protocol::ids::Revision;
@@ -35,6 +39,9 @@ use crate::state_machine::{ChangeLog, Compacted, Logged};
 /// The bookmark interval of an idle stream. It is well below the clients' timeout for a dead stream, and also
 /// keeps proxies from closing the connection.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(5);
+
+/// A stream that ends for lack of a leader lasts at least this long. Some clients reconnect at once, also while no node has one.
+const MIN_STREAM_LIFE: Duration = Duration::from_secs(1);
 
 /// The maximum number of events in a long poll's response.
 const BATCH: usize = 256;
@@ -116,7 +123,7 @@ fn is_long_poll(headers: &HeaderMap, params: &Params) -> bool {
 
 /// Returns the changes after `from`. If there are none, waits for one until `wait_ms` elapses.
 async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
-    params.consistency()?;
+    let consistency = params.consistency()?;
     let from = params.cached_revision()?;
     let wait = params.wait()?;
     let _permit = app.limits.stream_permit()?;
@@ -126,7 +133,7 @@ async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
     };
     check_not_of_predecessor(&app.published(), from)?;
     app.earlier_history.recover(&app.node, &app.changes, from).await;
-    let state = app.wait_until(wait, has_changes).await;
+    let state = app.long_poll(consistency, app.wait_until(wait, has_changes)).await?;
     let (revision, body) =
         changes_after(&app.changes, from, state.revision()).map_err(|c| compacted(from, c))?;
     let delay = delay(&app, 0, body.len()).min(MAX_POLL_DELAY);
@@ -219,9 +226,12 @@ struct Watcher {
     prefetch: Prefetch,
     /// When the next bookmark is due. Sending an event postpones it, but a wakeup without an event doesn't.
     bookmark_at: Instant,
-    /// These two outlive an event. Registering them again for each would contend with all other watchers.
+    /// These three outlive an event. Registering them again for each would contend with all other watchers.
     timer: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// `None` once the event `no_leader` was sent.
+    loss_of_leader: Option<BoxFuture<'static, ()>>,
+    opened_at: Instant,
     _permit: Permit,
 }
 
@@ -241,14 +251,21 @@ impl Watcher {
             bookmark_at,
             timer: Box::pin(tokio::time::sleep_until(bookmark_at)),
             shutdown: Box::pin(app.shutdown.clone().cancelled_owned()),
+            loss_of_leader: Some(Box::pin(app.node.loses_leader())),
+            opened_at: Instant::now(),
             app,
             _permit: permit,
         }
     }
 
-    /// Waits for the next event. Returns `None` if this node stops, or if the watcher's revision was compacted. The watcher then
-    /// gets that error when it reconnects.
+    /// Waits for the next event. Returns `None` after the event `no_leader`, if this node stops, or if the watcher's revision
+    /// was compacted. The watcher then gets that error when it reconnects.
     async fn next(&mut self) -> Option<Bytes> {
+        let Some(loss_of_leader) = &mut self.loss_of_leader else {
+            let end = tokio::time::sleep_until(self.opened_at + MIN_STREAM_LIFE);
+            self.app.shutdown.run_until_cancelled(end).await;
+            return None;
+        };
         loop {
             if let Some(logged) = self.prefetch.taken.next() {
                 self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
@@ -269,6 +286,10 @@ impl Watcher {
             tokio::select! {
                 changed = self.wakeups.changed() => changed.ok()?,
                 () = &mut self.shutdown => return None,
+                () = &mut *loss_of_leader => {
+                    self.loss_of_leader = None;
+                    return no_leader_event(self.prefetch.taken_up_to);
+                }
                 () = &mut self.timer => {
                     // The timer is early if an event has postponed the bookmark.
                     let is_due = self.timer.deadline() >= self.bookmark_at;
@@ -294,6 +315,12 @@ fn idle_event(revision: Revision, sent: Revision) -> Option<Bytes> {
     }
     let data = serde_json::to_string(&WatchBookmark { revision }).ok()?;
     Some(format!("event: bookmark\nid: {revision}\ndata: {data}\n\n").into())
+}
+
+/// Returns the last event of a stream that has `sent` all changes up to that revision.
+fn no_leader_event(sent: Revision) -> Option<Bytes> {
+    let data = serde_json::to_string(&WatchBookmark { revision: sent }).ok()?;
+    Some(format!("event: no_leader\ndata: {data}\n\n").into())
 }
 
 #[cfg(test)]

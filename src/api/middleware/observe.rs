@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use ruvector_cluster_protocol::control::CONTROL_NODES;
+use ruvector_cluster_protocol::control::{CONTROL_NODES, NO_LEADER};
 use tokio::time::Instant;
 
 use super::authorization::is_anonymous;
@@ -49,8 +49,11 @@ impl Observation {
         let (status, elapsed) = (response.status(), self.started.elapsed());
         let (method, path) = (&parts.method, parts.uri.path());
         app.metrics.observe_request(self.route.into(), method, status, elapsed);
-        // Probes poll several times a second, and each cause of their 503 is logged elsewhere.
-        if status.is_server_error() && self.route != READY_ROUTE {
+        let has_leader = app.node.has_current_leader();
+        // Probes poll several times a second, and so do routers while there is no leader. The causes are logged elsewhere.
+        let is_expected =
+            self.route == READY_ROUTE || (!has_leader && status == StatusCode::SERVICE_UNAVAILABLE);
+        if status.is_server_error() && !is_expected {
             tracing::warn!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request failed");
         } else {
             tracing::debug!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request");
@@ -65,6 +68,9 @@ impl Observation {
             && let Some(urls) = app.control_nodes.header(&app.node)
         {
             headers.insert(CONTROL_NODES, urls);
+        }
+        if !has_leader {
+            headers.insert(NO_LEADER, HeaderValue::from_static("1"));
         }
         headers.insert(REQUEST_ID, unindexed(self.request_id));
         // The node may have bootstrapped a cluster since the request arrived. A client of another one must reject this response.

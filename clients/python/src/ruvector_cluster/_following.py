@@ -1,6 +1,9 @@
 """Updates the cached map with the differences from `GET /v1/map/changes`. If a proxy refuses that route, polls the whole map.
 
 All reads are stale reads. In a burst of changes, a control node delays long polls, but not a request that doesn't wait.
+
+A control node without a current leader says so. Its changes are applied, but it doesn't confirm the map, and the next request goes to
+another node. A long poll gets 503 from it, which moves the call on like any other failure.
 """
 
 from __future__ import annotations
@@ -8,11 +11,12 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import suppress
+from dataclasses import replace
 from enum import Enum, auto
 from typing import Optional
 
 from ._map_changes import MapChanges
-from .caller import Backoff, Call, Caller
+from .caller import Backoff, Call, Caller, Success
 from .cancellation import Cancellation, Cancelled
 from .errors import BadAnswer, ClientClosed, ClusterError, Compacted, Refused
 from .held import HeldMap
@@ -35,11 +39,13 @@ _BLOCKING_STATUSES = frozenset({400, 403, 404, 405, 406, 415})
 
 
 class Outcome(Enum):
-    """The result of a request for a difference."""
+    """The result of a request for a difference or for the map."""
 
     APPLIED = auto()
     #: The control node's map is older than the cached one.
     BEHIND = auto()
+    #: The control node has no current leader.
+    NO_LEADER = auto()
     #: No difference leads from the cached map to the control node's.
     NEEDS_MAP = auto()
     #: A proxy doesn't pass the request.
@@ -56,21 +62,24 @@ class MapReader:
         # The version and the ETag of the last map that was loaded in full.
         self._tag: Optional[tuple[tuple[int, int], str]] = None
 
-    def read_map(self, consistency: str, deadline_s: Optional[float] = None, *, notes_revision: bool = True) -> None:
+    def read_map(
+        self, consistency: str, deadline_s: Optional[float] = None, *, notes_revision: bool = True, elsewhere: bool = False
+    ) -> Outcome:
         """Loads the whole map. The request is conditional if the cached map's ETag is known. Raises as `Caller.call` does."""
         tag = self._tag
         headers = {"If-None-Match": tag[1]} if tag is not None and tag[0] == self._held.version() else {}
         query = {"consistency": consistency}
         call = Call("GET", "/v1/map", query, headers=headers, deadline_s=deadline_s, is_long=True, notes_revision=notes_revision)
-        response = self._caller.call(call)
-        if response.status == 304:
+        response = self._caller.call(replace(call, is_elsewhere=elsewhere))
+        if response.status != 304:
+            whole = response.read(ShardMap)
+            self._held.install(whole, response.url, confirms=response.has_leader)
+            self._tag = ((whole.generation, whole.revision), response.etag) if response.etag else None
+        elif response.has_leader:
             self._held.note_current()
-            return
-        whole = response.read(ShardMap)
-        self._held.install(whole, response.url)
-        self._tag = ((whole.generation, whole.revision), response.etag) if response.etag else None
+        return Outcome.APPLIED if response.has_leader else self._note_no_leader(response)
 
-    def read_difference(self, wait_ms: int, deadline_s: Optional[float] = None) -> Outcome:
+    def read_difference(self, wait_ms: int, deadline_s: Optional[float] = None, *, elsewhere: bool = False) -> Outcome:
         """Waits up to `wait_ms` for a difference, and applies it. Raises as `Caller.call` does."""
         if time.monotonic() < self._retry_at:
             return Outcome.BLOCKED
@@ -80,7 +89,8 @@ class MapReader:
         query = {"from": held[1], "wait_ms": wait_ms}
         call = Call("GET", "/v1/map/changes", query, wait_s=wait_ms / 1_000, deadline_s=deadline_s, is_long=True, notes_revision=False)
         try:
-            changes = self._caller.call(call).read(MapChanges)
+            response = self._caller.call(replace(call, is_elsewhere=elsewhere))
+            changes = response.read(MapChanges)
         except Compacted:
             return Outcome.NEEDS_MAP
         except (Refused, BadAnswer) as error:
@@ -90,10 +100,14 @@ class MapReader:
             return Outcome.BLOCKED
         if changes.generation > held[0]:
             return Outcome.NEEDS_MAP
-        if (changes.generation, changes.revision) < held:
-            return Outcome.BEHIND
-        self._held.take_difference(changes)
-        return Outcome.APPLIED
+        self._held.take_difference(changes, confirms=response.has_leader)
+        if not response.has_leader:
+            return self._note_no_leader(response)
+        return Outcome.BEHIND if (changes.generation, changes.revision) < held else Outcome.APPLIED
+
+    def _note_no_leader(self, response: Success) -> Outcome:
+        self._held.note_error(f"{response.url} has no current leader")
+        return Outcome.NO_LEADER
 
 
 class Follower(threading.Thread):
@@ -106,6 +120,8 @@ class Follower(threading.Thread):
         self._reader = reader
         self._cancellation = Cancellation()
         self._backoff = Backoff(caller.chance)
+        # Whether the last control node that responded had no current leader.
+        self._is_leaving = False
         #: Whether a control node has confirmed the map to this thread. Until then, the cached map may be stale.
         self.has_heard = False
 
@@ -136,14 +152,19 @@ class Follower(threading.Thread):
         """Updates the map once. Returns False if the next request should back off."""
         began_at = time.monotonic()
         before = self._held.version()
-        outcome = self._reader.read_difference(wait_ms)
+        outcome = self._reader.read_difference(wait_ms, elsewhere=self._is_leaving)
+        map_outcome = None
+        if outcome in (Outcome.BLOCKED, Outcome.NEEDS_MAP):
+            # After NEEDS_MAP, the preferred node is the one that has asked for the reload.
+            elsewhere = self._is_leaving and outcome is Outcome.BLOCKED
+            map_outcome = self._reader.read_map("stale", notes_revision=False, elsewhere=elsewhere)
+        self._is_leaving = Outcome.NO_LEADER in (outcome, map_outcome)
+        if self._is_leaving:
+            return False
         if outcome is Outcome.BLOCKED:
-            self._reader.read_map("stale", notes_revision=False)
             self.has_heard = True
             self._caller.pause(_POLL_EVERY_S * self._caller.chance.uniform(0.5, 1.0))
             return True
-        if outcome is Outcome.NEEDS_MAP:
-            self._reader.read_map("stale", notes_revision=False)
         if self._held.version() != before:
             return True
         if outcome is not Outcome.APPLIED:

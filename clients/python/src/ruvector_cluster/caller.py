@@ -29,7 +29,7 @@ from .model import Cluster
 from .origin import Origin
 from .paths import encoded
 from .probe import probe_after_handshake, probe_after_refusal
-from .revisions import Revisions
+from .revisions import Revisions, has_leader
 from .scalars import as_printed, plain, to_json
 
 T = TypeVar("T")
@@ -64,6 +64,8 @@ class Call:
     is_long: bool = False
     #: Whether a success counts in `Revisions`. An update of the cached map doesn't, or lookups would fetch it too while it is decoded.
     notes_revision: bool = True
+    #: Whether to start at another control node than the one that responded last.
+    is_elsewhere: bool = False
 
     def request(self) -> Request:
         headers = {"Accept": "application/json", **self.headers}
@@ -96,6 +98,8 @@ class Success:
     node: str = ""
     #: The id of the collection that responded. None for a control node.
     collection: Optional[int] = None
+    #: False if a control node says that it has no current leader.
+    has_leader: bool = True
 
     def read(self, kind: type[T]) -> T:
         """Decodes the body as `kind`. Raises BadAnswer."""
@@ -172,6 +176,7 @@ class Caller:
             attempt,
             deadline_s + call.wait_s,
             to_leader=call.method != "GET",
+            elsewhere=call.is_elsewhere,
             key=call.key,
         )
 
@@ -181,6 +186,7 @@ class Caller:
         deadline_s: float,
         *,
         to_leader: bool = False,
+        elsewhere: bool = False,
         key: Optional[str] = None,
     ) -> T:
         """Calls `attempt` with a control node and a deadline until an attempt gets a final response. Raises as `call` does."""
@@ -190,7 +196,7 @@ class Caller:
         backoff, attempts, may_be_done = Backoff(self.chance), dict[str, str](), False
         while True:
             wait_s, spoke, unusable = 0.0, None, Strangers(self.identity)
-            targets = self.known.round(to_leader)
+            targets = self.known.round_elsewhere() if elsewhere else self.known.round(to_leader)
             for origin in targets:
                 if time.monotonic() >= until:
                     break
@@ -199,7 +205,7 @@ class Caller:
                     raise met
                 if not isinstance(met, Elsewhere):
                     self.known.answered(origin)
-                    self._refresh_members(origin, until)
+                    self.refresh_members(origin, until)
                     return met
                 cancellation.check()
                 attempts[origin.url] = met.why
@@ -219,7 +225,7 @@ class Caller:
                 unusable.check_kind()
             if spoke is not None:
                 # A control node that is reachable but can't serve the request may know members that can.
-                self._refresh_members(spoke, until)
+                self.refresh_members(spoke, until)
             wait_s += backoff.next_s()
             if time.monotonic() + wait_s >= until:
                 waited_s = time.monotonic() - begun
@@ -283,7 +289,7 @@ class Caller:
             self.revisions.note_answer(answer.headers)
         return foreign or success
 
-    def _refresh_members(self, origin: Origin, until: float) -> None:
+    def refresh_members(self, origin: Origin, until: float) -> None:
         """Refreshes the members and the leader from `origin`, unless that was done recently. Ignores failures."""
         if not self.known.begin_looking():
             return
@@ -306,7 +312,7 @@ class Caller:
 def success_of(origin: Origin, answer: Answer) -> Success:
     """Raises ValueError if the body is not JSON."""
     data = json.loads(answer.body) if answer.status != 304 else None
-    return Success(answer.status, origin.url, data, answer.headers.get("etag"))
+    return Success(answer.status, origin.url, data, answer.headers.get("etag"), has_leader=has_leader(answer.headers))
 
 
 class Strangers:

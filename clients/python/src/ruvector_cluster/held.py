@@ -29,7 +29,7 @@ class Freshness:
     #: Both `generation` and `revision` are None until a map has been loaded.
     generation: Optional[int]
     revision: Optional[int]
-    #: Seconds since a control node last confirmed the map, or None if none has yet. That control node may itself have been stale.
+    #: Seconds since a control node with a current leader last confirmed the map, or None if none has yet.
     age_s: Optional[float]
     #: The last error, unless a control node has confirmed the map since.
     last_error: Optional[str]
@@ -92,7 +92,7 @@ class HeldMap:
         with self._lock:
             self._last_error = error
 
-    def install(self, whole: ShardMap, said_by: str) -> None:
+    def install(self, whole: ShardMap, said_by: str, *, confirms: bool = True) -> None:
         """Installs `whole` unless it is older than the cached map. Raises UnknownHash and BadAnswer."""
         if (whole.key_hash, whole.shard_hash) != (KEY_HASH, SHARD_HASH):
             raise UnknownHash(
@@ -121,9 +121,10 @@ class HeldMap:
             self._version, self._cluster_id = version, whole.cluster_id
             self._spaces, self._names = spaces, by_name(spaces.values())
             self._nodes, self._rows, self._replication_factor = dict(whole.nodes), rows, whole.replication_factor
-            self._note_current()
+            if confirms:
+                self._note_current()
 
-    def take_difference(self, changes: MapChanges) -> None:
+    def take_difference(self, changes: MapChanges, *, confirms: bool = True) -> None:
         """Applies a difference that starts at or before the cached revision, unless the cached map is newer."""
         with self._lock:
             if self._version is None or changes.generation != self._version[0] or changes.revision < self._version[1]:
@@ -141,7 +142,8 @@ class HeldMap:
             if self._spaces is not spaces:
                 self._names = by_name(self._spaces.values())
             self._version = (changes.generation, changes.revision)
-            self._note_current()
+            if confirms:
+                self._note_current()
 
     def _put_shard(self, shard: ChangedShard) -> None:
         if shard.id not in self._rows:

@@ -53,6 +53,16 @@ class Known:
             first = self._origins.index(self._preferred) + turn
             return Round(_rotated(self._origins, first))
 
+    def has_several(self) -> bool:
+        with self._lock:
+            return len(self._origins) > 1
+
+    def round_elsewhere(self) -> Round:
+        """Returns all control nodes, starting at a random one other than the preferred."""
+        with self._lock:
+            turn = self._rng.randrange(1, max(2, len(self._origins)))
+        return self.round_from(turn)
+
     def round(self, to_leader: bool) -> Round:
         """Returns the control nodes to try, in order."""
         with self._lock:

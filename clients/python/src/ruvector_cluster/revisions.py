@@ -15,7 +15,7 @@ class Revisions:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.newest = 0
-        #: Number of responses so far. After an outage, an increase shows that the control nodes are reachable again.
+        #: Number of responses so far from nodes with a leader. After an outage, an increase shows that the control nodes are reachable again.
         self.answers = 0
 
     def after_fork(self) -> None:
@@ -28,7 +28,17 @@ class Revisions:
 
     def note_answer(self, headers: Mapping[str, str]) -> None:
         """Records a response's revision. Call it only for final responses from the client's own cluster."""
-        self.note(number_in(headers, "x-cluster-revision"))
+        revision = number_in(headers, "x-cluster-revision")
+        if has_leader(headers):
+            self.note(revision)
+            return
+        with self._lock:
+            self.newest = max(self.newest, revision)
+
+
+def has_leader(headers: Mapping[str, str]) -> bool:
+    """Returns False if the control node says that it has no current leader. Its state may then be arbitrarily old."""
+    return "x-no-leader" not in headers
 
 
 def number_in(headers: Mapping[str, str], name: str) -> int:

@@ -3,6 +3,9 @@
 These are stale reads. A stale map is better than none, and data nodes fence its users by epoch. `refresh` is linearizable, so a caller
 that was rejected for a stale epoch gets at least the epoch that the data node knows.
 
+A reload also asks a second control node if the first has no current leader, or knows no change although a data node has refused a
+request. If the second has no leader either, the control nodes count as unreachable.
+
 Once a response has shown a newer revision than the map's, the next lookup catches up first. It requests only the changes. If they
 don't reach that revision, it reloads the whole map linearizably. If that fails, the cached map is used, and catching up is not retried
 until a control node has responded again.
@@ -221,29 +224,43 @@ class Router:
 
     def _renew(self, deadline_s: Optional[float]) -> None:
         was_cut_off = self._is_cut_off()
+        before = self.held.version()
+        until = time.monotonic() + (self._caller.timeout_s if deadline_s is None else deadline_s)
         try:
             if deadline_s is not None and self._is_followed():
-                self._overtake_poll(time.monotonic() + deadline_s)
+                outcome = self._overtake_poll(until)
             else:
-                self._reader.read_map("stale", deadline_s)
+                outcome = self._reader.read_map("stale", deadline_s)
         except ClusterError as error:
             self._note_failure(error)
             if self.held.version() is None or not isinstance(error, (Unavailable, NotControlNode)):
                 raise
-        else:
-            # Delay the next reload even if a lagging control node responded, or every lookup would send a request.
-            self._next_reload_at = time.monotonic() + self._max_age_s
-            self._may_be_outdated, self._next_early_reload_at = False, time.monotonic() + _EARLY_RELOAD_EVERY_S
-            if was_cut_off and self._is_behind():
-                # A lagging control node without a quorum has responded. Catching up would fail again.
-                self._failed_at_answers = self._caller.revisions.answers
+            return
+        lacks_change = self._may_be_outdated and self.held.version() == before
+        if (outcome is Outcome.NO_LEADER or lacks_change) and self._caller.known.has_several():
+            # The first response stands if no other node responds.
+            with suppress(ClusterError):
+                second = self._overtake_poll(time.monotonic() + _half_of_rest(until), elsewhere=True)
+                outcome = second if outcome is Outcome.NO_LEADER else outcome
+        if outcome is Outcome.NO_LEADER:
+            self._delay_reloads(is_unavailable=True)
+            return
+        # Delay the next reload even if a lagging control node responded, or every lookup would send a request.
+        self._next_reload_at = time.monotonic() + self._max_age_s
+        self._may_be_outdated, self._next_early_reload_at = False, time.monotonic() + _EARLY_RELOAD_EVERY_S
+        if was_cut_off and self._is_behind():
+            # A lagging control node without a quorum has responded. Catching up would fail again.
+            self._failed_at_answers = self._caller.revisions.answers
 
-    def _overtake_poll(self, until: float) -> None:
-        """Fetches the changes that a control node may be holding back from the follower's long poll."""
+    def _overtake_poll(self, until: float, *, elsewhere: bool = False) -> Outcome:
+        """Fetches the changes that a control node may be holding back from the follower's long poll, or else the whole map."""
         with suppress(Refused, Unavailable):
-            if self._reader.read_difference(0, _half_of_rest(until)) in (Outcome.APPLIED, Outcome.BEHIND):
-                return
-        self._reader.read_map("stale", until - time.monotonic())
+            outcome = self._reader.read_difference(0, _half_of_rest(until), elsewhere=elsewhere)
+            if outcome not in (Outcome.BLOCKED, Outcome.NEEDS_MAP):
+                return outcome
+            # The node that lacks the difference has responded, so it is the preferred one now.
+            elsewhere = elsewhere and outcome is Outcome.BLOCKED
+        return self._reader.read_map("stale", until - time.monotonic(), elsewhere=elsewhere)
 
     def _is_followed(self) -> bool:
         follower = self._follower
@@ -252,14 +269,18 @@ class Router:
     def _note_failure(self, error: ClusterError) -> None:
         self._reload_error = None
         self.held.note_error(str(error))
-        self._failed_at_answers, self._was_unavailable = self._caller.revisions.answers, isinstance(error, Unavailable)
+        self._delay_reloads(is_unavailable=isinstance(error, Unavailable))
+
+    def _delay_reloads(self, *, is_unavailable: bool) -> None:
+        self._failed_at_answers, self._was_unavailable = self._caller.revisions.answers, is_unavailable
         self._next_reload_at = time.monotonic() + self._max_age_s
         self._next_early_reload_at = time.monotonic() + self._caller.timeout_s
 
     def _is_fresh(self) -> bool:
         age_s = self.held.age_s()
         if age_s is None:
-            return False
+            # A map from a control node without a leader has no age.
+            return self.held.version() is not None and time.monotonic() < self._next_reload_at
         if self._may_be_outdated and time.monotonic() >= self._next_early_reload_at:
             return False
         limit_s = max(self._max_age_s, _FOLLOWED_MAX_AGE_S) if self._is_followed() else self._max_age_s

@@ -29,6 +29,8 @@ class Watch(Iterator[WatchEvent]):
     `from_revision` was given, and otherwise yields a new Snapshot. Other rejections raise Refused, and an invalid event raises
     BadAnswer.
 
+    The watch also leaves a control node that has no current leader. While none has one, it waits, and returns no Bookmark.
+
     In a forked child, the watch opens a new stream and continues after the last event that it returned before the fork.
     """
 
@@ -143,7 +145,8 @@ class Watch(Iterator[WatchEvent]):
             self._give_up(stream, str(error))
             return
         try:
-            events = [read_event(event) for event in self._reader.push(chunk)]
+            received = self._reader.push(chunk)
+            events = [read_event(event) for event in received if event.name != "no_leader"]
         except (BadShape, ValueError) as error:
             raise BadAnswer(stream.origin.url, str(error)) from error
         snapshots = (event.map for event in events if isinstance(event, Snapshot))
@@ -157,6 +160,16 @@ class Watch(Iterator[WatchEvent]):
             self._lost_at = None
             self._backoff = Backoff(self._caller.chance)
         self._pending.extend(event for event in events if event is not None and self._is_new(event))
+        if any(event.name == "no_leader" for event in received):
+            self._leave(stream)
+
+    def _leave(self, stream: Stream) -> None:
+        """Moves on from a control node without a current leader. That node works, so the deadline starts again."""
+        self._lost_at = None
+        # It may be the only seed.
+        self._caller.known.failed(stream.origin)
+        self._caller.refresh_members(stream.origin, time.monotonic() + self._caller.timeout_s)
+        self._give_up(stream, "the control node has no current leader")
 
     def _give_up(self, stream: Stream, why: str) -> None:
         """Closes `stream`, so that the watch resumes at the next control node."""

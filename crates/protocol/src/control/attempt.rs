@@ -14,6 +14,9 @@ use crate::wire::Problem;
 /// A header that every response of a control node has.
 pub(super) const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
 
+/// A header of each response of a control node that has no current leader, and whose state may therefore be arbitrarily old.
+pub const NO_LEADER: HeaderName = HeaderName::from_static("x-no-leader");
+
 /// The longest wait that a `Retry-After` can cause.
 const MAX_RETRY_AFTER_MS: u64 = 5_000;
 
@@ -21,13 +24,14 @@ const MAX_RETRY_AFTER_MS: u64 = 5_000;
 pub(super) struct Raw {
     pub(super) status: StatusCode,
     pub(super) tag: Option<String>,
+    pub(super) has_leader: bool,
     pub(super) body: bytes::Bytes,
 }
 
 impl Raw {
     pub(super) fn new(parts: &http::response::Parts, body: bytes::Bytes) -> Self {
         let tag = parts.headers.get(header::ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
-        Self { status: parts.status, tag, body }
+        Self { status: parts.status, tag, has_leader: !parts.headers.contains_key(NO_LEADER), body }
     }
 }
 

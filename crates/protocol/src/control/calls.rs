@@ -91,7 +91,7 @@ impl ControlClient {
     ) -> Result<Answered<AssignmentsResponse>, ControlError> {
         if wait_ms > 0 {
             // Only long polls refresh the members. A lease waits for the other calls, so they must not be delayed.
-            self.keep_members().await;
+            self.keep_members(self.preferred()).await;
         }
         let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
         let mut call = Call::get(format!("/v1/nodes/{node}/assignments"))
@@ -132,13 +132,24 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError`].
     pub async fn full_map_unless(&self, tag: Option<String>) -> Result<Changed<FullShardMap>, ControlError> {
-        let mut call = map_call(StaleReads::Allowed);
+        Ok(self.local_map(tag, self.preferred()).await?.body)
+    }
+
+    /// Like [`ControlClient::full_map_unless`]. `at` is the index of the control node to try first.
+    pub(crate) async fn local_map(
+        &self,
+        tag: Option<String>,
+        at: usize,
+    ) -> Result<LocalRead<Changed<FullShardMap>>, ControlError> {
+        let mut call = map_call(StaleReads::Allowed).at(at);
         call.if_none_match = tag;
         let (raw, by) = self.send_raw(&call).await?;
-        if raw.status == StatusCode::NOT_MODIFIED {
-            return Ok(Changed::No);
-        }
-        Ok(Changed::Yes { body: self.parse_map(&raw.body, by)?, tag: raw.tag })
+        let body = if raw.status == StatusCode::NOT_MODIFIED {
+            Changed::No
+        } else {
+            Changed::Yes { body: self.parse_map(&raw.body, by)?, tag: raw.tag }
+        };
+        Ok(LocalRead { body, by, has_leader: raw.has_leader })
     }
 
     /// Like [`ControlClient::full_map`], with only the nodes and the shards from bootstrap.
@@ -225,13 +236,14 @@ impl ControlClient {
         from: Revision,
         wait_ms: u64,
         at: usize,
-    ) -> Result<Answered<MapChanges>, ControlError> {
+    ) -> Result<LocalRead<MapChanges>, ControlError> {
         let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
         let deadline_ms = timeout_ms.saturating_add(self.inner.options.deadline_ms);
         let mut call = Call::get("/v1/map/changes").query("from", from).query("wait_ms", wait_ms);
         call.is_stale_read = true;
         call.may_be_blocked = true;
-        self.send(&call.at(at).long().within(timeout_ms, deadline_ms)).await
+        let (raw, by) = self.send_raw(&call.at(at).long().within(timeout_ms, deadline_ms)).await?;
+        Ok(LocalRead { body: self.parse(&raw.body, by)?, by, has_leader: raw.has_leader })
     }
 
     /// Long-polls `GET /v1/watch`. Returns the changes after `from` as soon as there are any, or when `wait_ms` has passed.
@@ -270,11 +282,12 @@ impl ControlClient {
         self.cluster_id()
     }
 
-    /// Refreshes the control cluster's members and leader, unless they were refreshed recently.
-    pub(crate) async fn keep_members(&self) {
+    /// Refreshes the control cluster's members and leader, unless they were refreshed recently. `by` is the index of the control
+    /// node to ask.
+    pub(crate) async fn keep_members(&self, by: usize) {
         if self.inner.endpoints.is_refresh_due(MEMBERS_EVERY_MS) {
             let until = Instant::now() + Duration::from_millis(self.inner.options.attempt_timeout_ms);
-            self.refresh_members(self.preferred(), until).await;
+            self.refresh_members(by, until).await;
         }
     }
 
@@ -290,6 +303,15 @@ impl ControlClient {
             Err(error) => tracing::debug!(%error, "cannot parse the list of control nodes"),
         }
     }
+}
+
+/// A response from a control node's local state.
+pub(crate) struct LocalRead<T> {
+    pub(crate) body: T,
+    /// The index of the control node.
+    pub(crate) by: usize,
+    /// `false` if the response has the header [`NO_LEADER`](super::NO_LEADER).
+    pub(crate) has_leader: bool,
 }
 
 /// The part of `GET /v1/cluster` that names the cluster.

@@ -33,6 +33,8 @@ pub enum Response {
     Later(u16, u64),
     /// With an `ETag`.
     Tagged(u16, &'static str, String),
+    /// With `X-No-Leader`.
+    Leaderless(u16, String),
     /// Sends the inner response once the watched value is true.
     When(watch::Receiver<bool>, Box<Response>),
     /// Keeps the connection open and never responds.
@@ -100,6 +102,7 @@ async fn serve<F: Fn(&Request) -> Response>(
                 (status, format!("Retry-After: {seconds}\r\n"), "{}".to_owned())
             }
             Response::Tagged(status, tag, body) => (status, format!("ETag: {tag}\r\n"), body),
+            Response::Leaderless(status, body) => (status, "X-No-Leader: 1\r\n".to_owned(), body),
             Response::Silence | Response::When(..) => std::future::pending().await,
         };
         let length = body.len();

@@ -167,14 +167,14 @@ async fn members_are_learned_and_seeds_stay() {
     })
     .await;
     let client = client_of(&[&seed]);
-    client.keep_members().await;
+    client.keep_members(client.preferred()).await;
     let known: Vec<String> = (0..client.coordinators()).map(|at| client.url_of(at)).collect();
     assert_eq!(
         known,
         [seed.url(), other.url(), third.url()],
         "a seed is retained even if it is not a member"
     );
-    client.keep_members().await;
+    client.keep_members(client.preferred()).await;
     assert_eq!(seed.requests_for("/v1/cluster").len(), 1, "a refresh has just run");
     assert!(client.send::<u64>(&Call::get("/v1/x")).await.unwrap().by > 0);
 }
@@ -211,7 +211,7 @@ async fn writes_try_the_leader_first() {
     })
     .await;
     let client = client_of(&[&seed]);
-    client.keep_members().await;
+    client.keep_members(client.preferred()).await;
     client.send::<u64>(&Call::get("/v1/x").at(0)).await.unwrap();
     assert_eq!(
         (seed.requests_for("/v1/x").len(), leader.requests().len()),

@@ -18,8 +18,7 @@ pub enum Way {
 pub struct Freshness {
     /// The version of the cached map, or `None` until one has been loaded.
     pub version: Option<MapVersion>,
-    /// Milliseconds since a control node last confirmed the map, or `None` if none has yet. That control node may itself have
-    /// been stale.
+    /// Milliseconds since a control node with a current leader last confirmed the map, or `None` if none has yet.
     pub current_ms_ago: Option<u64>,
     /// How the last confirmation arrived.
     pub way: Option<Way>,

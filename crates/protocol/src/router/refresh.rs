@@ -1,5 +1,8 @@
-//! Fetches a newer shard map when a caller finds that the cached one is stale. At most one request is in flight, and all waiting
-//! callers share its response.
+//! Fetches a newer shard map when a caller finds that the cached one is stale. All waiting callers share the requests, of which
+//! a control node has at most one in flight.
+//!
+//! The caller has evidence of a change. If its control node knows none, that node may be cut off without knowing it yet. So
+//! another node is asked too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -68,7 +71,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Fetches newer maps, one request at a time, whenever callers are waiting. Runs until `shutdown`.
+/// Fetches newer maps whenever callers are waiting. Runs until `shutdown`.
 pub(super) async fn refresh_on_demand(
     control: ControlClient,
     cache: MapCache,
@@ -76,7 +79,8 @@ pub(super) async fn refresh_on_demand(
     shutdown: CancellationToken,
 ) {
     let reader = Reader::new(control.clone(), cache.clone());
-    let mut refresher = Refresher { reader, control, cache, demand, turn: 0 };
+    let second_reader = Reader::new(control.clone(), cache.clone());
+    let mut refresher = Refresher { reader, second_reader, control, cache, demand, turn: 0, second_turn: 0 };
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = refresher.run() => {}
@@ -85,10 +89,15 @@ pub(super) async fn refresh_on_demand(
 
 struct Refresher {
     reader: Reader,
+    /// Asks another control node while `reader` waits.
+    second_reader: Reader,
     control: ControlClient,
     cache: MapCache,
     demand: Arc<Demand>,
+    /// How far the control node to ask is from the client's preferred one.
     turn: usize,
+    /// Counts the requests of `second_reader`, which go to the other control nodes in turn.
+    second_turn: usize,
 }
 
 impl Refresher {
@@ -115,19 +124,41 @@ impl Refresher {
     }
 
     async fn fetch(&mut self) -> Result<(), ControlError> {
+        let at = self.control.preferred().wrapping_add(self.turn);
         // In a burst of changes, a control node holds long polls back for a moment, but not a request that doesn't wait.
-        for wait_ms in [0, WAIT_MS] {
-            match self
-                .reader
-                .read_difference(wait_ms, self.control.preferred().wrapping_add(self.turn))
-                .await?
-            {
-                Difference::Blocked => return self.reader.read_map().await,
-                Difference::Applied(_) | Difference::Behind(_) if self.is_newer_map_wanted() => {}
-                Difference::Applied(_) | Difference::Behind(_) => break,
-            }
+        let mut difference = self.reader.read_difference(0, at).await?;
+        if let Difference::Applied(by) = difference
+            && self.is_newer_map_wanted()
+        {
+            difference = self.wait_for_change(by).await?;
+        }
+        if difference == Difference::Blocked {
+            difference = self.reader.read_map(at).await?;
+        }
+        match difference {
+            Difference::Behind(_) | Difference::NoLeader(_) => self.turn = self.turn.wrapping_add(1),
+            Difference::Applied(_) | Difference::Blocked => {}
         }
         Ok(())
+    }
+
+    /// Long-polls the control node at index `at`, and asks one other meanwhile. Both requests are concurrent, so that a node that
+    /// hangs delays nothing.
+    async fn wait_for_change(&mut self, at: usize) -> Result<Difference, ControlError> {
+        let others = self.control.coordinators() - 1;
+        if others == 0 {
+            return self.reader.read_difference(WAIT_MS, at).await;
+        }
+        self.second_turn = (self.second_turn + 1) % others;
+        let other = at + 1 + self.second_turn;
+        let before = self.cache.version();
+        let other_has_changes = async {
+            self.second_reader.read_difference(0, other).await.is_ok() && self.cache.version() > before
+        };
+        tokio::select! {
+            difference = self.reader.read_difference(WAIT_MS, at) => difference,
+            true = other_has_changes => Ok(Difference::Behind(at)),
+        }
     }
 
     fn held(&self) -> Option<Revision> {

@@ -6,7 +6,7 @@ use super::*;
 use crate::control::ControlOptions;
 use crate::control::scripted::{Request, Response, Scripted, problem};
 use crate::map::Way;
-use crate::watch::tests::{difference, map_at};
+use crate::watch::tests::{client_of, difference, leaderless_node, map_at};
 
 /// Starts a router, and waits for its first long poll.
 async fn router_at(node: &Scripted) -> Router {
@@ -104,6 +104,40 @@ async fn refresh_loads_the_map_if_a_proxy_refuses_differences() {
     let router = router_at(&node).await;
     assert!(router.refresh(Some(Revision(10)), 20_000).await);
     assert_eq!(polls_for_changes(&node), 1);
+}
+
+/// Starts a router that has the map at revision 10, and updates it only on demand.
+fn router_without_follower(control: ControlClient) -> Router {
+    let cache = MapCache::new();
+    cache.install_full(serde_json::from_str(&map_at(1, 10)).unwrap());
+    let demand = Arc::new(Demand::default());
+    let refresh = refresh_on_demand(control, cache.clone(), demand.clone(), CancellationToken::new());
+    let tasks = [tokio::spawn(async {}), tokio::spawn(refresh)].map(AbortOnDropHandle::new);
+    Router { cache, demand, _tasks: Arc::new(tasks) }
+}
+
+#[tokio::test]
+async fn refresh_asks_another_control_node() {
+    let unaware = Scripted::start(|request| match request.target.ends_with("wait_ms=0") {
+        true => difference(1, 10),
+        false => Response::Silence,
+    })
+    .await;
+    let current = Scripted::start(|_| difference(1, 11)).await;
+    for cut_off in [unaware, leaderless_node().await] {
+        let router = router_without_follower(client_of(&[&cut_off, &current]));
+        assert!(router.refresh(Some(Revision(10)), 20_000).await);
+    }
+}
+
+#[tokio::test]
+async fn refresh_does_not_wait_for_the_other_control_node() {
+    let own =
+        Scripted::start(|request| difference(1, if request.target.ends_with("wait_ms=0") { 10 } else { 11 }))
+            .await;
+    let hung = Scripted::start(|_| Response::Silence).await;
+    let router = router_without_follower(client_of(&[&own, &hung]));
+    assert!(router.refresh(Some(Revision(10)), 20_000).await);
 }
 
 #[tokio::test]

@@ -1,16 +1,18 @@
 //! Updates the client's cached shard map with one request: for the difference to a control node's map, or for the whole map.
 
 use crate::control::attempt::is_blocking_status;
-use crate::control::{Answered, Changed, ControlClient, ControlError};
+use crate::control::{Changed, ControlClient, ControlError, LocalRead};
 use crate::map::{MapCache, MapVersion, Way};
 
-/// The result of a request for the difference to a control node's map.
+/// How a control node's map compares with the cached one, after a request for it or for the difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Difference {
     /// The cached map is now as new as that of the control node at this index.
     Applied(usize),
     /// The control node at this index has an older map.
     Behind(usize),
+    /// The control node at this index has no current leader, so it can't confirm the map. Its changes were applied, if it had any.
+    NoLeader(usize),
     /// A proxy doesn't pass the request.
     Blocked,
 }
@@ -28,11 +30,14 @@ impl Reader {
         Self { control, cache, tag: None }
     }
 
-    /// Loads the whole map. The request is conditional if the cached map's `ETag` is known.
-    pub(crate) async fn read_map(&mut self) -> Result<(), ControlError> {
+    /// Loads the whole map. The request is conditional if the cached map's `ETag` is known. `at` is the index of the control node
+    /// to try first.
+    pub(crate) async fn read_map(&mut self, at: usize) -> Result<Difference, ControlError> {
         let held = self.cache.version();
         let tag = self.tag.as_ref().filter(|(version, _)| Some(*version) == held);
-        let newest = match self.control.full_map_unless(tag.map(|(_, tag)| tag.clone())).await? {
+        let LocalRead { body, by, has_leader } =
+            self.control.local_map(tag.map(|(_, tag)| tag.clone()), at).await?;
+        let newest = match body {
             Changed::No => held,
             Changed::Yes { body, tag } => {
                 let version = MapVersion { generation: body.map.generation, revision: body.map.revision };
@@ -41,10 +46,14 @@ impl Reader {
                 Some(version)
             }
         };
-        if newest >= self.cache.version() {
-            self.cache.note_current(Way::Poll);
+        if !has_leader {
+            return Ok(Difference::NoLeader(by));
         }
-        Ok(())
+        if newest < self.cache.version() {
+            return Ok(Difference::Behind(by));
+        }
+        self.cache.note_current(Way::Poll);
+        Ok(Difference::Applied(by))
     }
 
     /// Fetches the difference to a control node's map, waiting up to `wait_ms` for one. Loads the whole map if the cached one is
@@ -55,29 +64,35 @@ impl Reader {
         at: usize,
     ) -> Result<Difference, ControlError> {
         let Some(held) = self.cache.version() else { return self.reload(at).await };
-        let Answered { body: changes, by } = match self.control.map_changes(held.revision, wait_ms, at).await
-        {
-            Ok(answered) => answered,
-            Err(error) if is_compacted(&error) => return self.reload(at).await,
-            Err(error) if is_blocked(&error) => return Ok(Difference::Blocked),
-            Err(error) => return Err(error),
-        };
+        let LocalRead { body: changes, by, has_leader } =
+            match self.control.map_changes(held.revision, wait_ms, at).await {
+                Ok(read) => read,
+                Err(error) if error.code() == Some("no_leader") => return Ok(Difference::NoLeader(at)),
+                Err(error) if is_compacted(&error) => return self.reload(at).await,
+                Err(error) if is_blocked(&error) => return Ok(Difference::Blocked),
+                Err(error) => return Err(error),
+            };
         if changes.generation > held.generation {
             return self.reload(by).await;
+        }
+        self.cache.apply(&changes);
+        if !has_leader {
+            return Ok(Difference::NoLeader(by));
         }
         if (MapVersion { generation: changes.generation, revision: changes.revision }) < held {
             return Ok(Difference::Behind(by));
         }
-        self.cache.apply(&changes);
         self.cache.note_current(Way::LongPoll);
         Ok(Difference::Applied(by))
     }
 
     async fn reload(&mut self, at: usize) -> Result<Difference, ControlError> {
         let before = self.cache.version();
-        self.read_map().await?;
-        // A restored cluster's map stays older than the held one until a data node has raised its generation.
-        Ok(if self.cache.version() == before { Difference::Behind(at) } else { Difference::Applied(at) })
+        Ok(match self.read_map(at).await? {
+            // A restored cluster's map stays older than the held one until a data node has raised its generation.
+            Difference::Applied(by) if self.cache.version() == before => Difference::Behind(by),
+            difference => difference,
+        })
     }
 }
 

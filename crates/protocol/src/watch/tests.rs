@@ -175,7 +175,7 @@ async fn differences_that_keep_failing_trigger_the_fallback() {
     options.deadline_ms = 100;
     let cache = MapCache::new();
     let mut follower = Follower::new(QUICK, ControlClient::new(options).unwrap(), cache.clone());
-    follower.reader.read_map().await.unwrap();
+    follower.read_map().await.unwrap();
     cache.note_error("a long poll has failed".to_owned());
     let task = AbortOnDropHandle::new(tokio::spawn(async move { follower.run().await }));
     Followed { cache, _task: task }.until_at(11).await;
@@ -212,7 +212,7 @@ async fn outage_updates_freshness_and_does_not_trigger_the_fallback() {
 }
 
 #[tokio::test]
-async fn control_node_that_is_cut_off_is_not_followed_for_good() {
+async fn control_node_that_does_not_say_that_it_is_cut_off_is_not_followed_for_good() {
     let node = async |revision| {
         Scripted::start(move |request| match request.path() {
             "/v1/map" => Response::Json(200, map_at(1, 10)),
@@ -227,10 +227,68 @@ async fn control_node_that_is_cut_off_is_not_followed_for_good() {
             .unwrap();
     let cache = MapCache::new();
     let mut follower = Follower::new(QUICK, control, cache.clone());
-    follower.reader.read_map().await.unwrap();
+    follower.read_map().await.unwrap();
     follower.at = 0;
     for _ in 0..IDLE_POLLS {
         follower.difference().await.unwrap();
     }
     assert_eq!(cache.version().unwrap().revision, Revision(11));
+}
+
+/// Starts a control node without a current leader, whose map is at revision 10.
+pub(crate) async fn leaderless_node() -> Scripted {
+    Scripted::start(|request| match request.path() {
+        "/v1/map" => Response::Leaderless(200, map_at(1, 10)),
+        "/v1/map/changes" if request.target.ends_with("wait_ms=0") => {
+            Response::Leaderless(200, r#"{"generation":1,"revision":10}"#.to_owned())
+        }
+        "/v1/map/changes" => problem(503, "no_leader"),
+        _ => problem(404, "not_found"),
+    })
+    .await
+}
+
+/// Returns a client that starts at the first of `nodes`.
+pub(crate) fn client_of(nodes: &[&Scripted]) -> ControlClient {
+    let mut options = ControlOptions::new(nodes.iter().map(|node| node.addr.to_string()).collect());
+    options.attempt_timeout_ms = 60_000;
+    let control = ControlClient::new(options).unwrap();
+    control.prefer(0);
+    control
+}
+
+#[tokio::test]
+async fn control_node_without_a_leader_is_left_after_one_response() {
+    let cut_off = leaderless_node().await;
+    let current = Scripted::start(|request| match request.path() {
+        "/v1/map" => Response::Json(200, map_at(1, 11)),
+        _ => difference(1, 11),
+    })
+    .await;
+    for is_blocked in [false, true] {
+        let cache = MapCache::new();
+        cache.install_full(serde_json::from_str(&map_at(1, 10)).unwrap());
+        let mut follower = Follower::new(QUICK, client_of(&[&cut_off, &current]), cache.clone());
+        let mut step = async || {
+            if is_blocked { follower.poll_map().await } else { follower.difference().await }.unwrap();
+            cache.freshness()
+        };
+        let left = step().await;
+        assert_eq!(left.last_error, Some(format!("{} has no current leader", cut_off.url())));
+        assert_eq!(left.current_ms_ago, None);
+        let arrived = step().await;
+        assert_eq!(arrived.version.unwrap().revision, Revision(11));
+        assert_eq!(arrived.last_error, None);
+    }
+}
+
+#[tokio::test]
+async fn map_is_loaded_without_a_quorum_but_never_confirmed() {
+    let node = leaderless_node().await;
+    let followed = follow(&node, QUICK);
+    followed.until_at(10).await;
+    until("several requests", || node.requests_for("/v1/map/changes").len() > 3).await;
+    let freshness = followed.freshness();
+    assert!(freshness.current_ms_ago.is_none() && freshness.last_error.is_some(), "{freshness:?}");
+    assert_eq!(node.requests_for("/v1/map").len(), 1, "the client must not blame a proxy");
 }
