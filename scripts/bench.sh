@@ -11,7 +11,7 @@
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map, watchers and a lost rack as the shard count grows
 #   scripts/bench.sh fleet        1,000 simulated data nodes start, restart and fail; exits with 1 if a running one is declared down
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
-#   scripts/bench.sh availability data nodes during faults, slowness, overload and hand-overs; exits with 1 if a requirement is missed
+#   scripts/bench.sh availability data nodes during faults, slowness, overload and hand-overs, and flooded control nodes; exits with 1 on a miss
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory and disk; exits with 1 on a miss
@@ -41,8 +41,8 @@
 #                                 or writes, with the last release's Python client (puts)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, writes, searches, stale, hand-over, slow-cpu, slow-link,
-#                                   slow-disk, all-slow and far-zone; slow is the last five and 2 minutes of overload, without TLS
-#                                   (availability)
+#                                   slow-disk, all-slow, far-zone and flood; slow is the five from slow-cpu on and 2 minutes of
+#                                   overload, without TLS (availability)
 #                                 or of start, idle, starved, leader, restart, rack, zone and large (fleet)
 #                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
 #                                 or of counts, collections, strategies, skew, unequal, repairs, patching, join, noise, week, what-if,
@@ -55,6 +55,9 @@
 #                                 or of move, split, restart, restart-small and rolling; data only loads the directories that are
 #                                   kept between runs (operations)
 #                                 or of cost and neighbour (tenants)
+#   --floods KIND,...             some of quick, stalled, unread and watches (availability, flood)
+#   --routes TEXT,...             only the routes whose method and path contain a TEXT, such as "GET /v1/map" (availability, flood)
+#   --failure-timeout-ms N        the failure timeout, and the least duration of each flood, by default 1500 (availability, flood)
 #   --nodes N, --shards N         the size of the cluster, by default 1000 and 100000; large has ten times the shards (fleet)
 #   --limit SECONDS               when an event counts as endless, by default 180 (fleet)
 #   --seeds N                     the number of seeds of each simulation, by default 20; a day or a week gets a tenth (planner)

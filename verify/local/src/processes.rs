@@ -52,6 +52,8 @@ pub struct Processes {
     nodes: Vec<Node>,
     /// The folder of `security init`.
     security: Option<PathBuf>,
+    /// The hard limit on each control node's file descriptors.
+    control_descriptors: Option<u32>,
 }
 
 impl Processes {
@@ -63,12 +65,25 @@ impl Processes {
         fs::create_dir_all(work_dir).with_context(|| format!("cannot create {}", work_dir.display()))?;
         let (bin_dir, work_dir) = (bin_dir.to_path_buf(), work_dir.canonicalize()?);
         let base_port = free_base_port(setup.vector_nodes)?;
-        Ok(Self { bin_dir, work_dir, base_port, setup, nodes: Vec::new(), security: None })
+        Ok(Self {
+            bin_dir,
+            work_dir,
+            base_port,
+            setup,
+            nodes: Vec::new(),
+            security: None,
+            control_descriptors: None,
+        })
     }
 
     /// Replaces the extra flags for the control nodes that are started from now on.
     pub fn set_control_args(&mut self, control_args: Vec<String>) {
         self.setup.control_args = control_args;
+    }
+
+    /// Limits the file descriptors of the control nodes that are started from now on, until [`Self::reset`].
+    pub fn limit_control_descriptors(&mut self, descriptors: u32) {
+        self.control_descriptors = Some(descriptors);
     }
 
     /// Replaces the directory of the binaries for the nodes that are started from now on.
@@ -81,6 +96,7 @@ impl Processes {
     /// # Errors
     /// If a data directory can't be deleted.
     pub fn reset(&mut self) -> Result<()> {
+        self.control_descriptors = None;
         // Dropping a node kills its process.
         let folders: Vec<PathBuf> = self.nodes.drain(..).map(|node| self.work_dir.join(&node.name)).collect();
         for folder in folders.iter().filter(|folder| folder.exists()) {
@@ -120,7 +136,14 @@ impl Processes {
         args.extend(flags::control_node(&name, &addr, &self.work_dir.join(&name), &seeds));
         args.extend(self.security_flag("--security-dir", "control"));
         args.extend(self.setup.control_args.iter().cloned());
-        self.start_program(&name, &addr, &binary(&self.bin_dir, "ruvector-cluster")?, args)
+        let mut program = binary(&self.bin_dir, "ruvector-cluster")?;
+        if let Some(descriptors) = self.control_descriptors {
+            // `ulimit` also sets the hard limit, to which a node raises its own.
+            let script = format!(r#"ulimit -n {descriptors} && exec "$0" "$@""#);
+            args.splice(..0, ["-c".to_owned(), script, program.display().to_string()]);
+            program = "sh".into();
+        }
+        self.start_program(&name, &addr, &program, args)
     }
 
     /// Starts a program that listens on `addr`. [`Self::stop_all`] stops names that begin with `d` first, then those with `n`.

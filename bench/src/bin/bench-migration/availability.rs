@@ -4,6 +4,7 @@
 //! would hide a failed request.
 
 mod failover;
+mod flood;
 mod hand_over;
 mod outage;
 mod overload;
@@ -57,6 +58,8 @@ pub(crate) struct Options {
     /// `searches` compare with it, and the scenarios with one slow node measure it too.
     #[arg(long, value_name = "DIR")]
     compare: Option<PathBuf>,
+    #[command(flatten)]
+    flood: flood::Options,
 }
 
 fn parse_minutes(text: &str) -> Result<Duration, String> {
@@ -95,6 +98,8 @@ enum Scenario {
     AllSlow,
     /// One zone is 80 ms away from the others.
     FarZone,
+    /// Clients flood each route of the control nodes.
+    Flood,
     /// Short for slow-cpu, slow-link, slow-disk, all-slow, far-zone and overload.
     Slow,
 }
@@ -156,6 +161,7 @@ impl Run<'_> {
             Scenario::SlowDisk => slow_node::measure_one(self, Slowness::Disk).await,
             Scenario::AllSlow => slow_node::measure_all(self).await,
             Scenario::FarZone => slow_node::measure_far_zone(self).await,
+            Scenario::Flood => flood::measure(self).await,
             Scenario::Slow => unreachable!("`Options::scenarios` expands it"),
         };
         findings.unwrap_or_else(|error| {

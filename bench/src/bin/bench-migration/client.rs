@@ -15,7 +15,7 @@ use crate::keys::{KeyIndex, Keys};
 /// Number of neighbours that a search requests.
 pub(crate) const NEIGHBOURS: usize = 10;
 /// The response header that names the node that served a read.
-const SERVED_BY: &str = "x-served-by";
+pub(crate) const SERVED_BY: &str = "x-served-by";
 
 /// Which copies may serve a read.
 #[derive(Clone, Copy, Debug)]

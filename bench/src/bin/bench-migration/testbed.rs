@@ -172,7 +172,7 @@ impl<'a> Testbed<'a> {
 }
 
 /// Configures the nodes that start from now on. With TLS, creates new certificates and returns the admin's credentials.
-fn set_security(processes: &mut Processes, tls: Tls) -> Result<Option<Credentials>> {
+pub(crate) fn set_security(processes: &mut Processes, tls: Tls) -> Result<Option<Credentials>> {
     processes.set_security(None);
     if tls == Tls::Off {
         return Ok(None);

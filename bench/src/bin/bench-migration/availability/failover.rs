@@ -99,7 +99,7 @@ async fn measure_round(testbed: Testbed<'_>, round: usize, signal: Signal) -> Re
 
 /// Starts a write to `shard` at each interval, without waiting for earlier writes, which may hang at a paused node. Returns the
 /// milliseconds from `signalled` to the first acknowledgement.
-async fn probe(testbed: &Testbed<'_>, shard: ShardId, signalled: Instant) -> f64 {
+pub(super) async fn probe(testbed: &Testbed<'_>, shard: ShardId, signalled: Instant) -> f64 {
     // The first write waits one interval, because SIGSTOP does not stop all threads at once.
     let mut ticks = tokio::time::interval_at(signalled + PROBE_INTERVAL, PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
