@@ -15,7 +15,7 @@ class Revisions:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.newest = 0
-        #: Number of responses so far from nodes with a leader. After an outage, an increase shows that the control nodes are reachable again.
+        #: Number of responses so far from nodes with a leader. After an outage, an increase shows that such a node is reachable again.
         self.answers = 0
 
     def after_fork(self) -> None:

@@ -14,6 +14,7 @@ use futures::StreamExt;
 use h2::client::SendRequest;
 use rand::RngExt;
 use reqwest::Method;
+use ruvector_cluster_protocol::control::NODE_ID;
 use ruvector_cluster_security::{Https, Stream, Token};
 use socket2::SockRef;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -221,6 +222,10 @@ impl Clients {
     fn head(&self, request: &Request, addr: &str, body_bytes: usize) -> String {
         let Request { method, target, accept, .. } = request;
         let mut head = format!("{method} {target} HTTP/1.1\r\nhost: {addr}\r\naccept: {accept}\r\n");
+        if self.flood.tls.is_some() {
+            // Claiming a data node's name must not raise a caller's class.
+            head += &format!("{NODE_ID}: d1\r\n");
+        }
         if let Some(token) = &self.flood.token {
             head += &format!("authorization: Bearer {}\r\n", token.expose());
         }
