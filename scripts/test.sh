@@ -48,7 +48,7 @@ slow_tests=(
     store::tests::recall:: slightly_changed_vectors equal_vectors_do_not_hide quantized_search_misses_no_point
     limits::{excess_searches,oversized_point,large_points_are_read,a_batch_of_large} covers_several_pages
     queries_equal_the_model_under delete_by_filter_keeps_points indexed_search_keeps_its_recall random_commands_reach_every
-    files_of_an_indexed_copy
+    files_of_an_indexed_copy remedies::decisions::each_problem
 )
 if [ "$tier" != quick ]; then slow_tests=(); fi
 

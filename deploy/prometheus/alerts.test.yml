@@ -40,6 +40,28 @@ tests:
               remedy: ruvector-cluster nodes show d2
               runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
+  # A node reboots in its maintenance. In `bad`, a second node fails meanwhile.
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_health_reason{cluster="bad",instance="n1",code="nodes_down",status="degraded",remedy="ruvector-cluster health --wait healthy"}
+        values: 1x20
+      - series: ruvector_cluster_health_reason_planned{cluster="bad",instance="n1",code="nodes_down"}
+        values: 1x9 0x10
+      - series: ruvector_cluster_health_reason{cluster="good",instance="n1",code="nodes_down",status="degraded",remedy="ruvector-cluster health --wait healthy"}
+        values: 1x20
+      - series: ruvector_cluster_health_reason_planned{cluster="good",instance="n1",code="nodes_down"}
+        values: 1x20
+    alert_rule_test:
+      - {alertname: RuvectorDegraded, eval_time: 14m, exp_alerts: []}
+      - alertname: RuvectorDegraded
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, code: nodes_down}
+            exp_annotations:
+              summary: "Cluster bad is degraded: nodes_down"
+              remedy: ruvector-cluster health --wait healthy
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
+
   - interval: 1m
     input_series:
       - series: ruvector_cluster_health_reason{cluster="bad",instance="n1",code="rebalancing_paused",status="healthy",remedy="ruvector-cluster rebalance resume"}

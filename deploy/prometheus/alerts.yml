@@ -15,9 +15,12 @@ groups:
             {{ with printf "%s or last_over_time(%s[2m])" $reason $reason | query }}{{ . | first | label "remedy" }}{{ end }}
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#unavailable
 
-      # The range bridges a change of leader, during which no node reports the reason.
+      # The range bridges a change of leader, during which no node reports the reason. A planned reboot raises no alert, but a
+      # failure during it does. RuvectorNeedsAttention reports a long maintenance.
       - alert: RuvectorDegraded
-        expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="degraded"}[1m])) == 1
+        expr: |
+          max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="degraded"}[1m])) == 1
+            unless min by (cluster, code) (min_over_time(ruvector_cluster_health_reason_planned[1m])) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - Each finding has a remedy, and no remedy discards data.
+//! - If an operator's decision causes a problem or blocks its repair, the finding names that first (`decisions.rs`).
 //! - Only `sentences.rs` reads a sentence.
 //! - No remedy says to start a node that is running. A node that doesn't respond may be running behind a broken link.
 //! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
@@ -26,6 +27,7 @@ pub(crate) mod control_links;
 pub(crate) mod control_nodes;
 pub(crate) mod damage;
 pub(crate) mod data_nodes;
+mod decisions;
 mod disks;
 mod displaced;
 pub(crate) mod drain_plan;

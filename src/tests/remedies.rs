@@ -2,8 +2,10 @@
 //!
 //! `table.rs` has a row for each code. Most rows run here, in the pure engine, for each kind of data node to which they apply.
 //! The others need certificates or several control nodes, and name their test of real processes.
+//! `decisions.rs` runs the same rows during a maintenance, after a drain and in a pause.
 
 mod commands;
+mod decisions;
 mod faults;
 mod scene;
 mod table;
@@ -64,6 +66,11 @@ impl Case {
         let mut scene = Scene::new(kind);
         assert_eq!(scene.finding(code), None, "it is there without its cause");
         (self.cause)(&mut scene);
+        self.follow(code, &mut scene);
+    }
+
+    /// Does what the finding advises, and sees it end.
+    fn follow(self, code: Code, scene: &mut Scene) {
         if !self.is_passing {
             scene.await_remedy(code, self.commands[0]);
             scene.run_ms(LASTS_MS);
@@ -73,7 +80,7 @@ impl Case {
         for start in self.commands {
             let command = scene.await_remedy(code, start);
             if let Some(repair) = repair.take() {
-                repair(&mut scene);
+                repair(scene);
                 scene.tick();
             }
             scene.run(&command);
@@ -89,6 +96,11 @@ impl Case {
 
 #[test]
 fn each_remedy_ends_its_finding() {
+    prove_all(Case::prove);
+}
+
+/// Runs `prove` for each case of the table and each of its kinds, and reports all that fail.
+fn prove_all(prove: fn(Case, Code, Kind)) {
     let mut failed = Vec::new();
     for &code in Code::ALL {
         match table::proof(code) {
@@ -96,7 +108,7 @@ fn each_remedy_ends_its_finding() {
                 for (number, case) in cases.into_iter().enumerate() {
                     for &kind in case.kinds {
                         let name = format!("{}, case {number}, {kind:?}", code.as_str());
-                        if catch_unwind(|| case.prove(code, kind)).is_err() {
+                        if catch_unwind(|| prove(case, code, kind)).is_err() {
                             println!("the panic above is of {name}");
                             failed.push(name);
                         }

@@ -6,16 +6,18 @@ import { cellsView, legend } from "./cells.js";
 import { h } from "./dom.js";
 import { ago, bytes, count, nodeCommand, number, option, time } from "./format.js";
 import { finding } from "./health.js";
-import { drainProgress, startProgress } from "./moving.js";
+import { drainProgress, mayBeNeeded, startProgress } from "./moving.js";
 import { nodeState } from "./nodes.js";
 import { badge, command, facts } from "./parts.js";
 import { nodeResources } from "./resources.js";
 
 const MAX_CELLS = 1_000;
 
-/** Pairs of a purpose and a command. @param {DataNode} node */
-function commands({ id, intent }) {
+/** Pairs of a purpose and a command. @param {Model} model @param {DataNode} node */
+function commands(model, node) {
+  const { id, intent } = node;
   const undrain = ["To assign copies to it again:", nodeCommand("undrain", id)];
+  if (intent === "drained" && mayBeNeeded(model, node)) return [undrain];
   if (intent === "drained") return [["After you have stopped it permanently:", nodeCommand("remove", id)], undrain];
   if (intent === "maintenance") return [["To end the maintenance now:", `${nodeCommand("maintenance", id)} end`]];
   const drain = nodeCommand("drain --wait", id);
@@ -55,6 +57,6 @@ export function nodeDetail(model, node) {
       command(`ruvector-cluster shards list ${option("node", node.id)}`),
     ],
     h("h3", "", "Commands"),
-    commands(node).map(([purpose, line]) => h("div", { key: line }, h("p", "muted", purpose), command(line))),
+    commands(model, node).map(([purpose, line]) => h("div", { key: line }, h("p", "muted", purpose), command(line))),
   ];
 }

@@ -161,6 +161,19 @@ test("a drain from begin to end", async (t) => {
   await page.locator(card("d4")).waitFor({ state: "detached" });
 });
 
+test("a drained node is not offered for removal while shards lack copies", async (t) => {
+  const status = await cluster.ask("GET", "status");
+  status.health.shards.degraded = 1;
+  const listed = await cluster.ask("GET", "nodes");
+  listed.nodes.find(({ id }) => id === "d1").intent = "drained";
+  const page = await openPage(t, home(), async (page) => {
+    await page.route(/v1\/status/, (route) => route.fulfill({ json: status }));
+    await page.route(/v1\/nodes(\?|$)/, (route) => route.fulfill({ json: listed }));
+  });
+  await shows(page, "#moving", /nodes undrain d1/);
+  assert.equal(await page.locator("#moving code", { hasText: "remove" }).count(), 0);
+});
+
 test("a migration shows its bytes and the time left", async (t) => {
   // Real copies of this size are done between two polls.
   const migration = { id: 9, shard: 1, kind: "move", from: "d1", to: "d2", phase: "copying", reason: "requested", bytes_done: 25e7, bytes_total: 1e9, eta_ms: 180_000 };

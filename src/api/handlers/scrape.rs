@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{CollectionState, HealthStatus};
+use ruvector_cluster_protocol::wire::{CollectionState, HealthStatus, Intent};
 use ruvector_cluster_raft::ReadError;
 
 use crate::api::app::App;
@@ -95,6 +95,15 @@ fn add_findings(scrape: &mut Scrape, issues: &[Issue]) {
     let help =
         "1 for each health finding. The leader reports those of the whole cluster, a follower only its own";
     scrape.gauges("health_reason", help, ["code", "status", "remedy"], series);
+
+    let mut are_planned = BTreeMap::new();
+    for issue in issues {
+        *are_planned.entry(issue.code.as_str()).or_insert(true) &= issue.is_planned;
+    }
+    let series = are_planned.into_iter().map(|(code, is_planned)| ([code], f64::from(u8::from(is_planned))));
+    let help =
+        "Whether the maintenance of data nodes is the only cause of the health findings with this code";
+    scrape.gauges("health_reason_planned", help, ["code"], series);
 }
 
 /// The number of series is bounded, since a cluster has at most 256 named collections.
@@ -208,6 +217,11 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     each("data_node_starting", "Whether a data node is down and reports that it opens its copies", &|row| {
         Some(f64::from(u8::from(state.starting(row, log_ms).is_some())))
     });
+    each(
+        "data_node_in_maintenance",
+        "Whether a data node is in maintenance, or waits for its turn",
+        &|row| Some(f64::from(u8::from(row.intent == Intent::Maintenance))),
+    );
     each("data_node_copies", "Copies that are assigned to a data node", &|row| {
         Some(state.copies_of(&row.id) as f64)
     });

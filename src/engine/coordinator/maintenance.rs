@@ -13,6 +13,7 @@ use ruvector_cluster_protocol::wire::{CollectionState, Intent, MigrationKind, Ph
 use super::release::delays_drain;
 use crate::engine::leader_view::{Cause, LeaderView, Need, Now};
 use crate::engine::metadata::maintenance::{Absence, GrantMaintenance, Shortfall};
+use crate::engine::metadata::view::maintenance_end;
 use crate::engine::metadata::{Change, Command, Metadata, MigrationRow, NodeRow};
 use crate::engine::text::counted;
 
@@ -107,11 +108,10 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
             let detail = format!("{}. {remedy}, or {lower}", describe(state, &shortfall));
             return StopSafety::new("no_spare_copy", detail);
         }
-        let code = match () {
-            () if is_waiting && shortfall.has(&Absence::Granted) => "queued",
-            () if shortfall.has(&Absence::Unheard) => "unknown",
-            () => "too_few_copies",
-        };
+        if is_waiting && shortfall.has(&Absence::Granted) {
+            return StopSafety::new("queued", describe_wait(state, id, &shortfall));
+        }
+        let code = if shortfall.has(&Absence::Unheard) { "unknown" } else { "too_few_copies" };
         let mut detail = describe(state, &shortfall);
         // No grant is revoked, since its node may be stopping already.
         let behind = shortfall.absent.iter().find(|(node, _)| !is_waiting && state.awaits_grant(node));
@@ -157,6 +157,22 @@ fn in_maintenance(copies: &WorkingCopies<'_>, id: &NodeId) -> StopSafety {
             )
         }
     }
+}
+
+/// Says behind which nodes `id` waits. That is routine, so the shard's copies appear only if another one is missing too.
+fn describe_wait(state: &Metadata, id: &NodeId, shortfall: &Shortfall<'_>) -> String {
+    let mut text = format!("{id} waits for its turn");
+    for (node, _) in shortfall.absent.iter().filter(|(_, absence)| *absence == Absence::Granted) {
+        text += &format!(
+            "; {node} has its turn{}, and shares shard {} with it",
+            maintenance_end(state, node),
+            shortfall.shard
+        );
+    }
+    if shortfall.absent.iter().any(|(_, absence)| *absence != Absence::Granted) {
+        text += &format!(". {}", describe(state, shortfall));
+    }
+    text
 }
 
 fn describe(state: &Metadata, Shortfall { shard, remaining, absent }: &Shortfall<'_>) -> String {

@@ -1,29 +1,52 @@
-//! Finds what keeps copies from moving, so that no remedy is a drain that can't work.
+//! Finds what keeps copies from moving, so that no remedy is a drain that can't work, and no advice promises a rebuild in vain.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::ShardStatus;
+use ruvector_cluster_protocol::wire::{Intent, ShardStatus};
 
+use super::Remedy;
 use super::code::Code;
+use super::decisions::Decision;
 use super::issue::Issue;
 use super::targets::Targets;
-use super::{Remedy, collections};
-use crate::engine::metadata::Metadata;
 use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
+use crate::engine::text::MAX_NAMED;
 
 /// What keeps copies from moving to other nodes. It must be fixed first, since a remedy that moves copies can't work until then.
-/// Later variants are harder to fix.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Blocker {
-    Pause,
+pub(super) enum Blocker<'a> {
+    Decided(Decision<'a>),
     /// Enough nodes could take copies under a higher watermark.
     Watermark,
-    TooFewNodes,
+    TooFewNodes(Arc<CollectionRow>),
+}
+
+impl<'a> Blocker<'a> {
+    pub(super) fn decision(self) -> Option<Decision<'a>> {
+        match self {
+            Self::Decided(decision) => Some(decision),
+            Self::Watermark | Self::TooFewNodes(_) => None,
+        }
+    }
+
+    /// Blockers with a lower rank are reported first. Rules are meant to last, unlike the operator's other decisions.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Decided(Decision::Pause | Decision::Maintenance(_)) => 0,
+            Self::Decided(Decision::Drain(_)) => 1,
+            Self::Watermark => 2,
+            Self::Decided(Decision::Rules(..)) => 3,
+            Self::TooFewNodes(_) => 4,
+        }
+    }
 }
 
 /// Finds the [`Blocker`] for some copies. Each collection has its own replication factor and eligible nodes.
-pub(crate) struct Blockers<'a> {
-    state: &'a Metadata,
-    targets: &'a Targets,
+pub(super) struct Blockers<'a> {
+    pub(super) state: &'a Metadata,
+    pub(super) targets: &'a Targets,
     /// The nodes that a higher watermark would open.
     over_watermark: Vec<NodeId>,
 }
@@ -37,56 +60,115 @@ impl<'a> Blockers<'a> {
         Self { state, targets, over_watermark: raised.map(|full| full.nodes.clone()).unwrap_or_default() }
     }
 
-    pub(super) fn of_collection(&self, row: &CollectionRow) -> Option<Blocker> {
+    /// Returns what keeps `shards` from having all their copies on nodes other than `leaving`.
+    pub(super) fn of_shards<'s>(
+        &self,
+        shards: impl IntoIterator<Item = &'s ShardRow>,
+        leaving: &[NodeId],
+    ) -> Option<Blocker<'a>> {
+        // A copy on a node in maintenance needs no target. In each collection, the shard with the fewest of those needs the most.
+        let mut neediest = BTreeMap::new();
+        for shard in shards {
+            let is_kept = |node: &&NodeId| self.keeps_copies(node) && !leaving.contains(node);
+            let kept: Vec<&NodeId> = shard.copies().filter(is_kept).collect();
+            let fewest = neediest.entry(self.state.collection_of(shard.id)).or_insert_with(|| kept.clone());
+            if kept.len() < fewest.len() {
+                *fewest = kept;
+            }
+        }
+        if self.state.paused() && !neediest.is_empty() {
+            return Some(Blocker::Decided(Decision::Pause));
+        }
+        let blockers = neediest.into_iter().filter_map(|(id, kept)| {
+            let row = self.state.collection(id)?;
+            let missing = self.targets.missing(&row).saturating_sub(kept.len());
+            let may_take = |node: &NodeRow| !kept.contains(&&node.id) && !leaving.contains(&node.id);
+            (missing > 0).then(|| self.of_shortage(&row, missing, may_take))
+        });
+        blockers.min_by_key(Blocker::rank)
+    }
+
+    /// Returns what keeps the copies on `nodes` from moving to other nodes.
+    pub(super) fn of_nodes(&self, nodes: &[NodeId]) -> Option<Blocker<'a>> {
+        self.of_shards(self.shards_on(nodes), nodes)
+    }
+
+    /// Returns a decision that keeps a node from taking the collection's copies.
+    pub(super) fn closed_node(
+        &self,
+        row: &Arc<CollectionRow>,
+        may_take: impl Fn(&NodeRow) -> bool,
+    ) -> Option<Decision<'a>> {
+        let nodes =
+            self.state.nodes().filter(|node| may_take(node) && !self.targets.unfit.contains(&node.id));
+        let decisions = nodes.filter_map(|node| Decision::closing_for(self.state, row, node));
+        decisions.map(Blocker::Decided).min_by_key(Blocker::rank)?.decision()
+    }
+
+    /// Returns why the collection lacks `missing` targets.
+    fn of_shortage(
+        &self,
+        row: &Arc<CollectionRow>,
+        missing: usize,
+        may_take: impl Fn(&NodeRow) -> bool,
+    ) -> Blocker<'a> {
         let full = self.over_watermark.iter().filter_map(|node| self.state.node(node));
         let opened = full.filter(|node| self.state.exclusion(row.id, node).is_none());
-        match self.targets.missing(row) {
-            _ if self.state.paused() => Some(Blocker::Pause),
-            0 => None,
-            missing if opened.count() >= missing => Some(Blocker::Watermark),
-            _ => Some(Blocker::TooFewNodes),
-        }
+        let watermark = (opened.count() >= missing).then_some(Blocker::Watermark);
+        let decided = self.closed_node(row, may_take).map(Blocker::Decided);
+        let first = decided.into_iter().chain(watermark).min_by_key(Blocker::rank);
+        first.unwrap_or_else(|| Blocker::TooFewNodes(Arc::clone(row)))
+    }
+
+    /// Whether the node is no target only because of its maintenance, which leaves its copies in place.
+    fn keeps_copies(&self, node: &NodeId) -> bool {
+        let row = self.state.node(node).filter(|row| row.intent == Intent::Maintenance);
+        row.is_some_and(|row| row.is_down() || !self.state.is_standby(node))
+    }
+
+    fn shards_on(&self, nodes: &[NodeId]) -> impl Iterator<Item = &'a ShardRow> {
+        let state = self.state;
+        nodes.iter().flat_map(move |node| state.shards_of(node)).filter_map(move |shard| state.shard(shard))
     }
 
     /// Whether a shard on `nodes` has no in-sync copy to copy from. A drain is then refused.
     fn lacks_source(&self, nodes: &[NodeId]) -> bool {
-        let state = self.state;
-        let mut rows =
-            nodes.iter().flat_map(|node| state.shards_of(node)).filter_map(|shard| state.shard(shard));
-        state.shard_counts().unavailable > 0
-            && rows.any(|row| state.shard_status(row) == ShardStatus::Unavailable)
-    }
-
-    /// Returns the worst blocker among the collections on `nodes`.
-    fn of_nodes(&self, nodes: &[NodeId]) -> Option<Blocker> {
-        let rows =
-            collections::on_nodes(self.state, nodes).into_iter().filter_map(|id| self.state.collection(id));
-        rows.filter_map(|row| self.of_collection(&row)).max()
+        self.state.shard_counts().unavailable > 0
+            && self.shards_on(nodes).any(|row| self.state.shard_status(row) == ShardStatus::Unavailable)
     }
 }
 
 impl Issue {
     /// Sets a drain of the finding's nodes as the remedy, or else the fix for their blocker. `first` is what to try before that.
     pub(super) fn drain(self, first: &str, blockers: &Blockers<'_>) -> Self {
-        if blockers.lacks_source(&self.nodes) {
+        let state = blockers.state;
+        // The operator has decided to keep the copies of a node in maintenance. A drained node has none.
+        let mut nodes = self.nodes.clone();
+        nodes.retain(|node| {
+            state.node(node).is_some_and(|row| matches!(row.intent, Intent::Schedulable | Intent::Draining))
+        });
+        if nodes.is_empty() || blockers.lacks_source(&nodes) {
             return self.remedy(&format!("{first}. Then"), Remedy::WaitUntilHealthy);
         }
-        match blockers.of_nodes(&self.nodes) {
-            None => self.remedy_for_nodes(
-                &format!("{first}. If that is not possible, move their copies to other nodes"),
-                Remedy::Drain,
-            ),
-            Some(Blocker::Pause) => self.remedy(
-                &format!("{first}. If that is not possible, their copies must move, which requires rebalancing to be resumed"),
-                Remedy::ResumeRebalancing,
-            ),
+        match blockers.of_nodes(&nodes) {
+            None => {
+                nodes.truncate(MAX_NAMED);
+                self.remedy(
+                    &format!("{first}. If that is not possible, move their copies to other nodes"),
+                    Remedy::Drain(nodes),
+                )
+            }
+            Some(Blocker::Decided(decision)) => {
+                let first = format!("{first}. If that is not possible, their copies must move. ");
+                self.held_by(state, &first, Some(decision))
+            }
             Some(Blocker::Watermark) => self.remedy(
                 &format!(
                     "{first}, or add data nodes: the others are over the disk watermark. If their free space suffices for the copies"
                 ),
                 Remedy::RaiseWatermark,
             ),
-            Some(Blocker::TooFewNodes) => self.remedy(
+            Some(Blocker::TooFewNodes(_)) => self.remedy(
                 &format!("{first}, or add data nodes: too few other nodes can receive their copies. Then"),
                 Remedy::WaitUntilHealthy,
             ),

@@ -1,13 +1,14 @@
 //! Assesses the whole cluster's health from three sources: the replicated state, the leader's report about the data nodes, and
 //! what the control nodes report about themselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::Member;
 use ruvector_cluster_protocol::wire::operator::{DrainProgress, Moving};
 use serde::{Deserialize, Serialize};
 
+use super::blockers::Blockers;
 use super::certificates::{self, TlsReport};
 use super::code::Code;
 use super::control_links::ControlLinks;
@@ -41,6 +42,9 @@ pub(crate) struct LeaderReport {
     /// The same for each named collection.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) collection_targets: BTreeMap<CollectionId, usize>,
+    /// The draining and drained nodes that could receive no copies anyway.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unfit: BTreeSet<NodeId>,
     /// Names the newest copies of unavailable shards.
     pub(crate) newest_copies: Option<String>,
 }
@@ -58,20 +62,22 @@ impl LeaderReport {
         let unheard: Vec<_> = unheard::data_nodes(state, leader_view).collect();
         findings.extend(unheard::of_data_nodes(state, &unheard));
         findings.extend(data_nodes::behind(state, leader_view, now.wall_ms));
+        let targets = Targets::count(state, leader_view);
+        let blockers = Blockers::new(state, &targets, &findings);
         for (node, drain) in draining {
-            findings.extend(drains::stalled(state, leader_view, node, &drain.blocked));
+            findings.extend(drains::stalled(&blockers, leader_view, node, &drain.blocked));
         }
         findings.extend(drains::stalled_migrations(state, leader_view, now));
         findings.extend(super::failed_migrations::finding(state, now.log_ms(state)));
         findings.extend(splits::findings(state, leader_view, now));
         findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
         findings.extend(collections::findings::from_reports(state, reports));
-        let targets = Targets::count(state, leader_view);
         let active = state.incomplete_shards().filter(|row| collections::is_active(state, row.id));
         Self {
             findings,
             eligible_targets: Some(targets.of_default),
             collection_targets: targets.of_named,
+            unfit: targets.unfit,
             newest_copies: newest_copy::summary(state, leader_view, active),
             stopped: data_nodes::stopped(state, leader_view),
             unheard: unheard.iter().map(|row| row.id.clone()).collect(),
@@ -103,7 +109,9 @@ pub(crate) fn assess(
     let heard_of = heard_of.without(&from_leader.stopped);
     // Without the leader's count, only the replicated state can exclude a node.
     let targets = match from_leader.eligible_targets {
-        Some(of_default) => Targets { of_default, of_named: from_leader.collection_targets },
+        Some(of_default) => {
+            Targets { of_default, of_named: from_leader.collection_targets, unfit: from_leader.unfit }
+        }
         None => Targets::count(state, &LeaderView::default()),
     };
     let mut health = state::assess(state, &control, &heard_of, from_leader.findings, &targets, log_ms);

@@ -68,6 +68,7 @@ codes! {
     FilesDamaged = "files_damaged",
     ForeignDataNodes = "foreign_data_nodes",
     HeardByOthers = "heard_by_others",
+    InMaintenance = "in_maintenance",
     IndexVersionsMixed = "index_versions_mixed",
     LeaderOverloaded = "leader_overloaded",
     LinksBroken = "links_broken",

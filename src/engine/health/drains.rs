@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress};
 use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase};
 
 use super::Remedy;
+use super::blockers::{Blocker, Blockers};
 use super::code::Code;
 use super::collections::shard_label;
 use super::issue::Issue;
@@ -210,15 +211,14 @@ pub(crate) fn blocked(
     explained
 }
 
-pub(crate) fn stalled(
-    state: &Metadata,
+pub(super) fn stalled(
+    blockers: &Blockers<'_>,
     leader_view: &LeaderView,
     node: &NodeId,
     blocked: &[BlockedShard],
 ) -> Option<Issue> {
     let BlockedShard { shard, detail } = blocked.first()?;
-    // Resuming does not help a drain that waits for a report.
-    let is_paused = state.paused() && stuck_shards(state, leader_view, node).is_empty();
+    let state = blockers.state;
     let what = format!(
         "the drain of {node} is stalled (copies left: {}); {}: ",
         state.copies_of(node),
@@ -226,13 +226,15 @@ pub(crate) fn stalled(
     );
     let detail = Message::from(what) + Message::sentence(detail);
     let finding = Issue::new(Code::DrainStalled, HealthStatus::Healthy, detail).about([node]);
-    Some(if is_paused {
-        finding.remedy("To let the drain continue", Remedy::ResumeRebalancing)
-    } else {
-        let advice =
-            "Fix the cause, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
-        finding.remedy(advice, Remedy::ExplainShard(*shard))
-    })
+    let advice =
+        "Fix the cause, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
+    let finding = finding.remedy(advice, Remedy::ExplainShard(*shard));
+    // No decision holds up a drain that waits for a report.
+    if !stuck_shards(state, leader_view, node).is_empty() {
+        return Some(finding);
+    }
+    let decision = blockers.of_nodes(std::slice::from_ref(node)).and_then(Blocker::decision);
+    Some(finding.held_by(state, "", decision))
 }
 
 /// Reports the live nodes that take no copies, although no operator has drained their stores. `nodes_down` has the others.

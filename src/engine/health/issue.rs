@@ -29,6 +29,10 @@ pub(crate) struct Issue {
     /// Introduces the remedy. It quotes no data.
     pub(crate) advice: String,
     pub(crate) remedy: Remedy,
+    /// Whether a maintenance is its only cause. Each control node finds that out itself, so it is not sent.
+    pub(crate) is_planned: bool,
+    /// The node whose maintenance this control node has named in the advice.
+    pub(super) named_maintenance: Option<NodeId>,
 }
 
 /// A finding's code. Another control node may report one that this build doesn't have.
@@ -74,6 +78,8 @@ impl Issue {
             nodes: Vec::new(),
             advice: String::new(),
             remedy: Remedy::Verbatim(String::new()),
+            is_planned: false,
+            named_maintenance: None,
         }
     }
 
@@ -139,7 +145,16 @@ impl From<Sent> for Issue {
             Err(_) => Message::sentence(finding.detail),
         };
         let code = Code::parse(&finding.code).map_or(AnyCode::Unknown(finding.code), AnyCode::Known);
-        Self { code, status: finding.status, detail, nodes: finding.nodes, advice: finding.advice, remedy }
+        Self {
+            code,
+            status: finding.status,
+            detail,
+            nodes: finding.nodes,
+            advice: finding.advice,
+            remedy,
+            is_planned: false,
+            named_maintenance: None,
+        }
     }
 }
 

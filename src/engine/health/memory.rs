@@ -29,7 +29,8 @@ pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Issu
     // A drain is no remedy: it would move the shortage to the other nodes.
     let advice = "Give them more memory, or add data nodes. If the available memory suffices, raise the \
                   setting memory_watermark. To see what the nodes hold";
-    Some(Issue::new(Code::MemoryWatermark, Healthy, detail).about(nodes).remedy(advice, Remedy::ListNodes))
+    let finding = Issue::new(Code::MemoryWatermark, Healthy, detail).about(nodes);
+    Some(finding.remedy(advice, Remedy::ListNodes).or_closed_node(state))
 }
 
 /// `waiting` are the shards that should split.
@@ -44,5 +45,6 @@ pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&Sh
         naming(state, shards.iter().copied())
     );
     let advice = "Give these nodes more memory, or add data nodes. For details";
-    Some(Issue::new(Code::SplitsLackMemory, Healthy, detail).about(nodes).remedy(advice, explain))
+    let finding = Issue::new(Code::SplitsLackMemory, Healthy, detail).about(nodes);
+    Some(finding.remedy(advice, explain).or_closed_node(state))
 }

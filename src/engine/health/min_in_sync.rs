@@ -7,8 +7,10 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::{Intent, MinInSync};
 
 use super::Remedy;
+use super::blockers::{Blocker, Blockers};
 use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active, naming};
+use super::decisions::awaits_maintenance;
 use super::issue::Issue;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::collections::CollectionRow;
@@ -17,7 +19,8 @@ use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 use crate::engine::text::some;
 
 /// Reports the shards that serve only reads. Those without any live copy have another finding.
-pub(super) fn below(state: &Metadata) -> Option<Issue> {
+pub(super) fn below(blockers: &Blockers<'_>) -> Option<Issue> {
+    let state = blockers.state;
     if state.is_suspended() {
         return None;
     }
@@ -44,13 +47,18 @@ pub(super) fn below(state: &Metadata) -> Option<Issue> {
         some(short.iter().map(|row| row.id)),
         naming(state, short.iter().map(|row| row.id))
     );
+    let unplanned: Vec<&ShardRow> =
+        short.iter().copied().filter(|row| !awaits_maintenance(state, row)).collect();
+    let decision = blockers.of_shards(unplanned.iter().copied(), &[]).and_then(Blocker::decision);
+    let or_add = if unplanned.is_empty() || decision.is_some() { "" } else { ", or add data nodes" };
     let advice = format!(
-        "Bring their other nodes back, or add data nodes. Writes resume once the copies have caught up. \
-         `{lower}` accepts writes now, on fewer disks, at the risk of losing them: restore the setting afterwards.{} To see the first shard",
-        awaited_comparisons(&short)
+        "Bring their other nodes back{or_add}. Writes resume once the copies have caught up. \
+         `{lower}` accepts writes now, on fewer disks, at the risk of losing them: restore the setting afterwards.{} ",
+        awaited_comparisons(&unplanned)
     );
-    let explain = Remedy::ExplainShard(first);
-    Some(Issue::new(Code::BelowMinInSync, Unavailable, detail).remedy(&advice, explain))
+    let finding = Issue::new(Code::BelowMinInSync, Unavailable, detail);
+    let finding = finding.remedy(&format!("{advice}To see the first shard"), Remedy::ExplainShard(first));
+    Some(finding.held_by(state, &advice, decision))
 }
 
 /// Returns sentences on the shards for which no new data node helps, the first preceded by a space.

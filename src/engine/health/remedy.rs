@@ -57,6 +57,7 @@ pub(crate) enum Remedy {
     },
     Drain(Vec<NodeId>),
     Undrain(Vec<NodeId>),
+    EndMaintenance(NodeId),
     RemoveNodes(Vec<NodeId>),
     ListShardsOf(CollectionId),
     ShowShard(ShardId),
@@ -67,6 +68,8 @@ pub(crate) enum Remedy {
     ShowMigration(MigrationId),
     /// Has the result of [`super::collections::argument`].
     ShowCollection(String),
+    /// Has the same.
+    RemoveRules(String),
     /// A whole command from another build, or none if it is empty.
     Verbatim(String),
 }
@@ -145,6 +148,7 @@ impl fmt::Display for Remedy {
             }
             Self::Drain(nodes) => write!(f, "nodes drain --wait {}", operands(nodes)),
             Self::Undrain(nodes) => write!(f, "nodes undrain {}", operands(nodes)),
+            Self::EndMaintenance(node) => write!(f, "nodes maintenance {} end", operands([node])),
             Self::RemoveNodes(nodes) => write!(f, "nodes remove {}", operands(nodes)),
             Self::ListShardsOf(collection) => write!(f, "shards list --collection @{collection}"),
             Self::ShowShard(shard) => write!(f, "shards show {shard}"),
@@ -154,6 +158,7 @@ impl fmt::Display for Remedy {
             Self::RestoreDisplaced => f.write_str("shards verify --displaced restore --wait"),
             Self::ShowMigration(migration) => write!(f, "migrations show {migration}"),
             Self::ShowCollection(collection) => write!(f, "collections show {collection}"),
+            Self::RemoveRules(collection) => write!(f, "collections set {collection} --no-rules"),
             Self::Verbatim(command) => f.write_str(command),
         }
     }

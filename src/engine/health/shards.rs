@@ -3,33 +3,30 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Unavailable};
-use ruvector_cluster_protocol::wire::{CollectionState, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, ShardCounts, ShardStatus};
 
 use super::blockers::{Blocker, Blockers};
 use super::code::Code;
 use super::collections::{argument, has_named, in_use, is_active};
+use super::decisions::awaits_maintenance;
 use super::issue::Issue;
-use super::targets::Targets;
 use super::{Remedy, must_stop};
-use crate::engine::metadata::Metadata;
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::view::awaited;
+use crate::engine::metadata::{Metadata, NodeRow};
 use crate::engine::text::some;
 
 /// The collections that have shards of one status, each with their number.
-struct Affected<'a>(Vec<(&'a CollectionRow, u64)>);
+struct Affected<'a>(Vec<(&'a Arc<CollectionRow>, u64)>);
 
 impl<'a> Affected<'a> {
     fn among(all: &'a [(Arc<CollectionRow>, ShardCounts)], count: fn(&ShardCounts) -> u64) -> Self {
-        Self(
-            all.iter().map(|(row, counts)| (&**row, count(counts))).filter(|(_, count)| *count > 0).collect(),
-        )
+        Self(all.iter().map(|(row, counts)| (row, count(counts))).filter(|(_, count)| *count > 0).collect())
     }
 
-    fn rows(&self) -> impl Iterator<Item = &CollectionRow> {
+    fn rows(&self) -> impl Iterator<Item = &Arc<CollectionRow>> {
         self.0.iter().map(|(row, _)| *row)
     }
 
@@ -49,27 +46,36 @@ impl<'a> Affected<'a> {
     }
 }
 
-pub(super) fn findings(state: &Metadata, targets: &Targets, blockers: &Blockers<'_>) -> Vec<Issue> {
+pub(super) fn findings(blockers: &Blockers<'_>) -> Vec<Issue> {
+    let state = blockers.state;
     let active = in_use(state).filter(|row| row.state() == CollectionState::Active);
     let all: Vec<_> = active.map(|row| (Arc::clone(&row), state.shard_counts_in(row.id))).collect();
     let findings = [
-        unavailable(state, &Affected::among(&all, |counts| counts.unavailable)),
-        unassigned(state, &Affected::among(&all, |counts| counts.unassigned), targets),
-        degraded(state, &Affected::among(&all, |counts| counts.degraded), targets, blockers),
+        unavailable(blockers, &Affected::among(&all, |counts| counts.unavailable)),
+        unassigned(blockers, &Affected::among(&all, |counts| counts.unassigned)),
+        degraded(blockers, &Affected::among(&all, |counts| counts.degraded)),
     ];
     findings.into_iter().flatten().collect()
 }
 
-fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Issue> {
+fn unavailable(blockers: &Blockers<'_>, affected: &Affected<'_>) -> Option<Issue> {
+    let state = blockers.state;
     let finding =
         affected.finding(state, Unavailable, Code::ShardsUnavailable, "no in-sync copy on a live node")?;
     if state.is_suspended() {
         return Some(finding.remedy("They serve again once the cluster is resumed", Remedy::PreviewResume));
     }
     if state.attached_storage() == Some(AttachedStorage::Shared) {
-        let advice = "The data is in shared storage, and any server takes these shards over. Start one, or end a drain or a \
-                      maintenance. A server that has just started takes only its share for up to 30 s. To see the servers";
-        return Some(finding.remedy(advice, Remedy::ListNodes));
+        let advice = "The data is in shared storage, and any server takes these shards over. Start one. A server that has just \
+                      started takes only its share for up to 30 s. To see the servers";
+        let mut finding = finding.remedy(advice, Remedy::ListNodes);
+        let without_targets = affected.rows().find(|row| blockers.targets.of(row) == 0);
+        if let Some(decision) =
+            without_targets.and_then(|row| blockers.closed_node(row, |node| !node.is_down()))
+        {
+            finding.mention(state, &decision);
+        }
+        return Some(finding);
     }
     let stray = match state.has_named_only_nodes() && affected.rows().any(|row| row.id.is_default()) {
         true => " If `default` is empty and not needed, start and drain its nodes, which releases it.",
@@ -84,7 +90,8 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Issue> {
     Some(finding.remedy(&advice, Remedy::ListUnavailableShards))
 }
 
-fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> Option<Issue> {
+fn unassigned(blockers: &Blockers<'_>, affected: &Affected<'_>) -> Option<Issue> {
+    let state = blockers.state;
     let finding =
         affected.finding(state, Unavailable, Code::ShardsUnassigned, "no initialized primary yet")?;
     if let Some(waiting) = super::brought::waiting(state, &finding) {
@@ -93,11 +100,11 @@ fn unassigned(state: &Metadata, affected: &Affected<'_>, targets: &Targets) -> O
     if let Some(initializing) = initializing(state, &finding, affected.total()) {
         return Some(initializing);
     }
-    let advice = match affected.rows().find(|row| targets.missing(row) > 0) {
-        Some(row) => too_few_nodes(state, row, targets),
-        None => "They initialize within seconds".to_owned(),
+    let Some(row) = affected.rows().find(|row| blockers.targets.missing(row) > 0) else {
+        return Some(finding.remedy("They initialize within seconds", Remedy::WaitUntilHealthy));
     };
-    Some(finding.remedy(&advice, Remedy::WaitUntilHealthy))
+    let finding = finding.remedy(&too_few_nodes(blockers, row), Remedy::WaitUntilHealthy);
+    Some(finding.held_by(state, "", blockers.closed_node(row, |_| true)))
 }
 
 /// Extends `unassigned` with the primaries that have yet to initialize their shards. Returns `None` if no shard is initializing.
@@ -121,12 +128,8 @@ fn initializing(state: &Metadata, unassigned: &Issue, count: usize) -> Option<Is
     Some(finding.remedy(advice, Remedy::ExplainShard(row.id)))
 }
 
-fn degraded(
-    state: &Metadata,
-    affected: &Affected<'_>,
-    targets: &Targets,
-    blockers: &Blockers<'_>,
-) -> Option<Issue> {
+fn degraded(blockers: &Blockers<'_>, affected: &Affected<'_>) -> Option<Issue> {
+    let state = blockers.state;
     let shards = || {
         let all = state.shard_statuses();
         let degraded =
@@ -140,41 +143,55 @@ fn degraded(
         what += &format!("; {last} of them are down to their last copy");
     }
     let finding = affected.finding(state, Degraded, Code::ShardsDegraded, &what)?;
-    let blocked = affected.rows().filter_map(|row| Some((blockers.of_collection(row)?, row)));
-    Some(match blocked.max_by_key(|(blocker, _)| *blocker) {
-        Some((Blocker::TooFewNodes, row)) => {
-            finding.remedy(&too_few_nodes(state, row, targets), Remedy::WaitUntilHealthy)
+    let unplanned = || shards().filter(|row| !awaits_maintenance(state, row));
+    let Some(first) = unplanned().next() else {
+        let advice =
+            "The shards lack only copies on nodes in maintenance, which catch up once those run. To wait";
+        return Some(finding.remedy(advice, Remedy::WaitUntilHealthy));
+    };
+    Some(match blockers.of_shards(unplanned(), &[]) {
+        Some(Blocker::Decided(decision)) => {
+            finding.held_by(state, "The missing copies can't be rebuilt now. ", Some(decision))
         }
-        Some((Blocker::Watermark, _)) => {
+        Some(Blocker::Watermark) => {
             let advice =
                 "No copy is rebuilt on nodes that are over the disk watermark. If their free space suffices";
             finding.remedy(advice, Remedy::RaiseWatermark)
         }
-        Some((Blocker::Pause, _)) => {
-            finding.remedy("No copy is rebuilt while rebalancing is paused", Remedy::ResumeRebalancing)
+        Some(Blocker::TooFewNodes(row)) => {
+            finding.remedy(&too_few_nodes(blockers, &row), Remedy::WaitUntilHealthy)
         }
         None => {
             let advice = "A degraded shard still serves requests, unless this report lists another problem for it. Its copies catch up or are rebuilt automatically. To see when";
-            finding.remedy(advice, Remedy::ExplainShard(shards().next().map_or(ShardId(0), |row| row.id)))
+            finding.remedy(advice, Remedy::ExplainShard(first.id))
         }
     })
 }
 
-fn too_few_nodes(state: &Metadata, row: &CollectionRow, targets: &Targets) -> String {
-    let (of, how) = match (has_named(state), targets.of(row).max(1)) {
-        (true, factor) => {
-            // A factor below the minimum is refused.
-            let is_below = factor < row.settings.min_in_sync as usize;
-            let minimum = if is_below { format!(" --min-in-sync {factor}") } else { String::new() };
-            let set = format!("collections set {} --replication-factor {factor}{minimum}", argument(row));
-            (format!(" of {}", row.name), format!("the factor with `{set}`"))
-        }
-        (false, _) => (String::new(), "replication_factor".to_owned()),
+fn too_few_nodes(blockers: &Blockers<'_>, row: &CollectionRow) -> String {
+    let state = blockers.state;
+    let targets = blockers.targets.of(row);
+    let of = if has_named(state) { format!(" of {}", row.name) } else { String::new() };
+    let is_expected_back = |node: &NodeRow| {
+        node.intent == Intent::Maintenance
+            || state.awaited_until_ms(node, state.policy()) > Some(state.log_time_ms())
+    };
+    // A lower factor would delete copies that a restarting node is about to bring back.
+    let fixes = if state.nodes().any(is_expected_back) {
+        "or add data nodes".to_owned()
+    } else if has_named(state) {
+        let factor = targets.max(1);
+        // A factor below the minimum is refused.
+        let is_below = factor < row.settings.min_in_sync as usize;
+        let minimum = if is_below { format!(" --min-in-sync {factor}") } else { String::new() };
+        let set = format!("collections set {} --replication-factor {factor}{minimum}", argument(row));
+        format!("add data nodes, or lower the factor with `{set}`")
+    } else {
+        "add data nodes, or lower replication_factor".to_owned()
     };
     format!(
-        "The replication factor{of} is {}, but the number of data nodes that can receive a copy is {}. Repair the others, \
-         add data nodes, or lower {how}. Then",
-        row.settings.replication_factor,
-        targets.of(row)
+        "The replication factor{of} is {}, but the number of data nodes that can receive a copy is {targets}. Repair the others, \
+         {fixes}. Then",
+        row.settings.replication_factor
     )
 }

@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
 use super::Remedy;
 use super::code::Code;
 use super::collections::{is_active, shard_label};
+use super::decisions::Decision;
 use super::issue::Issue;
 use super::message::Message;
 use crate::engine::coordinator::splits::{failed_splits, needs_all_nodes, node_without_space, unable_nodes};
@@ -90,8 +91,7 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
     let (by_unable, mut others): (Vec<&ShardRow>, Vec<&ShardRow>) =
         heard.partition(|row| !unable.is_empty() && needs_all_nodes(state, row.id));
     let finding = |shards: &[&ShardRow], nodes: BTreeSet<&NodeId>, why: &str, advice: &str| {
-        let first = shards.first()?.id;
-        let remedy = if nodes.is_empty() { Remedy::ResumeRebalancing } else { Remedy::ExplainShard(first) };
+        let remedy = Remedy::ExplainShard(shards.first()?.id);
         let ids = some(shards.iter().map(|row| shard_label(state, row.id)));
         let detail = format!(
             "{}, but not splitting: {ids}; {why}",
@@ -102,12 +102,8 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
     let why = format!("data nodes that can't split: {}", some(&unable));
     let first = finding(&by_unable, unable, &why, "Upgrade or replace these nodes. For details");
     let second = if state.paused() {
-        finding(
-            &others,
-            BTreeSet::new(),
-            "rebalancing is paused",
-            "To resume automatic splits and migrations",
-        )
+        let paused = finding(&others, BTreeSet::new(), "rebalancing is paused", "");
+        paused.map(|finding| finding.held_by(state, "", Some(Decision::Pause)))
     } else {
         others.retain(|row| node_without_space(state, view, row).is_some());
         let short: BTreeMap<_, _> =
@@ -115,6 +111,7 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
         let amounts = some(short.iter().map(|(node, amounts)| format!("{node} ({amounts})")));
         let why = format!("data nodes without the disk space: {amounts}");
         finding(&others, short.into_keys().collect(), &why, "Free that space, or add data nodes. For details")
+            .map(|finding| finding.or_closed_node(state))
     };
     first.into_iter().chain(second).collect()
 }

@@ -1,7 +1,7 @@
 //! Finds the health problems that any control node can derive from the replicated state, such as down nodes and unavailable
 //! shards.
 
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::HealthReport;
@@ -9,12 +9,13 @@ use ruvector_cluster_protocol::wire::operator::HealthReport;
 use super::blockers::Blockers;
 use super::cluster::ControlCluster;
 use super::code::Code;
+use super::decisions::{self, Decision};
 use super::issue::{Assessment, Issue};
 use super::starts::Starts;
 use super::targets::Targets;
 use super::{Remedy, collections, control_nodes, min_in_sync, shards};
 use crate::engine::leader_view::HeardOf;
-use crate::engine::metadata::{ChangedPlace, Metadata, NodeRow, view};
+use crate::engine::metadata::{ChangedPlace, Metadata, NodeRow};
 use crate::engine::text::{MAX_NAMED, some};
 
 /// Assesses health from the state, the control nodes' last contacts and local gossip. `findings` and `targets` come from
@@ -48,13 +49,16 @@ pub(super) fn assess(
     health.extend(starts.findings(state, blockers));
     health.extend(alive_by_gossip(&down, heard_of, blockers));
     health.extend(findings);
-    let of_shards = min_in_sync::below(state).into_iter().chain(shards::findings(state, targets, blockers));
+    let of_shards = min_in_sync::below(blockers).into_iter().chain(shards::findings(blockers));
     health.extend(of_shards.map(|finding| starts.qualify(finding)));
-    health.extend(collections::findings::from_state(state));
+    health.extend(collections::findings::from_state(blockers));
+    // A control node may have the name of a data node, so this precedes the findings about control nodes.
+    if state.nodes().any(|row| row.intent == Intent::Maintenance) && !state.is_suspended() {
+        health.issues.iter_mut().for_each(|finding| decisions::attribute(state, finding));
+    }
     health.extend(control_nodes::gone(&gone, control.links));
     health.extend(control.links.slow());
-    health.extend(paused(state));
-    health.extend(maintenance_queued(state));
+    health.extend(decisions::notices(state));
     health.extend(super::drains::unexpected(state));
     health.extend(super::brought::unused(state));
     health.extend(without_quorum_unset(state));
@@ -121,7 +125,7 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> O
         remove(finding, "They are drained. Unless they will come back")
     } else if !is_expected_back && !down.iter().any(|row| state.holds_data(&row.id)) {
         remove(finding, &format!("{start}. They hold no copies; if they are permanently lost"))
-    } else if is_expected_back || state.shard_counts().unavailable > 0 || down.iter().any(has_only_brought) {
+    } else if state.shard_counts().unavailable > 0 || down.iter().any(has_only_brought) {
         finding.remedy(&format!("{start}. Then"), Remedy::WaitUntilHealthy)
     } else {
         finding.drain(&start, blockers)
@@ -145,29 +149,6 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_
     Some(Issue::new(Code::HeardByOthers, Degraded, detail).about(alive).drain(advice, blockers))
 }
 
-fn maintenance_queued(state: &Metadata) -> Option<Issue> {
-    let mut queue = state.maintenance_queue();
-    queue.retain(|node| state.is_standby(node));
-    let command = Remedy::ShowNode((*queue.first()?).clone());
-    let detail = format!("data nodes that wait for their turn in maintenance: {}", some(&queue));
-    let advice = "Don't stop them yet. To see what the first one waits for";
-    Some(Issue::new(Code::MaintenanceQueued, Healthy, detail).about(queue).remedy(advice, command))
-}
-
-fn paused(state: &Metadata) -> Option<Issue> {
-    state.paused().then(|| {
-        let event = state.events(Revision(0), usize::MAX).filter(|row| row.kind == "paused").last();
-        let by = event
-            .map(|row| format!(" at {} by {}", view::event_in(state, row).at.format("%FT%TZ"), row.actor));
-        let detail = format!(
-            "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
-            by.unwrap_or_default()
-        );
-        Issue::new(Code::RebalancingPaused, Healthy, detail)
-            .remedy("Unless the pause is still needed", Remedy::ResumeRebalancing)
-    })
-}
-
 /// Tells the operator of an upgraded cluster about `without_quorum`, once the setting would affect a data node.
 fn without_quorum_unset(state: &Metadata) -> Option<Issue> {
     if state.is_without_quorum_set() || !state.nodes().any(|row| state.is_fenced_by_copies(&row.id)) {
@@ -183,10 +164,8 @@ fn without_quorum_unset(state: &Metadata) -> Option<Issue> {
 fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Issue {
     let finding = Issue::new(Code::PlaceChanged, Healthy, change.detail()).about([change.node]);
     if !change.is_unconfirmed {
-        return match state.paused() {
-            true => finding.remedy("No copy moves while rebalancing is paused", Remedy::ResumeRebalancing),
-            false => finding.remedy("The copies move automatically", Remedy::ListActiveMigrations),
-        };
+        let finding = finding.remedy("The copies move automatically", Remedy::ListActiveMigrations);
+        return finding.held_by(state, "", Decision::pause(state));
     }
     let advice = "If that is intended, confirm the new location with `nodes set`. Otherwise correct the node's \
                   options and restore its location";

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::Intent;
 
 use crate::engine::leader_view::{LeaderView, Need, Scope};
@@ -15,14 +15,19 @@ use crate::engine::placement::Room;
 pub(crate) struct Targets {
     pub(super) of_default: usize,
     pub(super) of_named: BTreeMap<CollectionId, usize>,
+    /// The draining and drained nodes that have a fault, so that an undrain would not make them targets.
+    pub(super) unfit: BTreeSet<NodeId>,
 }
 
 impl Targets {
     pub(super) fn count(state: &Metadata, leader_view: &LeaderView) -> Self {
         let (room, conditions) =
             (Room::of(state, leader_view, state.policy()), leader_view.conditions(state));
-        let open = state.nodes().filter(|row| row.intent == Intent::Schedulable && row.capacity.0 > 0);
-        let fit = open.filter(|row| conditions.allows(&row.id, Scope::Node, Need::Receive));
+        // A node that waits behind others for its maintenance takes the copies that no other node can.
+        let is_open = |row: &NodeRow| row.intent == Intent::Schedulable || state.is_standby(&row.id);
+        let is_fit = |row: &NodeRow| conditions.allows(&row.id, Scope::Node, Need::Receive);
+        let fit = state.nodes().filter(|row| is_open(row) && row.capacity.0 > 0 && is_fit(row));
+        let unfit = state.nodes().filter(|row| row.is_leaving() && !row.is_down() && !is_fit(row));
         let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
         // A failing copy keeps its node only from the copies of the same collection.
         let failing: BTreeSet<_> =
@@ -36,6 +41,7 @@ impl Targets {
         Self {
             of_default: count(CollectionId::DEFAULT),
             of_named: state.named_collections().map(|row| (row.id, count(row.id))).collect(),
+            unfit: unfit.map(|row| row.id.clone()).collect(),
         }
     }
 

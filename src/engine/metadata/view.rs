@@ -12,6 +12,7 @@ mod map_changes;
 mod noted;
 mod routes;
 
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Event, FieldChange, Migration, Node, NodeStatus, Shard, ShardStatus};
 use serde::{Deserialize, Serialize};
 
@@ -145,6 +146,12 @@ pub fn migration(row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
 pub fn migration_in(state: &Metadata, row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
     let [created_at, updated_at] = [row.created_ms, row.updated_ms].map(|ms| time(state.day_ms(ms)));
     Migration { created_at, updated_at, ..migration(row, leader_view) }
+}
+
+/// Returns the words ` until TIME` for the end of the node's maintenance, or nothing if it has none.
+pub(crate) fn maintenance_end(state: &Metadata, node: &NodeId) -> String {
+    let until_ms = state.node(node).and_then(|row| row.maintenance_until_ms);
+    until_ms.map(|ms| format!(" until {}", time(state.day_ms(ms)).format("%FT%TZ"))).unwrap_or_default()
 }
 
 /// Converts an event's row, with its timestamp corrected to wall-clock time.

@@ -48,6 +48,7 @@ impl Scene {
             ["cluster", "resume", "--dry-run"] => drop(self.survey()),
             ["cluster", "resume"] => self.resume(),
             ["collections", "show", name] => assert!(self.world.metadata.resolve_collection(name).is_some()),
+            ["collections", "set", "docs", "--no-rules"] => self.set_rules(&json!({}), &json!({})),
             ["migrations", "show", number] => {
                 assert!(self.world.metadata.migrations().any(|row| row.id.to_string() == number));
             }
@@ -72,6 +73,7 @@ impl Scene {
             ["undrain", ref names @ ..] => {
                 names.iter().for_each(|name| self.world.wish(name, Wish::EndDrain))
             }
+            ["maintenance", name, "end"] => self.world.wish(name, Wish::EndMaintenance),
             ["remove", ref names @ ..] => {
                 for name in names {
                     self.world.apply(Command::DeleteNode { node: id(name), if_match: None });

@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde_json::{Value, json};
 
+use super::decisions::MAINTAIN;
 use super::scene::{NODES, SHARD, Scene};
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::metadata::collections::{CollectionCommand, SettingsChange};
@@ -141,17 +142,16 @@ impl Scene {
     }
 
     pub(super) fn maintain_all(&mut self) {
-        for node in Vec::from_iter(self.world.nodes.keys().cloned()) {
-            self.world.wish(node.as_str(), Wish::Maintain { duration_ms: 3_600_000 });
+        for name in NODES {
+            self.world.wish(name, MAINTAIN);
         }
     }
 
     /// Ends each node's maintenance once it is granted.
     pub(super) fn take_turns(&mut self) {
-        for _ in 0..self.world.nodes.len() {
-            let granted = |scene: &Self| {
-                scene.world.nodes.keys().find(|node| scene.world.metadata.is_granted(node)).cloned()
-            };
+        for _ in NODES {
+            let granted =
+                |scene: &Self| NODES.map(id).into_iter().find(|node| scene.world.metadata.is_granted(node));
             self.until("a grant", |scene| granted(scene).is_some());
             self.world.wish(granted(self).unwrap().as_str(), Wish::EndMaintenance);
         }
@@ -355,7 +355,7 @@ impl Scene {
     }
 
     /// Creates `docs` with one shard, and makes its primary the node with the fault.
-    fn create_docs(&mut self) -> ShardId {
+    pub(super) fn create_docs(&mut self) -> ShardId {
         let shard = ShardId(self.world.create("docs", 1, 2).0);
         self.world.settle();
         self.node = self.world.metadata.shard(shard).unwrap().primary.clone().unwrap();

@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{HalvesReport, ServingReport};
 
+use super::decisions::Decision;
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::routine::Observed;
@@ -14,6 +15,7 @@ use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::coordinator::tests::world::{DataNode, TICK_MS, World, id};
 use crate::engine::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::engine::health::code::Code;
+use crate::engine::health::issue::Assessment;
 use crate::engine::health::returns::Returns;
 use crate::engine::health::time_left::Outlook;
 use crate::engine::health::{drains, restore};
@@ -25,6 +27,8 @@ pub(super) const SHARD: ShardId = ShardId(0);
 const SHARDS: u32 = 3;
 /// Longer than any grace period or backoff that a remedy waits for.
 const DEADLINE_MS: u64 = 420_000;
+/// How long the operator waits in vain before reading health. Each finding appears within this time.
+const UNDO_AFTER_MS: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -42,12 +46,18 @@ pub(super) struct Scene {
     pub(super) node: NodeId,
     /// A fault that recurs.
     pub(super) each_second: fn(&mut Self),
+    /// The operator's decision, until it is undone.
+    pub(super) decision: Option<Decision>,
     observed: Observed,
 }
 
 impl Scene {
     pub(super) fn new(kind: Kind) -> Self {
-        let mut scene = Self::without_nodes(kind);
+        Self::with_copies(kind, 2)
+    }
+
+    pub(super) fn with_copies(kind: Kind, factor: u32) -> Self {
+        let mut scene = Self::without_nodes(kind, factor);
         scene.add_nodes();
         scene.world.settle();
         scene.world.assert_whole();
@@ -55,13 +65,15 @@ impl Scene {
         scene
     }
 
-    pub(super) fn without_nodes(kind: Kind) -> Self {
-        let factor = if kind == Kind::Attached(AttachedStorage::Local) { 1 } else { 2 };
+    /// Local storage has one copy, whatever `factor` is.
+    pub(super) fn without_nodes(kind: Kind, factor: u32) -> Self {
+        let factor = if kind == Kind::Attached(AttachedStorage::Local) { 1 } else { factor };
         Self {
             world: World::founded(SHARDS, factor),
             kind,
             node: id(NODES[0]),
             each_second: |_| {},
+            decision: None,
             observed: Observed::default(),
         }
     }
@@ -155,10 +167,16 @@ impl Scene {
         (0..ms.div_ceil(TICK_MS)).for_each(|_| self.tick());
     }
 
+    /// Runs until `holds` is true. If that takes long, undoes the operator's decision where health advises that.
     #[track_caller]
     pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let deadline_ms = self.world.now_ms + DEADLINE_MS;
+        let mut undo_at_ms = self.world.now_ms + UNDO_AFTER_MS;
         while !holds(self) {
+            if self.world.now_ms >= undo_at_ms {
+                undo_at_ms += UNDO_AFTER_MS;
+                self.undo_if_advised();
+            }
             if self.world.now_ms > deadline_ms {
                 let reasons = self.health().reasons.into_iter();
                 let lines = reasons.map(|one| format!("[{}] {}: {}", one.code, one.detail, one.remedy));
@@ -172,8 +190,12 @@ impl Scene {
         Returns { log_ms: self.world.now_ms, ..Returns::default() }
     }
 
-    /// Assesses health as the only control node would.
     pub(super) fn health(&self) -> HealthReport {
+        self.assess().render()
+    }
+
+    /// Assesses health as the only control node would.
+    pub(super) fn assess(&self) -> Assessment {
         let World { metadata: state, leader_view: view, .. } = &self.world;
         let now = self.world.now();
         let planned = Default::default();
@@ -194,7 +216,7 @@ impl Scene {
             tls: &BTreeMap::new(),
             findings: &[],
         };
-        cluster::assess(state, control, report, view.heard_of.clone(), self.world.now_ms).render()
+        cluster::assess(state, control, report, view.heard_of.clone(), self.world.now_ms)
     }
 
     pub(super) fn finding(&self, code: Code) -> Option<Finding> {

@@ -63,6 +63,7 @@ pub(super) fn proof(code: Code) -> Proof {
         Code::PlaceChanged => one(Case::new(ALL, Scene::start_in_other_rack, &["nodes set --rack="])),
         Code::NewDisksDrained => one(Case::new(ALL, Scene::drain_and_replace_disk, &["nodes undrain"])),
         Code::RemovedNodesBack => one(Case::new(ALL, Scene::remove_while_running, &[REMOVE]).after(Scene::kill)),
+        Code::InMaintenance => one(Case::new(COPIED, Scene::maintain, &["nodes maintenance"])),
         Code::MaintenanceQueued => one(Case::new(COPIED, Scene::maintain_all, &["nodes show"]).after(Scene::take_turns)),
         Code::CopiesBroughtAlong => Engine(vec![
             Case::new(REPLICATING, Scene::bring_a_copy, &["shards show"]).then("nodes discard NODE --shard 0 --accept-data-loss"),
@@ -97,7 +98,7 @@ pub(super) fn proof(code: Code) -> Proof {
         Code::DamageRepaired => NoCommand("it reports a past repair for a day, and the command only shows its events"),
 
         // Shards.
-        Code::ShardsUnassigned => one(Case::new(ALL, |scene| *scene = Scene::without_nodes(scene.kind), WAIT).after(Scene::add_nodes)),
+        Code::ShardsUnassigned => one(Case::new(ALL, |scene| *scene = Scene::without_nodes(scene.kind, 2), WAIT).after(Scene::add_nodes)),
         Code::ShardsUnavailable => Engine(vec![
             repaired(OWN_DISK, Scene::kill_all, &["shards list"]),
             repaired(SHARED, Scene::kill_all, &["nodes list"]),

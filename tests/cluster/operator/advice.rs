@@ -105,6 +105,12 @@ async fn settings_and_maintenance_name_the_collections_and_their_commands_work()
     world.follow("collections set docs --split-hot on", 0, "rebalancing is paused").await;
     assert_eq!(world.json("collections show docs").await["split_hot"], true);
     world.run_remedies(3, &["[collection_lacks_nodes]", "[shards_degraded]"]).await;
+    world.run_quoted("shards_degraded", "").await;
+    world.run("health --wait", 0, &[]).await;
+
+    // No decision keeps this collection from its third copy.
+    world.create("wide --replication-factor 3 --min-in-sync 1").await;
+    world.run_remedies(3, &["[shards_degraded]", "lower the factor"]).await;
     world.run_quoted("shards_degraded", "--yes").await;
     world.run("health --wait", 0, &[]).await;
 }

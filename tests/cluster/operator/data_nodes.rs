@@ -184,10 +184,18 @@ async fn a_second_node_of_the_same_shards_is_not_called_safe_to_stop() {
     let mut world = World::start(1, 3).await;
     world.until("nodes maintenance d1 30m --wait", 0, &["it is safe"]).await;
     world
-        .until("nodes maintenance d2 30m --wait --timeout 4s", 3, &["would be left with 1 of 3 copies"])
+        .until("nodes maintenance d2 30m --wait --timeout 4s", 3, &["d2 waits for its turn; d1 has its turn"])
         .await;
-    world.until("nodes maintenance d1 end", 0, &[]).await;
     world.nodes[0].kill();
+    let printed =
+        world.until("health", 3, &["[nodes_down]", "[shards_degraded]", "notice [in_maintenance]"]).await;
+    assert!(!printed.contains("add data nodes") && !printed.contains("lower"), "{printed}");
+    let metrics = world.cluster.any().get("/metrics").await.unwrap().body;
+    for series in ["data_node_in_maintenance{node=\"d1\"} 1", "health_reason_planned{code=\"nodes_down\"} 1"]
+    {
+        assert!(metrics.as_str().unwrap().contains(series), "{series} is missing in {metrics}");
+    }
+    world.run_remedy("in_maintenance").await;
     // A drain would be refused, so it is no remedy.
     assert_eq!(
         world.reason("nodes_down", true).await.unwrap()["remedy"],

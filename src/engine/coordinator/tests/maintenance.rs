@@ -12,6 +12,7 @@ use super::settled;
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide};
 use crate::engine::coordinator::maintenance::stop_safety;
+use crate::engine::metadata::view::maintenance_end;
 use crate::engine::metadata::{Change, Command, NewMigration, Wish};
 use crate::engine::placement::{Extent, PlanOptions, plan};
 
@@ -86,7 +87,12 @@ fn of_two_requests_that_share_a_shard_exactly_the_first_may_stop() {
     assert_eq!(world.safe(), ["d2"]);
     let waiting = world.stop("d1").unwrap();
     assert_eq!(waiting.code, "queued");
-    assert_eq!(waiting.detail, "Shard 0 would be left with 1 of 3 copies; d2 has its turn in maintenance");
+    let end = maintenance_end(&world.metadata, &id("d2"));
+    assert!(end.starts_with(" until 1970-"), "{end}");
+    assert_eq!(
+        waiting.detail,
+        format!("d1 waits for its turn; d2 has its turn{end}, and shares shard 0 with it")
+    );
     assert_eq!(world.primaries(), [3, 0, 3], "a waiting node keeps and takes primaries");
     assert_eq!(world.stop("d3"), None);
 }

@@ -21,7 +21,7 @@ use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::health::code::Code;
 use crate::engine::health::issue::{self, Issue};
 use crate::engine::health::serving::Service;
-use crate::engine::health::{Remedy, backups, damage, data_nodes};
+use crate::engine::health::{Remedy, backups, damage, data_nodes, decisions};
 use crate::engine::leader_view::{Cause, Condition, LeaderView};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
@@ -264,7 +264,9 @@ impl<'a> Assessor<'a> {
         let advice =
             "The cluster's health has the remedies for data nodes. To see the copies of the first shard";
         let finding = Issue::new(code, status, detail).about(obstacles.into_keys());
-        Some(finding.remedy(advice, Remedy::ExplainShard(shards.first()?.id)))
+        let mut finding = finding.remedy(advice, Remedy::ExplainShard(shards.first()?.id));
+        decisions::mention_maintenance(self.state, &mut finding);
+        Some(finding)
     }
 
     fn describe(&self, node: &NodeId, refusal: Option<Condition<'_>>) -> String {

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
-use ruvector_cluster_protocol::wire::{CollectionState, Intent};
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, ShardStatus};
 
 use super::{argument, in_use, label};
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::health::Remedy;
 use crate::engine::health::backups::unfinished_restores;
+use crate::engine::health::blockers::{Blocker, Blockers};
 use crate::engine::health::code::Code;
+use crate::engine::health::decisions::awaits_maintenance;
 use crate::engine::health::issue::Issue;
 use crate::engine::health::message::Message;
 use crate::engine::metadata::collections::CollectionRow;
@@ -22,7 +24,8 @@ use crate::engine::text::{counted, percent, some};
 const IDS_WARNING_PERCENT: u128 = 80;
 
 /// Returns the findings that follow from the replicated state.
-pub(in crate::engine::health) fn from_state(state: &Metadata) -> Vec<Issue> {
+pub(in crate::engine::health) fn from_state(blockers: &Blockers<'_>) -> Vec<Issue> {
+    let state = blockers.state;
     // The resume may still change any collection.
     if state.founded().is_none() || state.is_suspended() {
         return Vec::new();
@@ -30,8 +33,8 @@ pub(in crate::engine::health) fn from_state(state: &Metadata) -> Vec<Issue> {
     let rows: Vec<_> = in_use(state).collect();
     let all = [
         unfinished_restores(state, rows.iter().map(AsRef::as_ref)),
-        too_few_nodes(state),
-        misplaced(state),
+        too_few_nodes(blockers),
+        misplaced(blockers),
         creating(state),
         dropped_with_missing_copies(state),
         dropped_without_deadline(state),
@@ -132,7 +135,8 @@ fn orphans(state: &Metadata, reports: &CollectionReports) -> Option<Issue> {
 }
 
 /// Counts down and full nodes as eligible, since they have their own findings.
-fn too_few_nodes(state: &Metadata) -> Option<Issue> {
+fn too_few_nodes(blockers: &Blockers<'_>) -> Option<Issue> {
+    let state = blockers.state;
     let staying =
         state.nodes().filter(|node| matches!(node.intent, Intent::Schedulable | Intent::Maintenance));
     let staying: Vec<_> = staying.filter(|node| node.capacity.0 > 0).collect();
@@ -167,10 +171,17 @@ fn too_few_nodes(state: &Metadata) -> Option<Issue> {
         ),
         false => String::new(),
     };
-    Some(Issue::new(Code::CollectionLacksNodes, Healthy, detail).remedy(&(stray + advice), remedy))
+    let mut finding =
+        Issue::new(Code::CollectionLacksNodes, Healthy, detail).remedy(&(stray + advice), remedy);
+    // The nodes in maintenance are counted already.
+    if let Some(decision) = blockers.closed_node(first, |node| node.intent != Intent::Maintenance) {
+        finding.mention(state, &decision);
+    }
+    Some(finding)
 }
 
-fn misplaced(state: &Metadata) -> Option<Issue> {
+fn misplaced(blockers: &Blockers<'_>) -> Option<Issue> {
+    let state = blockers.state;
     let (mut first, mut texts, mut nodes) = (None::<ShardId>, Vec::new(), BTreeSet::new());
     for row in in_use(state).filter(|row| !row.placement.is_empty()) {
         for node in state.nodes().filter(|node| state.copies_of(&node.id) > 0) {
@@ -183,17 +194,12 @@ fn misplaced(state: &Metadata) -> Option<Issue> {
             nodes.insert(&node.id);
         }
     }
-    let explain = Remedy::ExplainShard(first?);
+    let first = first?;
     let detail = format!("copies that violate their collection's placement rules: {}", some(texts));
     let finding = Issue::new(Code::CopiesMisplaced, Healthy, detail).about(nodes);
-    Some(if state.paused() {
-        finding.remedy("No copy moves while rebalancing is paused", Remedy::ResumeRebalancing)
-    } else {
-        finding.remedy(
-            "Each copy stays until an eligible node has replaced it. To see when the first one moves",
-            explain,
-        )
-    })
+    let advice = "Each copy stays until an eligible node has replaced it. To see when the first one moves";
+    let decision = blockers.of_shards(state.shard(first), &[]).and_then(Blocker::decision);
+    Some(finding.remedy(advice, Remedy::ExplainShard(first)).held_by(state, "", decision))
 }
 
 fn creating(state: &Metadata) -> Option<Issue> {
@@ -215,7 +221,13 @@ fn dropped_with_missing_copies(state: &Metadata) -> Option<Issue> {
         let counts = state.shard_counts_in(row.id);
         let (degraded, unavailable) = (counted(counts.degraded, "shard"), counts.unavailable);
         let text = format!("{} with {degraded} degraded and {unavailable} unavailable", label(row));
-        (counts.degraded + unavailable > 0).then_some((row.id, text))
+        // The advice deletes data, so a planned absence must not cause it.
+        let is_unplanned = |shard: &ShardRow| {
+            matches!(state.shard_status(shard), ShardStatus::Degraded | ShardStatus::Unavailable)
+                && !awaits_maintenance(state, shard)
+        };
+        (counts.degraded + unavailable > 0 && state.shards_in(row.id).any(is_unplanned))
+            .then_some((row.id, text))
     });
     let (ids, texts): (Vec<_>, Vec<_>) = short.unzip();
     let remedy = Remedy::ListShardsOf(*ids.first()?);

@@ -246,6 +246,10 @@ fn remedies_use_the_factor_and_the_nodes_of_the_affected_collection() {
     cluster.expect("nodes_down", Degraded, &["nodes drain --wait d2"]);
     cluster.expect("shards_degraded", Degraded, &["docs (1)", "shards explain 4"]);
     cluster.update("docs", SettingsChange::default(), Some(on_ssd()));
+    let rules = ["rules of docs exclude d3", "`collections set docs --no-rules`", "collections show docs"];
+    cluster.expect("nodes_down", Degraded, &rules);
+    cluster.expect("shards_degraded", Degraded, &rules);
+    cluster.fail("d3");
     cluster.expect("nodes_down", Degraded, &["too few other nodes"]);
     cluster.expect("shards_degraded", Degraded, &["factor of docs is 2", "can receive a copy is 1"]);
 }
@@ -274,6 +278,13 @@ fn rules_that_leave_too_few_nodes_or_misplace_copies_are_named() {
     cluster.update("docs", SettingsChange::default(), Some(on_ssd()));
     let rule = "does not match the rule `require disk=ssd`";
     cluster.expect("collection_lacks_nodes", Healthy, &["docs (2 of 3; d3", rule]);
+    cluster.expect(
+        "copies_misplaced",
+        Healthy,
+        &["1 shard of docs on d3", rule, "`collections set docs --no-rules`"],
+    );
+    let fewer = SettingsChange { replication_factor: Some(2), ..SettingsChange::default() };
+    cluster.update("docs", fewer, None);
     cluster.expect("copies_misplaced", Healthy, &["1 shard of docs on d3", rule, "shards explain 4"]);
     cluster.run(Command::SetPaused { paused: true });
     cluster.expect("copies_misplaced", Healthy, &["rebalance resume"]);

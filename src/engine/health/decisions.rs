@@ -1,0 +1,242 @@
+//! Connects problems to the operator's own decisions: a pause, a maintenance, a drain, or a placement rule.
+//!
+//! A diagnosis first asks whether such a decision causes its problem or blocks the repair. If so, its advice names the decision,
+//! its end, and the command that undoes it. A finding either is [held by](Issue::held_by) the decision, which replaces its
+//! remedy, or keeps its remedy and [mentions](Issue::mention) the decision. `blockers.rs` finds the decisions that keep copies
+//! from moving, and [`attribute`] finds the maintenances behind all findings.
+//!
+//! Invariant: a problem that only a maintenance causes gets no advice to delete copies, to remove nodes, or to add nodes.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
+use ruvector_cluster_protocol::wire::{Intent, ShardStatus};
+
+use super::Remedy;
+use super::code::Code;
+use super::collections::{argument, is_active, label};
+use super::issue::Issue;
+use crate::engine::metadata::collections::CollectionRow;
+use crate::engine::metadata::removals::DrainNotice;
+use crate::engine::metadata::{Metadata, NodeRow, ShardRow, view};
+use crate::engine::text::some;
+
+/// The findings that every reboot of a data node may cause for that node.
+const OF_A_REBOOT: [Code; 7] = [
+    Code::CopiesNotServing,
+    Code::HeardByOthers,
+    Code::NodesDown,
+    Code::NodesStarting,
+    Code::NodesStopped,
+    Code::NodesSuspected,
+    Code::NodesUnheard,
+];
+
+/// A decision of an operator that is in force.
+pub(super) enum Decision<'a> {
+    Pause,
+    Maintenance(&'a NodeRow),
+    Drain(&'a NodeRow),
+    /// The collection's rules exclude the node.
+    Rules(Arc<CollectionRow>, &'a NodeRow),
+}
+
+impl<'a> Decision<'a> {
+    pub(super) fn pause(state: &Metadata) -> Option<Self> {
+        state.paused().then_some(Self::Pause)
+    }
+
+    /// Returns the maintenance or drain without which the node could take copies, now or after its planned return.
+    fn closing(state: &Metadata, node: &'a NodeRow) -> Option<Self> {
+        // The machine of a removed node may be about to be deleted.
+        let was_removed = || state.nodes_with_notice(DrainNotice::Removed).any(|other| *other == node.id);
+        match node.intent {
+            _ if node.capacity.0 == 0 => None,
+            Intent::Schedulable => None,
+            // A node that waits behind others takes the copies that no other node can.
+            Intent::Maintenance if state.is_standby(&node.id) && !node.is_down() => None,
+            Intent::Maintenance => Some(Self::Maintenance(node)),
+            Intent::Draining | Intent::Drained if node.is_down() || was_removed() => None,
+            Intent::Draining | Intent::Drained => Some(Self::Drain(node)),
+        }
+    }
+
+    /// Like [`Decision::closing`], for the copies of one collection. Its rules count too.
+    pub(super) fn closing_for(state: &Metadata, row: &Arc<CollectionRow>, node: &'a NodeRow) -> Option<Self> {
+        let Some(exclusion) = state.exclusion(row.id, node) else { return Self::closing(state, node) };
+        let is_open = node.intent == Intent::Schedulable && !node.is_down() && node.capacity.0 > 0;
+        (is_open && exclusion.is_by_rule()).then(|| Self::Rules(Arc::clone(row), node))
+    }
+
+    /// Says what was decided, what follows from it, and when it ends.
+    fn describe(&self, state: &Metadata) -> String {
+        match self {
+            Self::Pause => "Rebalancing is paused, so nothing moves or splits until you resume it".to_owned(),
+            Self::Maintenance(node) => format!(
+                "{} is in maintenance{}. Meanwhile it takes no copies, and its own are not rebuilt",
+                node.id,
+                view::maintenance_end(state, &node.id)
+            ),
+            Self::Drain(node) => {
+                let intent = if node.intent == Intent::Drained { "drained" } else { "draining" };
+                format!("{} is {intent}, so it takes no copies until you undrain it", node.id)
+            }
+            Self::Rules(row, node) => {
+                format!("The placement rules of {} exclude {} until you change them", label(row), node.id)
+            }
+        }
+    }
+
+    fn undo(&self) -> Remedy {
+        match self {
+            Self::Pause => Remedy::ResumeRebalancing,
+            Self::Maintenance(node) => Remedy::EndMaintenance(node.id.clone()),
+            Self::Drain(node) => Remedy::Undrain(vec![node.id.clone()]),
+            Self::Rules(row, _) => Remedy::RemoveRules(argument(row)),
+        }
+    }
+
+    /// Describes the decision, and quotes the command that undoes it.
+    fn with_undo(&self, state: &Metadata) -> String {
+        format!("{}. To undo that, run `{}`", self.describe(state), self.undo())
+    }
+}
+
+impl Issue {
+    /// Replaces the remedy, since it can't work while the decision lasts. `first` is what the operator can do regardless, as
+    /// whole sentences that end in a space.
+    pub(super) fn held_by(mut self, state: &Metadata, first: &str, decision: Option<Decision<'_>>) -> Self {
+        let Some(decision) = decision else { return self };
+        let undo_unless =
+            |condition| (format!("{}. Unless {condition}", decision.describe(state)), decision.undo());
+        let keep_and = |advice, remedy| (format!("{}. {advice}", decision.with_undo(state)), remedy);
+        let (advice, remedy) = match &decision {
+            Decision::Pause => undo_unless("the pause is still needed"),
+            Decision::Drain(_) => undo_unless("it must stay empty"),
+            // Only the node's return helps.
+            Decision::Maintenance(node) if node.is_down() => keep_and("To wait", Remedy::WaitUntilHealthy),
+            Decision::Maintenance(_) => undo_unless("it has yet to stop"),
+            // A rule may be a legal requirement, so no script should remove it by following the remedy.
+            Decision::Rules(row, _) => keep_and(
+                "If the rules are right, label or add data nodes that match them. To see the rules",
+                Remedy::ShowCollection(argument(row)),
+            ),
+        };
+        if let Decision::Maintenance(node) = decision {
+            self.named_maintenance = Some(node.id.clone());
+        }
+        self.remedy(&format!("{first}{advice}"), remedy)
+    }
+
+    /// Names the decision before the advice, and keeps the remedy.
+    pub(super) fn mention(&mut self, state: &Metadata, decision: &Decision<'_>) {
+        if matches!(decision, Decision::Maintenance(node) if self.named_maintenance.as_ref() == Some(&node.id))
+        {
+            return;
+        }
+        self.advice = format!("{}. {}", decision.with_undo(state), self.advice);
+    }
+
+    /// For a finding that advises more nodes: first names a node that the operator keeps from taking copies.
+    pub(super) fn or_closed_node(mut self, state: &Metadata) -> Self {
+        let mut others = state.nodes().filter(|node| !self.nodes.contains(&node.id));
+        if let Some(decision) = others.find_map(|node| Decision::closing(state, node)) {
+            self.mention(state, &decision);
+        }
+        self
+    }
+}
+
+/// Returns the node's row if it is in maintenance.
+fn in_maintenance<'a>(state: &'a Metadata, node: &NodeId) -> Option<&'a NodeRow> {
+    state.node(node).filter(|row| row.intent == Intent::Maintenance)
+}
+
+/// Returns the nodes in maintenance whose copies of the shard are down or out of sync.
+fn absent<'a>(state: &'a Metadata, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+    let rows = shard.copies().filter_map(|node| in_maintenance(state, node));
+    rows.filter(|row| row.is_down() || !shard.in_sync.contains(&row.id))
+}
+
+/// Returns whether the shard lacks copies, but only those on nodes in maintenance.
+pub(super) fn awaits_maintenance(state: &Metadata, shard: &ShardRow) -> bool {
+    let absent = absent(state, shard).count();
+    let present = shard.in_sync.iter().filter(|node| state.is_alive(node)).count();
+    absent > 0 && present + absent >= state.replication_factor_of(shard.id)
+}
+
+/// Names the maintenance of the first of the finding's data nodes that has one.
+pub(super) fn mention_maintenance(state: &Metadata, finding: &mut Issue) {
+    if let Some(node) = finding.nodes.iter().find_map(|node| in_maintenance(state, node)) {
+        finding.mention(state, &Decision::Maintenance(node));
+    }
+}
+
+/// Names the maintenance behind a finding about data nodes or shards. Marks the finding as planned if it has no other cause.
+pub(super) fn attribute(state: &Metadata, finding: &mut Issue) {
+    let status = match finding.code.known() {
+        Some(Code::ShardsDegraded | Code::BelowMinInSync) => ShardStatus::Degraded,
+        Some(Code::ShardsUnavailable) => ShardStatus::Unavailable,
+        _ => {
+            // Nobody expects a drained node back, so it doesn't make a reboot unplanned.
+            let intents = finding.nodes.iter().filter_map(|node| state.node(node)).map(|row| row.intent);
+            let mut intents = intents.filter(|intent| *intent != Intent::Drained).peekable();
+            let is_planned = intents.peek().is_some() && intents.all(|intent| intent == Intent::Maintenance);
+            finding.is_planned = is_planned && finding.code.is_in(&OF_A_REBOOT);
+            mention_maintenance(state, finding);
+            return;
+        }
+    };
+    let is_affected = |row: &&ShardRow| is_active(state, row.id) && state.shard_status(row) == status;
+    let shards = || state.incomplete_shards().filter(is_affected);
+    if let Some(node) = shards().find_map(|row| absent(state, row).next()) {
+        // An outage is never planned.
+        finding.is_planned =
+            finding.code == Code::ShardsDegraded && shards().all(|row| awaits_maintenance(state, row));
+        finding.mention(state, &Decision::Maintenance(node));
+    }
+}
+
+/// Returns a notice for each decision that is easy to forget, since the cluster keeps serving.
+pub(super) fn notices(state: &Metadata) -> impl Iterator<Item = Issue> {
+    [paused(state), maintenance(state), maintenance_queued(state)].into_iter().flatten()
+}
+
+fn paused(state: &Metadata) -> Option<Issue> {
+    state.paused().then(|| {
+        let event = state.events(Revision(0), usize::MAX).filter(|row| row.kind == "paused").last();
+        let by = event
+            .map(|row| format!(" at {} by {}", view::event_in(state, row).at.format("%FT%TZ"), row.actor));
+        let detail = format!(
+            "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
+            by.unwrap_or_default()
+        );
+        Issue::new(Code::RebalancingPaused, Healthy, detail)
+            .remedy("Unless the pause is still needed", Remedy::ResumeRebalancing)
+    })
+}
+
+fn maintenance(state: &Metadata) -> Option<Issue> {
+    let mut rows: Vec<&NodeRow> =
+        state.nodes().filter(|row| row.intent == Intent::Maintenance && !state.is_standby(&row.id)).collect();
+    // The maintenance of a running node is the most likely to be forgotten.
+    rows.sort_by_key(|row| row.is_down());
+    let first = rows.first()?;
+    let detail = format!(
+        "data nodes in maintenance: {}; they give up their primary roles and take no copies, and their own are not rebuilt",
+        some(rows.iter().map(|row| format!("{}{}", row.id, view::maintenance_end(state, &row.id))))
+    );
+    let advice = format!("Once the work on {} is finished, or if it won't return", first.id);
+    let finding = Issue::new(Code::InMaintenance, Healthy, detail).about(rows.iter().map(|row| &row.id));
+    Some(finding.remedy(&advice, Decision::Maintenance(first).undo()))
+}
+
+fn maintenance_queued(state: &Metadata) -> Option<Issue> {
+    let mut queue = state.maintenance_queue();
+    queue.retain(|node| state.is_standby(node));
+    let command = Remedy::ShowNode((*queue.first()?).clone());
+    let detail = format!("data nodes that wait for their turn in maintenance: {}", some(&queue));
+    let advice = "Don't stop them yet. To see what the first one waits for";
+    Some(Issue::new(Code::MaintenanceQueued, Healthy, detail).about(queue).remedy(advice, command))
+}
