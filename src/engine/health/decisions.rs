@@ -229,7 +229,12 @@ fn maintenance(state: &Metadata) -> Option<Issue> {
     );
     let advice = format!("Once the work on {} is finished, or if it won't return", first.id);
     let finding = Issue::new(Code::InMaintenance, Healthy, detail).about(rows.iter().map(|row| &row.id));
-    Some(finding.remedy(&advice, Decision::Maintenance(first).undo()))
+    let mut finding = finding.remedy(&advice, Decision::Maintenance(first).undo());
+    // A pause holds up the handovers, so such a node doesn't become safe to stop.
+    if state.paused() && rows.iter().any(|row| !row.is_down() && state.primaries_of(&row.id) > 0) {
+        finding.mention(state, &Decision::Pause);
+    }
+    Some(finding)
 }
 
 fn maintenance_queued(state: &Metadata) -> Option<Issue> {

@@ -52,6 +52,11 @@ pub(super) fn assess(
     let of_shards = min_in_sync::below(blockers).into_iter().chain(shards::findings(blockers));
     health.extend(of_shards.map(|finding| starts.qualify(finding)));
     health.extend(collections::findings::from_state(blockers));
+    health.extend(super::drains::unexpected(state));
+    health.extend(super::brought::unused(state));
+    health.extend(without_quorum_unset(state));
+    health
+        .extend(state.changed_places(log_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
     // A control node may have the name of a data node, so this precedes the findings about control nodes.
     if state.nodes().any(|row| row.intent == Intent::Maintenance) && !state.is_suspended() {
         health.issues.iter_mut().for_each(|finding| decisions::attribute(state, finding));
@@ -59,11 +64,6 @@ pub(super) fn assess(
     health.extend(control_nodes::gone(&gone, control.links));
     health.extend(control.links.slow());
     health.extend(decisions::notices(state));
-    health.extend(super::drains::unexpected(state));
-    health.extend(super::brought::unused(state));
-    health.extend(without_quorum_unset(state));
-    health
-        .extend(state.changed_places(log_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
     health
 }
 
