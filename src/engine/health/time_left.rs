@@ -65,6 +65,8 @@ pub(crate) struct Outlook<'a> {
     /// Sorted by source.
     transfers: Vec<Transfer<'a>>,
     waiting: u64,
+    /// The shard of the first transfer that is queued, or else of the first that is only planned.
+    next_shard: Option<ShardId>,
 }
 
 impl<'a> Outlook<'a> {
@@ -103,7 +105,9 @@ impl<'a> Outlook<'a> {
             state.migrations().filter(counts).filter_map(|row| Transfer::of(state, view, row, log_ms)),
         );
         transfers.sort_by_key(|transfer| transfer.source);
-        Self { state, transfers, waiting }
+        let queued = state.live_migrations().find(|row| row.phase == Phase::Queued && counts(row));
+        let next_shard = queued.map(|row| row.shard).or_else(|| Some(planned.waiting(state).next()?.shard));
+        Self { state, transfers, waiting, next_shard }
     }
 
     /// Returns the summary for `status`.
@@ -111,6 +115,7 @@ impl<'a> Outlook<'a> {
         let mut moving = Moving::default();
         moving.migrations = self.state.active_migrations().count() as u64;
         moving.waiting = self.waiting;
+        moving.next_shard = self.next_shard;
         moving.bytes_left =
             Some(self.transfers.iter().filter_map(|one| one.left_bytes).fold(0, u64::saturating_add));
         moving.eta_ms = self.time_left_ms(None);

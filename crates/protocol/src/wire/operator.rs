@@ -198,6 +198,9 @@ pub struct Moving {
     /// Number of planned transfers that are not migrations yet, for example because they wait for a slot.
     #[serde(default)]
     pub waiting: u64,
+    /// The shard of the first transfer that has yet to start. Its explanation says what it waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_shard: Option<ShardId>,
     /// Bytes that remain to be copied, by the migrations and the waiting transfers.
     pub bytes_left: Option<u64>,
     /// Estimated time to copy the remaining bytes. Null until something has been copied, unless the rate is limited.

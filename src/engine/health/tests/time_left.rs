@@ -42,6 +42,8 @@ fn time_left_covers_the_transfers_that_wait() {
     let moving =
         |world: &World| Outlook::of(&world.metadata, &world.leader_view, &planned, world.now()).moving();
     assert_eq!((moving(&world).migrations, moving(&world).waiting, moving(&world).eta_ms), (2, 10, None));
+    let next = world.metadata.shard(moving(&world).next_shard.unwrap()).unwrap();
+    assert!(next.migration.and_then(|id| world.metadata.migration(id)).is_none_or(|row| !row.has_begun()));
 
     world.run_ms(10_000);
     world.report_copied(100 * MIB);
