@@ -27,6 +27,7 @@ mod resources;
 mod routes;
 mod semantics;
 mod settings;
+mod shard_status;
 mod signals;
 mod streams;
 

@@ -99,6 +99,7 @@ impl Verb {
                     .iter()
                     .map(waiting_line)
                     .chain(splits::line(&shard))
+                    .chain(not_serving_line(&shard))
                     .chain(minimum_line(&shard));
                 let below = below.chain(newest_copy::comparison(&shard)).collect();
                 let catalog = catalog_for(&cluster, &shard).await?;
@@ -164,6 +165,12 @@ fn consequences(shard: &Shard, catalog: &Catalog, node: &NodeId) -> String {
         format!("WARNING: the newer copy on {newest} will be overwritten. To keep it, use --node={newest}.")
     }));
     lines.join("\n")
+}
+
+fn not_serving_line(shard: &Shard) -> Option<String> {
+    shard.not_serving.first()?;
+    let nodes = list(&shard.not_serving);
+    Some(format!("Copies that don't serve: {nodes}. `shards explain {}` says why.", shard.id))
 }
 
 /// Describes a shard that has too few in-sync copies for a write.

@@ -24,6 +24,7 @@ use crate::api::local::assignment_polls::AssignmentPolls;
 use crate::api::local::control_nodes::ControlNodes;
 use crate::api::local::foreign_nodes::ForeignNodes;
 use crate::api::local::history::EarlierHistory;
+use crate::api::local::lowered::LoweredCache;
 use crate::api::local::map_cache::MapCache;
 use crate::api::local::map_feed::MapFeed;
 use crate::api::local::nodes_ahead::NodesAhead;
@@ -112,6 +113,7 @@ pub(crate) struct App {
     pub(crate) settlements: Settlements,
     pub(crate) stalls: Stalls,
     pub(crate) vector_count: VectorCountCache,
+    pub(crate) lowered: LoweredCache,
     pub(crate) earlier_history: EarlierHistory,
     pub(crate) backup_reports: Mutex<ReportBudget>,
 }
@@ -164,6 +166,7 @@ impl App {
             settlements: Settlements::default(),
             stalls: Stalls::default(),
             vector_count: VectorCountCache::default(),
+            lowered: LoweredCache::default(),
             earlier_history: EarlierHistory::default(),
             backup_reports: Mutex::default(),
         })

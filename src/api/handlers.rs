@@ -33,6 +33,7 @@ pub(crate) mod settings;
 pub(crate) mod shards;
 pub(crate) mod splits;
 pub(crate) mod status;
+pub(crate) mod statuses;
 pub(crate) mod tokens;
 pub(crate) mod upgrade;
 pub(crate) mod vector_count;

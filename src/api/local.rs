@@ -8,6 +8,7 @@ pub(crate) mod assignment_polls;
 pub(crate) mod control_nodes;
 pub(crate) mod foreign_nodes;
 pub(crate) mod history;
+pub(crate) mod lowered;
 pub(crate) mod map_cache;
 pub(crate) mod map_feed;
 pub(crate) mod nodes_ahead;

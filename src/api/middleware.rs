@@ -42,7 +42,7 @@ use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::limits::{BODY_LIMIT_BYTES, PermitKind};
+use crate::api::limits::BODY_LIMIT_BYTES;
 use crate::api::local::foreign_nodes::check_early_write;
 use crate::api::parameters::Params;
 use crate::api::route::{AnsweredBy, Query, Route};
@@ -162,14 +162,6 @@ async fn dispatch(
     match route.answered_by {
         AnsweredBy::Leader(kind) if to_leader::needs_leader(kind, &parts.uri) => {
             return to_leader::serve(route, request, body, kind, recheck).await;
-        }
-        // Only the leader knows which attached servers serve.
-        AnsweredBy::Any
-            if route.path == "/v1/route"
-                && request.app.state.borrow().attached_storage().is_some()
-                && to_leader::needs_leader(PermitKind::LeaderRead, &parts.uri) =>
-        {
-            return to_leader::serve(route, request, body, PermitKind::LeaderRead, recheck).await;
         }
         AnsweredBy::Peers if !request.is_forwarded() => return Err(HttpError::unknown_path()),
         AnsweredBy::Any | AnsweredBy::Leader(_) | AnsweredBy::Peers => {}

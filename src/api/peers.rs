@@ -34,6 +34,7 @@ use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::limits::PermitKind;
 use crate::engine::health::cluster::LeaderReport;
+use crate::engine::leader_view::Lowered;
 use crate::engine::metadata::RejectionCode;
 
 /// The timeout of a call to the leader. It is longer than the proposal timeout.
@@ -97,6 +98,11 @@ impl<'a> Peers<'a> {
     /// `POST /v1/vector-count` on the leader. Returns `None` for any failure.
     pub(crate) async fn vector_count(self, leader: u64) -> Option<VectorCount> {
         serde_json::from_slice(self.call_member(leader, "/v1/vector-count").await?.body()).ok()
+    }
+
+    /// `POST /v1/lowered` on the leader. Returns `None` for any failure.
+    pub(crate) async fn lowered(self, leader: u64) -> Option<Lowered> {
+        serde_json::from_slice(self.call_member(leader, "/v1/lowered").await?.body()).ok()
     }
 
     /// `POST /v1/security/report`.

@@ -34,7 +34,7 @@ use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, collections, dashboard, data_backups, events, explain,
     health, hotspots, map, members, migrations, nodes, probes, rebalance, reports, resources, resume,
-    row_views, scrape, security, settings, shards, splits, status, tokens, upgrade, vector_count,
+    row_views, scrape, security, settings, shards, splits, status, statuses, tokens, upgrade, vector_count,
     verifications, watch,
 };
 use crate::api::limits::PermitKind::{LeaderRead, NodeWrite, Registration, Write};
@@ -238,6 +238,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/troubles",                  Reader,   Leader(LeaderRead),   READ,    () => Value, leader_report::get;
     POST   "/v1/told",                      Control,  Peers,                Ignored, Value => Value, row_views::get;
     POST   "/v1/vector-count",              Control,  Peers,                Ignored, () => Value, vector_count::get;
+    POST   "/v1/lowered",                   Control,  Peers,                Ignored, () => Value, statuses::for_follower;
 
     // Probes.
     /// Liveness probe; returns `{status}`
@@ -253,6 +254,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Returns this document, as `/openapi.json` does
     GET    "/v1/openapi.json",              Anyone,   Any,                  Ignored, () => Value, document;
     GET    "/openapi.json",                 Anyone,   Any,                  Ignored, () => Value, document;
+    GET    "/v1/statuses",                  Reader,   Any,                  READ,    () => Value, statuses::list;
     GET    "/",                             Anyone,   Any,                  Ignored, () => With<307, Empty>, dashboard::redirect;
     GET    "/ui",                           Anyone,   Any,                  Ignored, () => With<307, Empty>, dashboard::redirect;
     GET    "/ui/",                          Anyone,   Any,                  Ignored, () => File, dashboard::file;

@@ -50,7 +50,7 @@ pub(crate) mod rolled_back;
 pub(crate) mod rules;
 pub(crate) mod security;
 mod sentences;
-pub(crate) mod serving;
+mod serving;
 mod shards;
 pub(crate) mod shedding;
 pub(crate) mod slow_nodes;

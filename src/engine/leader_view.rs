@@ -6,10 +6,12 @@
 
 mod indexes;
 mod loads;
+mod lowered;
 mod memory;
 mod outliers;
 mod partitions;
 mod progress;
+mod service;
 mod split_limits;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +25,11 @@ use crate::engine::liveness::{ListedCopies, Liveness};
 use crate::engine::load::{LoadWatch, NodeLoad};
 use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::engine::node_report::NodeReport;
+pub(crate) use lowered::{Lowered, shown_status};
 pub(crate) use memory::{MemoryRatios, scaled};
 pub(crate) use partitions::{Divisibility, MAX_FUTILE_CUTS};
 pub(crate) use progress::Progress;
+pub(crate) use service::{Outage, Service};
 pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
 pub(crate) use crate::engine::liveness::{Beat, Cause, Condition, Conditions, Effect, Need, Scope};

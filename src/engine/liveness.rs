@@ -280,6 +280,11 @@ impl Liveness {
         stopped.map(|(node, lease)| (node, lease.incarnation))
     }
 
+    /// Like [`Liveness::stopped`], for one node.
+    pub(crate) fn stopped_incarnation(&self, node: &NodeId) -> Option<Incarnation> {
+        self.nodes.get(node).filter(|lease| lease.has_stopped).map(|lease| lease.incarnation)
+    }
+
     /// Re-evaluates which nodes are unreachable or suspected, from the current reports and the committed state.
     pub fn observe_reach(&mut self, metadata: &Metadata, boot_ms: u64) {
         self.observe_slowness(metadata, boot_ms);

@@ -82,6 +82,7 @@ pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
 pub(crate) use splits::IDS_PER_GENERATION;
 pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
+pub(crate) use state::counts_of;
 pub use state::{Founded, Metadata, Restored};
 pub(crate) use stored::outdated::outdated_keys;
 pub use stored::replayed::Replayed;

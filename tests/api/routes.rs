@@ -113,7 +113,7 @@ async fn the_openapi_document_describes_each_route_and_each_parameter() {
     let served = Served::start().await;
     let document = call(&served.api, "GET", "/openapi.json", None, 200).await.body;
     let is_public = |route: &&Route| {
-        route.path.starts_with("/v1/") && !["/v1/hello", "/v1/troubles"].contains(&route.path)
+        route.path.starts_with("/v1/") && !["/v1/hello", "/v1/troubles", "/v1/statuses"].contains(&route.path)
     };
     for route in clients().filter(is_public) {
         let parameters = document["paths"][route.path][route.method.to_lowercase()]["parameters"].as_array();

@@ -48,6 +48,7 @@ const CONTROL_NODE: &str = "
     GET    /v1/members                    reader writer operator admin control
     GET    /v1/hello                      reader writer operator admin control
     GET    /v1/troubles                   reader writer operator admin control
+    GET    /v1/statuses                   reader writer operator admin control
     PUT    /v1/nodes/{id}                 own admin control
     POST   /v1/nodes/{id}/heartbeat       own admin control
     GET    /v1/nodes/{id}/assignments     own admin control
@@ -100,6 +101,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/security/report            control
     POST   /v1/self                       control
     POST   /v1/vector-count               control
+    POST   /v1/lowered                    control
     POST   /v1/told                       control";
 
 const DATA_NODE: &str = "

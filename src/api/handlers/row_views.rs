@@ -12,8 +12,7 @@ use crate::api::extract::JsonBody;
 use crate::api::local::read_queue::{Row, RowView};
 use crate::api::peers::messages::{RowViewsRequest, RowViewsResponse};
 use crate::api::response::{self, HandlerResult};
-use crate::engine::leader_view::LeaderView;
-use crate::engine::metadata::Metadata;
+use crate::engine::leader_view::{LeaderView, Service};
 
 /// `POST /v1/told`, called by other control nodes.
 pub(crate) async fn get(
@@ -24,17 +23,19 @@ pub(crate) async fn get(
     let state = app.read_leading(leadership).await?;
     let boot_ms = app.clock.boot_ms();
     let collect = |leader_view: &LeaderView| {
-        request.rows.iter().map(|row| view(&state, row, leader_view, boot_ms)).collect()
+        let service = Service::new(&state, leader_view);
+        request.rows.iter().map(|row| view(&service, row, boot_ms)).collect()
     };
     let views =
         app.coordinator.look_under(leadership, collect).ok_or_else(HttpError::not_leading_any_more)?;
     response::ok(state.revision(), &RowViewsResponse { revision: state.revision(), views })
 }
 
-fn view(state: &Metadata, row: &Row, leader_view: &LeaderView, boot_ms: u64) -> RowView {
+fn view(service: &Service<'_>, row: &Row, boot_ms: u64) -> RowView {
+    let Service { state, view: leader_view, .. } = *service;
     match row {
         Row::Shard(id) => {
-            RowView::Shard(state.shard(*id).map(|row| rows::of_shard(row, leader_view)).unwrap_or_default())
+            RowView::Shard(state.shard(*id).map(|row| rows::of_shard(service, row)).unwrap_or_default())
         }
         Row::Node(id) => RowView::Node(
             state.node(id).map(|row| rows::of_node(state, row, leader_view, boot_ms)).unwrap_or_default(),

@@ -10,7 +10,7 @@ use crate::api::local::read_queue::NodeView;
 use crate::api::parameters::Params;
 use crate::engine::coordinator::splits;
 use crate::engine::health::{must_stop, newest_copy, slow_nodes, vectors};
-use crate::engine::leader_view::LeaderView;
+use crate::engine::leader_view::{LeaderView, Service, shown_status};
 use crate::engine::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
 use crate::engine::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 
@@ -27,13 +27,14 @@ pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetail
 
 /// Returns a shard with its current soft fields, which are null on a follower.
 pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> Shard {
-    app.with_leader_view(|leader_view| shard_on_leader(state, row, leader_view))
+    app.with_leader_view(|leader_view| shard_on_leader(&Service::new(state, leader_view), row))
         .unwrap_or_else(|| shard(state, row, ShardSoft::default()))
 }
 
 /// Returns a shard with all soft fields.
-pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> Shard {
-    let mut shard = shard(state, row, of_shard(row, leader_view));
+pub(crate) fn shard_on_leader<'a>(service: &Service<'a>, row: &'a ShardRow) -> Shard {
+    let Service { state, view: leader_view, .. } = *service;
+    let mut shard = shard(state, row, of_shard(service, row));
     if let Some(awaited) =
         row.migration.and_then(|id| awaited_index(state, state.migration(id)?, leader_view))
     {
@@ -110,10 +111,11 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
 pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft) -> Shard {
     // An attached server counts no vectors, and needn't report sizes.
     if state.attached_storage().is_some() {
-        soft_fields =
-            ShardSoft { vectors: None, size_bytes: soft_fields.size_bytes.filter(|bytes| *bytes > 0) };
+        soft_fields.vectors = None;
+        soft_fields.size_bytes = soft_fields.size_bytes.filter(|bytes| *bytes > 0);
     }
-    let mut shard = view::shard(state, row, soft_fields);
+    let status = shown_status(state.shard_status(row), soft_fields.lowered);
+    let mut shard = view::shard(row, status, soft_fields);
     shard.waiting_for = awaited::by_shard(state, row);
     shard.must_stop = must_stop::for_shard(state, row);
     shard.min_in_sync = Some(state.min_in_sync_of(row.id));
@@ -133,9 +135,16 @@ pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft
 }
 
 /// Extracts a shard's soft fields from the leader view.
-pub(crate) fn of_shard(row: &ShardRow, leader_view: &LeaderView) -> ShardSoft {
-    let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
-    ShardSoft { size_bytes: held.map(|h| h.size_bytes), vectors: held.map(|h| h.vectors) }
+pub(crate) fn of_shard<'a>(service: &Service<'a>, row: &'a ShardRow) -> ShardSoft {
+    let held = row.primary.as_ref().and_then(|primary| service.view.held(primary, row.id));
+    // The node of a lost copy stays in the in-sync set, but has no copy that could serve again.
+    let not_serving = if row.lost { Vec::new() } else { service.not_serving(row).cloned().collect() };
+    ShardSoft {
+        size_bytes: held.map(|held| held.size_bytes),
+        vectors: held.map(|held| held.vectors),
+        lowered: service.lowered_status(row),
+        not_serving,
+    }
 }
 
 /// Returns a migration. Its soft fields are null without `leader_view`.

@@ -21,11 +21,13 @@ use crate::api::handlers::health::self_report;
 use crate::api::handlers::new_leader;
 use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
+use crate::api::handlers::statuses;
+use crate::api::parameters::Consistency;
 use crate::api::response::HandlerResult;
 use crate::engine::health::collections::assessment::Assessor;
 use crate::engine::health::issue::Issue;
 use crate::engine::health::{backups, collections, damage};
-use crate::engine::leader_view::{Cause, LeaderView};
+use crate::engine::leader_view::{Cause, LeaderView, Lowered};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, NodeRow};
 use crate::metrics::{Levels, by_status};
@@ -50,7 +52,9 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         "Splits that are queued or dividing",
         app.published().active_splits().count() as u64,
     );
-    add_collections(&mut scrape, &app.published());
+    let consistency = if has_leader { Consistency::Linearizable } else { Consistency::Stale };
+    let lowered = statuses::lowered(&app, consistency).await;
+    add_collections(&mut scrape, &app.published(), &lowered);
     add_backups(&mut scrape, &app.published());
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
@@ -77,8 +81,10 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     };
     add_findings(&mut scrape, &findings);
     app.metrics.observe_certificates(security::certificate_ends(&app));
-    let accumulated =
-        app.metrics.encode(&levels(&app)).map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
+    let accumulated = app
+        .metrics
+        .encode(&levels(&app, &lowered))
+        .map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
     Ok(response(&headers, scrape.text() + &accumulated).map(Body::from))
 }
 
@@ -107,11 +113,11 @@ fn add_findings(scrape: &mut Scrape, issues: &[Issue]) {
 }
 
 /// The number of series is bounded, since a cluster has at most 256 named collections.
-fn add_collections(scrape: &mut Scrape, state: &Metadata) {
+fn add_collections(scrape: &mut Scrape, state: &Metadata, lowered: &Lowered) {
     let describe = |row: Arc<CollectionRow>| {
         // Another collection may have the name of a dropped one.
         let name = if row.is_dropped { format!("@{}", row.id) } else { row.name.clone() };
-        (name, row.state().name(), state.shard_counts_in(row.id))
+        (name, row.state().name(), lowered.counts_in(state, row.id))
     };
     let all: Vec<_> = collections::in_use(state).map(describe).collect();
     let states = all.iter().map(|(name, state, _)| ([name.as_str(), *state], 1.0));
@@ -258,7 +264,7 @@ fn add_damage(scrape: &mut Scrape, app: &App) {
     );
 }
 
-fn levels(app: &App) -> Levels {
+fn levels(app: &App, lowered: &Lowered) -> Levels {
     let (state, status) = (app.published(), app.node.status());
     let nodes_down = state.nodes().filter(|row| row.is_down()).count() as u64;
     let heard_of = app.coordinator.heard_of();
@@ -282,7 +288,7 @@ fn levels(app: &App) -> Levels {
         heard_by_others,
         gossip_control,
         gossip_data,
-        shards: state.shard_counts(),
+        shards: lowered.counts(&state),
         active_migrations: state.active_migrations().count() as u64,
     }
 }

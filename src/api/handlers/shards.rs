@@ -1,14 +1,13 @@
 //! Endpoints for shards and key routing.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::hashing::Partition;
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    DEFAULT_COLLECTION, ForcePrimaryRequest, Route, RouteRequest, RouteResponse, ShardStatus,
+    DEFAULT_COLLECTION, ForcePrimaryRequest, RouteHealth, RouteRequest, RouteResponse, ShardStatus,
 };
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -17,13 +16,13 @@ use serde::de::value::StrDeserializer;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{JsonBody, Write};
-use crate::api::handlers::{collections, rows};
+use crate::api::handlers::{collections, rows, statuses};
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
 use crate::engine::admission::shards::{has_all_writes, unconfirmed_force};
 use crate::engine::health::must_stop;
-use crate::engine::health::serving::Service;
+use crate::engine::leader_view::{Lowered, Service};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Answer, Command, Metadata, view};
 
@@ -38,7 +37,13 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let status = params.given("status").map(status_of).transpose()?;
     let only_splitting = params.switch("splitting")?;
     let state = app.read(&params).await?;
+    // The filter may pass over all shards, and judging each would take too long on this thread.
+    let lowered = match status {
+        Some(_) => statuses::compute(&app, Arc::clone(&state)).await.unwrap_or_default(),
+        None => Lowered::default(),
+    };
     let leader_view = app.leader_view();
+    let service = leader_view.as_deref().map(|leader_view| Service::new(&state, leader_view));
     let after = after.map(ShardId);
     // Released tools decide from a node's list whether it is safe to stop, so that list covers all collections.
     let is_all = params.given("collection").map_or(node.is_some(), |name| name == "*");
@@ -57,15 +62,20 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
         .filter(|id| after.is_none_or(|after| *id > after))
         .filter(is_selected)
         .filter_map(|id| state.shard(id));
-    let rows = rows.filter(|row| status.is_none_or(|status| state.shard_status(row) == status));
+    let rows = rows.filter(|row| {
+        let shown = || lowered.status(state.collection_of(row.id), row.id, state.shard_status(row));
+        status.is_none_or(|status| shown() == status)
+    });
     let rows = rows.filter(|row| !only_splitting || state.split_of(row.id).is_some());
     let is_anywhere = params.given("zone").or(params.given("rack")).is_none();
     let is_in_location = |copy| state.node(copy).is_some_and(|node| rows::is_in_location(node, &params));
     let rows = rows.filter(|row| is_anywhere || row.copies().any(is_in_location));
-    let shards = rows.map(|row| match &leader_view {
-        Some(leader_view) => rows::shard_on_leader(&state, row, leader_view),
+    let shards = rows.map(|row| match &service {
+        Some(service) => rows::shard_on_leader(service, row),
         None => rows::shard(&state, row, view::ShardSoft::default()),
     });
+    // A heartbeat may have changed a status since the filter was computed.
+    let shards = shards.filter(|shard| status.is_none_or(|status| shard.status == status));
     page.list(state.revision(), "shards", shards, |last| last.id.to_string())
 }
 
@@ -153,6 +163,7 @@ pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> Handle
     let invalid =
         |name: &str, why: &dyn Display| HttpError::invalid(format!("query parameter `{name}`: {why}"));
     let state = app.read(&params).await?;
+    let lowered = statuses::lowered(&app, params.consistency()?).await;
     let collection = collection_in(&state, &params)?;
     // An empty partition is refused, and doesn't count as absent.
     let partition =
@@ -160,7 +171,10 @@ pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> Handle
     match (params.text("key"), partition.transpose().map_err(|error| invalid("partition", &error))?) {
         (None, None) => Err(HttpError::malformed("query parameter `key` is missing, and so is `partition`")),
         (None, Some(partition)) => {
-            let route = view::partition_route(&state, &collection, &partition).ok_or_else(no_route)?;
+            let mut route = view::partition_route(&state, &collection, &partition).ok_or_else(no_route)?;
+            for one in &mut route.shards {
+                show_status(&lowered, collection.id, one.shard, &mut one.health);
+            }
             response::ok(state.revision(), &route)
         }
         (Some(key), Some(partition)) if !partition.contains(key) => {
@@ -169,29 +183,15 @@ pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> Handle
         (Some(key), _) => {
             collection.check_key(key).map_err(|error| invalid("key", &error))?;
             let mut route = view::route_in(&state, collection.id, key).ok_or_else(no_route)?;
-            show_service(&app, &state, std::slice::from_mut(&mut route));
+            show_status(&lowered, collection.id, route.shard, &mut route.health);
             response::ok(state.revision(), &route)
         }
     }
 }
 
-/// Lowers the status of the routes whose attached servers don't serve.
-fn show_service(app: &App, state: &Metadata, routes: &mut [Route]) {
-    if state.attached_storage().is_none() {
-        return;
-    }
-    // Heartbeats wait meanwhile, so each shard is judged once.
-    let mut statuses: BTreeMap<ShardId, ShardStatus> =
-        routes.iter().filter_map(|one| Some((one.shard, one.health.status?))).collect();
-    app.with_leader_view(|view| {
-        let service = Service::new(state, view);
-        for (shard, status) in &mut statuses {
-            *status = service.status(*shard, *status);
-        }
-    });
-    for route in routes {
-        route.health.status = statuses.get(&route.shard).copied();
-    }
+/// Replaces the committed status in a route with the shard's status.
+fn show_status(lowered: &Lowered, collection: CollectionId, shard: ShardId, health: &mut RouteHealth) {
+    health.status = health.status.map(|committed| lowered.status(collection, shard, committed));
 }
 
 fn no_route() -> HttpError {
@@ -215,6 +215,7 @@ pub(crate) async fn route_many(
         )));
     }
     let state = app.read(&params).await?;
+    let lowered = statuses::lowered(&app, params.consistency()?).await;
     let collection = collection_in(&state, &params)?;
     let routes = keys.iter().enumerate().map(|(index, key)| {
         collection
@@ -223,6 +224,8 @@ pub(crate) async fn route_many(
         view::route_in(&state, collection.id, key).ok_or_else(no_route)
     });
     let mut routes = routes.collect::<Result<Vec<_>, _>>()?;
-    show_service(&app, &state, &mut routes);
+    for route in &mut routes {
+        show_status(&lowered, collection.id, route.shard, &mut route.health);
+    }
     response::ok(state.revision(), &RouteResponse { revision: state.revision(), routes })
 }

@@ -118,7 +118,7 @@ mod tests {
         // Absent fields are null, and unknown ones are ignored.
         let fetched = r#"{"revision":5,"known":[{"shard":{"vectors":3}},{"node":{"suspect":true,"new":1}}]}"#;
         let fetched: RowViewsResponse = serde_json::from_str(fetched).unwrap();
-        let shard = ShardSoft { size_bytes: None, vectors: Some(3) };
+        let shard = ShardSoft { vectors: Some(3), ..ShardSoft::default() };
         let node =
             NodeView { soft: NodeSoft { suspect: true, ..NodeSoft::default() }, ..NodeView::default() };
         assert_eq!(fetched.views, [RowView::Shard(shard), RowView::Node(node)]);

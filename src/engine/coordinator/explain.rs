@@ -15,7 +15,7 @@ use super::decide::{is_settled, plan_options};
 use super::dispatch::behind_repairs;
 use super::moves::{is_swap, migrations, repairs};
 use super::splits::is_dividing;
-use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::leader_view::{LeaderView, Now, Service};
 use crate::engine::metadata::brought::Start;
 use crate::engine::metadata::view::{awaited, time};
 use crate::engine::metadata::{Change, Metadata, MigrationRow, ShardRow};
@@ -333,22 +333,28 @@ impl Case<'_> {
             clause(down, "is down", "are down"),
         ]
         .concat();
-        match metadata.shard_status(row) {
+        let service = Service::new(metadata, self.view);
+        let leads = if !metadata.is_alive(primary) {
+            "was the primary and is down"
+        } else if self.view.conditions(metadata).is_suspected(primary) {
+            "is the primary but does not respond"
+        } else if service.not_serving(row).any(|node| node == primary) {
+            "is the primary but does not serve"
+        } else {
+            "is the primary"
+        };
+        match service.status(row) {
             ShardStatus::Unassigned => {
                 format!("Shard {shard} is initializing: {primary} will be the primary{others}.")
+            }
+            ShardStatus::Unavailable if service.outage(row).is_some() => {
+                format!("Shard {shard} is unavailable: {primary} {leads}{others}.")
             }
             ShardStatus::Unavailable => {
                 format!("Shard {shard} is unavailable: {primary} was the primary{others}.")
             }
             ShardStatus::Active | ShardStatus::Degraded | ShardStatus::Migrating => {
                 let alive = row.in_sync.iter().filter(|node| metadata.is_alive(node)).count();
-                let leads = if !metadata.is_alive(primary) {
-                    "was the primary and is down"
-                } else if self.view.conditions(metadata).is_suspected(primary) {
-                    "is the primary but does not respond"
-                } else {
-                    "is the primary"
-                };
                 let of = if alive > wanted { "instead of" } else { "of" };
                 format!(
                     "Shard {shard} has {alive} {of} {wanted} copies in sync and alive: {primary} {leads}{others}."

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
-use ruvector_cluster_protocol::wire::Member;
 use ruvector_cluster_protocol::wire::operator::{DrainProgress, Moving};
+use ruvector_cluster_protocol::wire::{Member, ShardCounts};
 use serde::{Deserialize, Serialize};
 
 use super::blockers::Blockers;
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
-use crate::engine::leader_view::{HeardOf, LeaderView, Now};
+use crate::engine::leader_view::{HeardOf, LeaderView, Now, Service};
 use crate::engine::metadata::Metadata;
 
 /// The leader's report about the data nodes. Followers fetch it, so its JSON must stay readable by released builds.
@@ -47,6 +47,8 @@ pub(crate) struct LeaderReport {
     pub(crate) unfit: BTreeSet<NodeId>,
     /// Names the newest copies of unavailable shards.
     pub(crate) newest_copies: Option<String>,
+    /// The shards by status, if heartbeats lower the status of any.
+    pub(crate) shards: Option<ShardCounts>,
 }
 
 impl LeaderReport {
@@ -73,8 +75,10 @@ impl LeaderReport {
         findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
         findings.extend(collections::findings::from_reports(state, reports));
         let active = state.incomplete_shards().filter(|row| collections::is_active(state, row.id));
+        let lowered = Service::new(state, leader_view).lowered();
         Self {
             findings,
+            shards: (!lowered.is_empty()).then(|| lowered.counts(state)),
             eligible_targets: Some(targets.of_default),
             collection_targets: targets.of_named,
             unfit: targets.unfit,
@@ -116,6 +120,9 @@ pub(crate) fn assess(
     };
     let mut health = state::assess(state, &control, &heard_of, from_leader.findings, &targets, log_ms);
 
+    if let Some(shards) = from_leader.shards {
+        health.summary.shards = shards;
+    }
     let unheard = from_leader.unheard.iter().filter(|node| state.is_alive(node)).count();
     health.summary.healthy_nodes = health.summary.healthy_nodes.saturating_sub(unheard as u64);
     // Only the leader can compare the copies of unavailable shards.

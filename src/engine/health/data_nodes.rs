@@ -1,7 +1,7 @@
 //! Finds those health problems that are visible only in the leader view, such as a full disk or a failing copy on a live data
 //! node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
@@ -14,8 +14,8 @@ use super::collections::{self, is_active, naming};
 use super::issue::Issue;
 use super::message::Message;
 use super::targets::Targets;
-use crate::engine::leader_view::{Cause, LeaderView};
-use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
+use crate::engine::leader_view::{Cause, LeaderView, Outage, Service};
+use crate::engine::metadata::{Metadata, NodeRow};
 use crate::engine::placement::Room;
 use crate::engine::text::{percent, share, some};
 
@@ -77,19 +77,10 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, log_ms: u64) ->
 
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
 fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
-    let conditions = leader_view.conditions(state);
-    let fails = |row: &ShardRow| row.primary.iter().any(|node| conditions.has_failed(node, row.id));
-    let refused =
-        conditions.refused_primaries().map(|(row, _)| row).filter(|row| !row.founding && fails(row));
-    let mut stuck: BTreeSet<ShardId> =
-        refused.filter(|row| conditions.candidates(row).next().is_none()).map(|row| row.id).collect();
-    let responds = |node: &NodeId| state.is_alive(node) && !conditions.is_suspected(node);
-    for node in suspected_nodes(state, leader_view) {
-        let rows = state.shards_of(&node.id).filter_map(|shard| state.shard(shard));
-        let led = rows.filter(|row| row.primary.as_ref() == Some(&node.id) && !row.founding && !row.lost);
-        stuck.extend(led.filter(|row| row.heirs(responds).next().is_none()).map(|row| row.id));
-    }
-    stuck.retain(|shard| is_active(state, *shard));
+    let service = Service::new(state, leader_view);
+    let active = service.suspects().filter(|row| is_active(state, row.id));
+    let stuck: Vec<ShardId> =
+        active.filter(|row| service.outage(row) == Some(Outage::Refused)).map(|row| row.id).collect();
     let explain = Remedy::ExplainShard(*stuck.first()?);
     let detail = format!(
         "shards whose primary can't serve and that have no in-sync copy to promote ({} in total): {}{}",

@@ -159,10 +159,10 @@ pub(crate) fn content_of(shard: &Shard, chosen: &NodeId) -> String {
         format!(
             "It has not reported a full copy, and keeps the intact rows that it has. {LOSS}, and {OLD_ROWS_RETURN}"
         )
-    } else if shard.status != ShardStatus::Unavailable
+    } else if (shard.status != ShardStatus::Unavailable || !shard.not_serving.is_empty())
         && (shard.in_sync.contains(chosen) || shard.replicas.contains(chosen))
     {
-        // Only an unavailable shard lists what its copies have.
+        // Only a shard without a live in-sync copy lists what its copies have.
         LOSS.to_owned()
     } else {
         format!("It has reported no rows of this shard, so the shard may start EMPTY. {LOSS}")

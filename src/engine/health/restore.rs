@@ -11,7 +11,7 @@ use super::code::Code;
 use super::collections::is_active;
 use super::issue::Issue;
 use super::returns::Returns;
-use crate::engine::leader_view::LeaderView;
+use crate::engine::leader_view::{LeaderView, Service};
 use crate::engine::metadata::Metadata;
 use crate::engine::text::some;
 
@@ -126,10 +126,8 @@ pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Issue {
 /// Reports primaries that have written under a higher epoch than their shard's. They ignore their assignment.
 fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Issue> {
     state.restored().filter(|restored| !restored.suspended)?;
-    let stuck = state.shards().filter(|row| is_active(state, row.id)).filter(|row| {
-        let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
-        held.is_some_and(|held| held.epoch > row.epoch)
-    });
+    let service = Service::new(state, leader_view);
+    let stuck = service.epochs_behind().filter(|row| is_active(state, row.id));
     let shards: Vec<_> = stuck.map(|row| row.id).collect();
     shards.first()?;
     let detail = format!(

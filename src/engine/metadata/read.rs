@@ -348,7 +348,8 @@ impl Metadata {
         self.migrations.get(&id).map(|row| &**row)
     }
 
-    /// Computes the shard's status. If several apply, returns the worst.
+    /// Computes the shard's committed status. If several apply, returns the worst. Views show `Service::status`, which also knows
+    /// whether the copies serve.
     pub fn shard_status(&self, shard: &ShardRow) -> ShardStatus {
         self.shard_status_with(shard, || shard.in_sync.iter().filter(|node| self.is_alive(node)).count())
     }

@@ -164,7 +164,7 @@ pub(super) struct Remembered {
 }
 
 /// Returns the counter for `status`.
-pub(super) fn counts_of(counts: &mut ShardCounts, status: ShardStatus) -> &mut u64 {
+pub(crate) fn counts_of(counts: &mut ShardCounts, status: ShardStatus) -> &mut u64 {
     match status {
         ShardStatus::Unassigned => &mut counts.unassigned,
         ShardStatus::Active => &mut counts.active,

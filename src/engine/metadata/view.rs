@@ -44,14 +44,20 @@ pub struct NodeSoft {
     pub heard_by_gossip: Option<bool>,
 }
 
-/// The leader's soft state about a shard, as reported by its primary.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The leader's soft state about a shard, as reported by its nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ShardSoft {
     /// Bytes of the primary's copy.
     pub size_bytes: Option<u64>,
     /// The number of vectors in the primary's copy.
     pub vectors: Option<u64>,
+    /// The status, if it is worse than the committed one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lowered: Option<ShardStatus>,
+    /// The live nodes whose in-sync copies don't serve.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_serving: Vec<NodeId>,
 }
 
 /// The leader's soft state about a migration.
@@ -99,11 +105,7 @@ fn node_holding(row: &NodeRow, holdings: Option<&Holdings>, leader_view: NodeSof
 }
 
 /// Converts a shard's row.
-pub fn shard(state: &Metadata, row: &ShardRow, leader_view: ShardSoft) -> Shard {
-    shard_in(row, state.shard_status(row), leader_view)
-}
-
-fn shard_in(row: &ShardRow, status: ShardStatus, leader_view: ShardSoft) -> Shard {
+pub fn shard(row: &ShardRow, status: ShardStatus, leader_view: ShardSoft) -> Shard {
     Shard {
         id: row.id,
         epoch: row.epoch,
@@ -115,6 +117,7 @@ fn shard_in(row: &ShardRow, status: ShardStatus, leader_view: ShardSoft) -> Shar
         status,
         size_bytes: leader_view.size_bytes,
         vectors: leader_view.vectors,
+        not_serving: leader_view.not_serving,
         revision: row.revision,
         ..Shard::default()
     }

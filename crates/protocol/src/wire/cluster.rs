@@ -116,11 +116,11 @@ pub struct ShardCounts {
     pub total: u64,
     /// Shards with all copies in sync.
     pub active: u64,
-    /// Shards with too few in-sync copies.
+    /// Shards with too few in-sync copies, or with one that doesn't serve.
     pub degraded: u64,
     /// Shards with an active migration.
     pub migrating: u64,
-    /// Shards without a live in-sync copy.
+    /// Shards that no in-sync copy can serve.
     pub unavailable: u64,
     /// Shards that are not initialized yet.
     pub unassigned: u64,

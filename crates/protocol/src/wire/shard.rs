@@ -15,10 +15,12 @@ pub use checkpoint::*;
 /// The status of a shard. It is the first of these that applies:
 ///
 /// - `unassigned`: no primary has initialized the shard yet.
-/// - `unavailable`: no in-sync copy is alive, or the last in-sync copy has lost its data.
-/// - `degraded`: the shard serves, with fewer than `replication_factor` live in-sync copies.
+/// - `unavailable`: no in-sync copy is alive, the last one has lost its data, or none can serve the shard.
+/// - `degraded`: the shard serves, but has fewer than `replication_factor` live in-sync copies, or one doesn't serve.
 /// - `migrating`: all copies are present, and a migration is running.
 /// - `active`: all copies are in sync on live nodes.
+///
+/// Only the leader knows that a copy on a live node doesn't serve. Watches and a follower's stale reads don't show that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -28,11 +30,11 @@ pub enum ShardStatus {
     Unassigned,
     /// All copies are in sync and on live nodes.
     Active,
-    /// Fewer than `replication_factor` copies are in sync and on live nodes.
+    /// Fewer than `replication_factor` copies are in sync and on live nodes, or one of them doesn't serve.
     Degraded,
     /// The shard has all its copies and an active migration.
     Migrating,
-    /// No in-sync copy that could be primary is alive.
+    /// No in-sync copy is alive and can serve the shard.
     Unavailable,
 }
 
@@ -54,7 +56,7 @@ pub struct Shard {
     pub in_sync: Vec<NodeId>,
     /// Increases with every change of `in_sync`.
     pub in_sync_version: u64,
-    /// The status, derived from the other fields and from the nodes' liveness.
+    /// The status, derived from the other fields and from the nodes' heartbeats.
     pub status: ShardStatus,
     /// Size of the primary's copy. Not replicated, so it may be null.
     pub size_bytes: Option<u64>,
@@ -78,6 +80,9 @@ pub struct Shard {
     /// the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub must_stop: Vec<NodeId>,
+    /// The live nodes whose in-sync copies don't serve. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_serving: Vec<NodeId>,
     /// Only for an unavailable shard: the full copies on live nodes, newest first. Not replicated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<Candidate>,

@@ -8,7 +8,7 @@
 //! - A collection that takes no requests is `unavailable`, even if that is only a notice for the cluster.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Healthy, Unavailable};
@@ -20,9 +20,8 @@ use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::storage_reports::StorageReports;
 use crate::engine::health::code::Code;
 use crate::engine::health::issue::{self, Issue};
-use crate::engine::health::serving::Service;
-use crate::engine::health::{Remedy, backups, damage, data_nodes, decisions};
-use crate::engine::leader_view::{Cause, Condition, LeaderView};
+use crate::engine::health::{Remedy, backups, damage, decisions};
+use crate::engine::leader_view::{Cause, Condition, LeaderView, Outage, Service};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, ShardRow};
 use crate::engine::text::{counted, some};
@@ -86,7 +85,6 @@ pub(crate) struct Assessor<'a> {
     service: Service<'a>,
     storage: StorageReports,
     reports: CollectionReports,
-    stopped: BTreeSet<NodeId>,
     /// At least the shards that have a problem, by collection and sorted by id.
     suspect: OnceCell<BTreeMap<CollectionId, Vec<&'a ShardRow>>>,
 }
@@ -100,7 +98,6 @@ impl<'a> Assessor<'a> {
             service: Service::new(state, view),
             storage: StorageReports::new(state, view),
             reports: CollectionReports::new(state, view),
-            stopped: data_nodes::stopped(state, view).into_iter().collect(),
             suspect: OnceCell::new(),
         }
     }
@@ -108,16 +105,17 @@ impl<'a> Assessor<'a> {
     /// Visits only those shards of the collection that may have a problem.
     pub(crate) fn assess(&self, row: &CollectionRow) -> CollectionHealth {
         let errors: Errors<'_> = self.reports.errors(self.state, row.id).collect();
+        let suspects = self.suspects_in(row);
         let mut reasons = Vec::from_iter(self.not_serving(row, &errors));
         if reasons.is_empty() {
-            reasons.extend(self.of_shards(row));
+            reasons.extend(self.of_shards(row, &suspects));
             reasons.extend(damage::in_collection(self.state, &self.storage, row.id));
             reasons.extend(backups::unfinished_restores(self.state, [row]));
         }
         let shards = if is_unused(self.state, row) {
             ShardCounts::default()
         } else {
-            self.state.shard_counts_in(row.id)
+            self.service.lowered_among(suspects).counts_in(self.state, row.id)
         };
         issue::bound(&mut reasons);
         CollectionHealth::new(reasons.iter().map(Issue::render).collect(), shards)
@@ -159,18 +157,22 @@ impl<'a> Assessor<'a> {
         }
     }
 
-    fn of_shards(&self, row: &CollectionRow) -> Vec<Issue> {
-        let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
+    /// Returns at least those shards of the collection that have a problem.
+    fn suspects_in(&self, row: &CollectionRow) -> Vec<&'a ShardRow> {
         // A primary's epoch can be ahead in any shard of a restored cluster.
         let visits_all =
             self.state.restored().is_some() || self.state.shard_counts_in(row.id).total < FEW_SHARDS;
-        let shards = match visits_all {
+        match visits_all {
             true => self.state.shards_in(row.id).collect(),
             false => {
                 self.suspect.get_or_init(|| self.find_suspects()).get(&row.id).cloned().unwrap_or_default()
             }
-        };
-        for shard in shards {
+        }
+    }
+
+    fn of_shards(&self, row: &CollectionRow, suspects: &[&'a ShardRow]) -> Vec<Issue> {
+        let mut by_problem = BTreeMap::<Problem, Vec<&ShardRow>>::new();
+        for shard in suspects {
             if let Some(problem) = self.problem(shard) {
                 by_problem.entry(problem).or_default().push(shard);
             }
@@ -186,7 +188,7 @@ impl<'a> Assessor<'a> {
         shards.extend(state.incomplete_shards().map(|row| row.id));
         for row in state.nodes() {
             let is_impaired = row.is_down()
-                || self.stopped.contains(&row.id)
+                || self.service.has_stopped(&row.id)
                 || self.view.liveness.is_unheard(&row.id)
                 || conditions.is(&row.id, Cause::SlowDisk);
             if is_impaired {
@@ -201,36 +203,30 @@ impl<'a> Assessor<'a> {
     }
 
     fn problem(&self, shard: &'a ShardRow) -> Option<Problem> {
-        let status = self.state.shard_status(shard);
-        let Some(primary) = shard.primary.as_ref().filter(|_| status != ShardStatus::Unassigned) else {
+        let status = self.service.status(shard);
+        if status == ShardStatus::Unassigned {
             return Some(Problem::Unassigned);
-        };
+        }
+        if status == ShardStatus::Unavailable {
+            return Some(match self.service.outage(shard) {
+                None => Problem::Unavailable,
+                Some(Outage::EpochBehind) => Problem::EpochBehind,
+                Some(Outage::Waiting | Outage::Refused) => Problem::NotServed,
+            });
+        }
         let conditions = self.view.conditions(self.state);
-        let works = |node: &NodeId| !self.stopped.contains(node) && self.refusal(node, shard.id).is_none();
-        // A new primary that has yet to report may well serve.
-        let is_in_doubt = self.refusal(primary, shard.id).is_some_and(|refusal| !refusal.is_confirmed);
-        let is_served = works(primary) || is_in_doubt || conditions.candidates(shard).any(works);
-        let is_served = is_served && !self.service.is_waiting(shard);
-        let is_epoch_behind = self.state.restored().is_some()
-            && self.view.held(primary, shard.id).is_some_and(|held| held.epoch > shard.epoch);
         let live = shard.in_sync.iter().filter(|node| self.state.is_alive(node)).count();
         let is_failing = |node: &NodeId| {
-            !self.stopped.contains(node)
+            !self.service.has_stopped(node)
                 && self.refusal(node, shard.id).is_some_and(|fault| {
                     matches!(fault.cause, Cause::Stalled | Cause::Unusable | Cause::Storage | Cause::Index)
                 })
         };
-        if status == ShardStatus::Unavailable {
-            Some(Problem::Unavailable)
-        } else if is_epoch_behind {
-            Some(Problem::EpochBehind)
-        } else if !is_served {
-            Some(Problem::NotServed)
-        } else if live < self.state.min_in_sync_of(shard.id) as usize {
+        if live < self.state.min_in_sync_of(shard.id) as usize {
             Some(Problem::BelowMinInSync)
         } else if shard.in_sync.iter().chain(&shard.replicas).any(is_failing) {
             Some(Problem::CopyFailing)
-        } else if status == ShardStatus::Degraded || !shard.in_sync.iter().all(works) {
+        } else if status == ShardStatus::Degraded {
             Some(Problem::Degraded)
         } else if shard.in_sync.iter().any(|node| self.view.liveness.is_unheard(node)) {
             Some(Problem::Unheard)
@@ -249,7 +245,7 @@ impl<'a> Assessor<'a> {
         for shard in shards {
             for node in shard.copies() {
                 let refusal = self.refusal(node, shard.id);
-                if refusal.is_some() || self.stopped.contains(node) {
+                if refusal.is_some() || self.service.has_stopped(node) {
                     obstacles.entry(node).or_insert(refusal);
                 }
             }
@@ -271,7 +267,7 @@ impl<'a> Assessor<'a> {
 
     fn describe(&self, node: &NodeId, refusal: Option<Condition<'_>>) -> String {
         let start = self.state.node(node).and_then(|row| self.state.starting(row, self.state.log_time_ms()));
-        match refusal.filter(|_| !self.stopped.contains(node)) {
+        match refusal.filter(|_| !self.service.has_stopped(node)) {
             Some(refusal) if refusal.cause != Cause::Down || start.is_none() => {
                 format!("{node} {}", refusal.sentence())
             }

@@ -7,25 +7,25 @@ use ruvector_cluster_protocol::wire::{Phase, ShardStatus};
 
 use crate::engine::coordinator::tests::world::{World, id};
 use crate::engine::health::collections::assessment::Assessor;
-use crate::engine::health::serving::Service;
 use crate::engine::health::{backups, failed_migrations};
+use crate::engine::leader_view::Service;
 use crate::engine::metadata::{Command, Wish};
 use crate::engine::placement::objection;
 
 const SHARD: ShardId = ShardId(0);
 
-/// Returns the status of the leader's findings, and asserts that the collection's health and the route agree with it.
+/// Returns the status of the leader's findings, and asserts that the collection's health and the shard's status agree with it.
 fn status(world: &World) -> HealthStatus {
     let (state, view) = (&world.metadata, &world.leader_view);
     let status = super::findings(state, view).iter().map(|one| one.status).max().unwrap_or(Healthy);
     let collection = state.collection(CollectionId::DEFAULT).unwrap();
     assert_eq!(Assessor::new(state, view).assess(&collection).status, status);
-    let routed = match Service::new(state, view).status(SHARD, ShardStatus::Active) {
+    let of_shard = match Service::new(state, view).status(state.shard(SHARD).unwrap()) {
         ShardStatus::Unavailable => Unavailable,
         ShardStatus::Degraded => Degraded,
         _ => Healthy,
     };
-    assert_eq!(routed, status);
+    assert_eq!(of_shard, status);
     status
 }
 

@@ -132,6 +132,13 @@ impl<'a> Conditions<'a> {
         self.shards(rows.map(|(cause, _)| *cause))
     }
 
+    /// Returns at least the shards with a copy on a live node that is refused for `need`, or is in doubt about that.
+    pub(crate) fn maybe_refused(self, need: Need) -> BTreeSet<ShardId> {
+        let refuses = |effects: &[Effect; 7]| effects[need as usize] == Effect::Refuse;
+        let rows = TABLE.iter().filter(|(cause, effects)| *cause != Cause::Down && refuses(effects));
+        self.shards(rows.map(|(cause, _)| *cause))
+    }
+
     /// Returns the shards whose live primary may not keep its role, each with the reason, sorted by id.
     pub(crate) fn refused_primaries(self) -> impl Iterator<Item = (&'a ShardRow, Condition<'a>)> {
         let rows = TABLE.iter().filter(|(_, effects)| effects[Need::KeepPrimary as usize] == Effect::Refuse);

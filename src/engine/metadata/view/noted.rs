@@ -16,7 +16,7 @@ use super::super::node_record::NodeRecord;
 use super::super::shard::ShardRow;
 use super::super::{Metadata, Modified};
 use super::map_changes::ChangedRows;
-use super::{MigrationSoft, NodeSoft, ShardSoft, collections, migration, node_holding, shard_in};
+use super::{MigrationSoft, NodeSoft, ShardSoft, collections, migration, node_holding};
 
 /// The value of a row just after a change.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl NamedShard {
         let shard = Shard {
             from: self.from,
             spread: self.spread,
-            ..shard_in(&self.row, self.status, ShardSoft::default())
+            ..super::shard(&self.row, self.status, ShardSoft::default())
         };
         if self.is_partitioned {
             CollectionChange::PartitionedShard { collection, shard }
@@ -133,7 +133,7 @@ impl Noted {
     pub fn told(&self) -> WatchChange {
         match &self.0 {
             Kind::Shard(row, status, from) => {
-                WatchChange::Shard(Shard { from: *from, ..shard_in(row, *status, ShardSoft::default()) })
+                WatchChange::Shard(Shard { from: *from, ..super::shard(row, *status, ShardSoft::default()) })
             }
             Kind::Node(record, holdings) => {
                 WatchChange::Node(node_holding(&record.row, holdings.as_deref(), NodeSoft::default()))

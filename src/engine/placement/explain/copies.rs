@@ -145,8 +145,9 @@ impl Case<'_> {
         let state = state.map(|reason| (reason.code(), self.describer.sentence(index, &reason)));
         match self.layout.problem.shards[self.shard].usage {
             ShardUse::Unavailable => {
-                let why = infeasible.map_or("no in-sync copy is reachable", |why| &why.detail);
-                return ("unavailable", format!("nothing can be copied: {why}"));
+                // The shard's waits say why, once for all copies.
+                let text = state.map_or_else(|| "keeps its copy for now".to_owned(), |(_, text)| text);
+                return ("unavailable", format!("{node} {text}"));
             }
             ShardUse::Initializing | ShardUse::Unassigned if self.row.founding => {
                 return (

@@ -1,0 +1,83 @@
+//! Provides the statuses of shards to the views that every control node serves itself: routes, metrics and the dashboard.
+//!
+//! Only the leader knows which copies serve. It computes the statuses that are worse than the committed ones, and a follower
+//! fetches them. Both cache the result briefly.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::ShardStatus;
+
+use crate::api::app::App;
+use crate::api::error::{ErrorCode, HttpError};
+use crate::api::parameters::{Consistency, Params};
+use crate::api::peers::Peers;
+use crate::api::response::{self, HandlerResult};
+use crate::driver::run_blocking;
+use crate::engine::leader_view::{Lowered, Service};
+use crate::engine::metadata::Metadata;
+
+/// `GET /v1/statuses`, for the dashboard. Returns the ids of the shards of each status but `active`.
+pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let _permit = app.limits.read_permit()?;
+    let state = app.read(&params).await?;
+    let lowered = lowered(&app, params.consistency()?).await;
+    let encode = move || response::ok(state.revision(), &by_status(&state, &lowered));
+    run_blocking(encode).await.map_err(|error| HttpError::new(ErrorCode::Internal, error.to_string()))?
+}
+
+fn by_status(state: &Metadata, lowered: &Lowered) -> BTreeMap<ShardStatus, Vec<ShardId>> {
+    let is_default_unused = state.is_default_unused();
+    let mut shards = BTreeMap::<_, Vec<_>>::new();
+    for (shard, committed, collection) in state.shard_summaries_from(ShardId(0)) {
+        let status = lowered.status(collection, shard, committed);
+        if status != ShardStatus::Active && !(collection.is_default() && is_default_unused) {
+            shards.entry(status).or_default().push(shard);
+        }
+    }
+    shards
+}
+
+/// `POST /v1/lowered`, from another control node.
+pub(crate) async fn for_follower(State(app): State<Arc<App>>) -> HandlerResult {
+    if !app.leads() {
+        return Err(HttpError::not_leading_any_more());
+    }
+    let lowered = lowered(&app, Consistency::Stale).await;
+    response::ok(app.published().revision(), &*lowered)
+}
+
+/// Returns the statuses that the leader has recently lowered. There are none for a follower's stale read, which must not wait for
+/// the leader, or if the leader doesn't respond.
+pub(super) async fn lowered(app: &Arc<App>, consistency: Consistency) -> Arc<Lowered> {
+    if consistency == Consistency::Stale && !app.leads() {
+        return Arc::default();
+    }
+    let turn = match app.lowered.get().await {
+        Ok(lowered) => return lowered,
+        Err(turn) => turn,
+    };
+    // A task of its own caches the result even if this request is dropped.
+    let shared = Arc::clone(app);
+    let refresh = app.node.spawn(async move {
+        let lowered = fetch(&shared).await.unwrap_or_default();
+        shared.lowered.store(turn, lowered)
+    });
+    refresh.await.unwrap_or_default()
+}
+
+async fn fetch(app: &App) -> Option<Lowered> {
+    if app.leads() {
+        return compute(app, app.published()).await;
+    }
+    let leader = app.node.leadership().borrow().leader.as_ref().map(|leader| leader.raft_id)?;
+    Peers::new(app).lowered(leader).await
+}
+
+/// Computes the lowered statuses of `state` now, on another thread. Returns `None` on a follower.
+pub(super) async fn compute(app: &App, state: Arc<Metadata>) -> Option<Lowered> {
+    let view = app.leader_view()?;
+    run_blocking(move || Service::new(&state, &view).lowered()).await.ok()
+}
