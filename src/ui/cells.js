@@ -2,13 +2,15 @@
 // If the cluster has collections, the cells of each follow its name.
 
 /** @import {Model} from "./model.js" */
-/** @import {DataNode} from "./types.js" */
+/** @import {CollectionRecord, DataNode} from "./types.js" */
 import { h } from "./dom.js";
-import { collectionName } from "./model.js";
+import { shortener } from "./format.js";
+import { collectionName, WORST_FIRST } from "./model.js";
 
 /** @type {Record<string, string>} */
 const ROLES = { primary: "primary", replica: "replica", filling: "receiving data", lost: "down or out of sync" };
-const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "active"];
+/** The longest name of a collection beside its cells. */
+const NAME_LENGTH = 24;
 
 /** @param {Model} model @param {DataNode} node @param {number} id */
 function roleOf(model, node, id) {
@@ -41,17 +43,20 @@ export function cellsView(model, node, limit, found = new Set()) {
   /** @param {(typeof cells)[number]} cell */
   const view = ({ id, state }) => {
     const role = roleOf(model, node, id);
-    const label = `shard ${id}${model.ofCollection(id)}, ${state}; this copy: ${ROLES[role]}`;
+    const title = `shard ${id}${model.ofCollection(id)}, ${state}; this copy: ${ROLES[role]}`;
     return h("a", {
       key: id, href: `#shard=${id}`, class: `cell ${role} ${state}${found.has(id) ? " found" : ""}`,
-      title: label, "aria-label": label, tabindex: id === cells[0].id ? 0 : -1,
+      title, "aria-label": title, tabindex: id === cells[0].id ? 0 : -1,
     }, String(id));
   };
   const shown = cells.slice(0, limit);
+  const shorten = shortener(model.listedCollections().map(({ name }) => name), NAME_LENGTH);
+  /** @param {CollectionRecord} record */
+  const label = (record) => h("span", { title: record.name }, collectionName({ ...record, name: shorten(record.name) }));
   const layout = model.hasCollections ? "grouped" : `digits-${String(model.shards.length - 1).length}`;
   return h("div", { class: `cells ${layout}`, role: "group", "aria-label": `Shards on ${node.id}` }, model.hasCollections
     ? [...Map.groupBy(shown, ({ id }) => model.collectionOfShard(id))].map(([record, held]) =>
-      h("div", { key: record?.id ?? 0, class: "collection" }, record && h("span", { title: record.name }, collectionName(record)), held.map(view)))
+      h("div", { key: record?.id ?? 0, class: "collection" }, record && label(record), held.map(view)))
     : shown.map(view));
 }
 

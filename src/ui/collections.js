@@ -5,16 +5,21 @@
 /** @import {Tone} from "./parts.js" */
 /** @import {CollectionRecord} from "./types.js" */
 import { h } from "./dom.js";
-import { ago, count, number, time, UNKNOWN } from "./format.js";
+import { ago, count, number, shortener, time, UNKNOWN } from "./format.js";
 import { finding } from "./health.js";
-import { byName } from "./model.js";
-import { badge, collectionLink, command, facts, heading, nodeLink, shardLink, table } from "./parts.js";
+import { byName, WORST_FIRST } from "./model.js";
+import { badge, collectionLink, command, facts, heading, nodeLink, prose, shardBadge, shardLink, table } from "./parts.js";
 
-const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "active"];
 /** In the order of the rows. @type {Record<string, Tone>} */
 const TONES = { unavailable: "bad", error: "bad", degraded: "warn", creating: "note", unknown: "idle", healthy: "idle", dropped: "idle" };
 const ROW_ORDER = Object.keys(TONES);
 const LISTED_SHARDS = 50;
+/** These follow page.css. The character is a wide one of the table's font. */
+const CELL_PADDING_PX = 28;
+const CHARACTER_PX = 7.5;
+const MIN_NAME_LENGTH = 10;
+/** The reasons that say little more than the number of their shards. */
+const COUNTED = ["shards_unavailable", "shards_unassigned", "shards_degraded"];
 
 /** @param {CollectionRecord} record */
 function rules({ placement }) {
@@ -40,8 +45,10 @@ function condition(model, record, shards) {
   const states = shards.map((id) => model.shardState(id).replace("unassigned", "unavailable"));
   for (const status of ["unavailable", "degraded"]) {
     const affected = states.filter((state) => state === status).length;
-    if (affected > 0) return { status, cause: error ?? `${number(affected)} of ${count(shards.length, "shard")}` };
-    if (health?.status === status) return { status, cause: error ?? health.reasons[0]?.detail };
+    const reason = health?.status === status ? health.reasons[0] : undefined;
+    const isCounted = affected > 0 && (!reason || COUNTED.includes(reason.code));
+    if (isCounted) return { status, cause: error ?? `${number(affected)} of ${count(shards.length, "shard")}` };
+    if (reason) return { status, cause: error ?? reason.detail };
   }
   return { status: error ? "error" : (health?.status ?? "unknown"), cause: error };
 }
@@ -49,8 +56,11 @@ function condition(model, record, shards) {
 /** @param {Model} model @param {string} status */
 const statusBadge = (model, status) => badge(TONES[status] ?? "note", model.live || status === "unknown" ? status : `was ${status}`);
 
-/** @param {Model} model @param {CollectionRecord[]} found The matches of the search. If there are any, the table has only those. */
-export function collectionsView(model, found) {
+/**
+ * @param {Model} model @param {CollectionRecord[]} found The matches of the search. If there are any, the table has only those.
+ * @param {number} columnPx The width of the names' column.
+ */
+export function collectionsView(model, found, columnPx) {
   if (!model.hasCollections) return null;
   const shardsOf = model.shardsByCollection();
   const all = model.listedCollections().map((record) => {
@@ -60,11 +70,15 @@ export function collectionsView(model, found) {
   all.sort((a, b) => ROW_ORDER.indexOf(a.status) - ROW_ORDER.indexOf(b.status) || byName(a.record.name, b.record.name));
   const wanted = new Set(found);
   const rows = all.filter(({ record }) => found.length === 0 || wanted.has(record));
+  const nameLength = Math.max(MIN_NAME_LENGTH, Math.floor((columnPx - CELL_PADDING_PX) / CHARACTER_PX));
+  const shorten = shortener(all.flatMap(({ record }) => [record.name, ...record.aliases]), nameLength);
+  /** A name that can't be cut takes more lines. @param {string} name */
+  const wrapping = (name) => (shorten(name).length > nameLength ? "whole" : "");
   /** @type {[string, (row: (typeof all)[number]) => import("./dom.js").Content][]} */
   const columns = [
-    ["Name", ({ record }) => collectionLink(record)],
-    ["Health", ({ status, cause }) => [statusBadge(model, status), cause && h("span", { class: "muted", title: cause }, ` · ${cause}`)]],
-    ["Aliases", ({ record }) => record.aliases.join(", ")],
+    ["Name", ({ record }) => h("span", wrapping(record.name), collectionLink(record, shorten(record.name)))],
+    ["Health", ({ status, cause }) => [statusBadge(model, status), cause && h("span", { class: "muted", title: cause.replaceAll("`", "") }, " · ", prose(cause))]],
+    ["Aliases", ({ record }) => record.aliases.map(shorten).join(", ")],
     ["Shards", ({ shards }) => number(shards.length)],
     ["Copies each", ({ record }) => number(record.replication_factor)],
     ["Vectors", ({ polled }) => polled?.vectors != null && number(polled.vectors)],
@@ -82,11 +96,10 @@ export function collectionsView(model, found) {
 /** @param {Model} model @param {number} id */
 function shardRow(model, id) {
   const { primary, replicas } = model.shards[id];
-  const state = model.shardState(id);
   /** @param {string} node */
   const holder = (node) => h("span", { key: node }, nodeLink(node), node === primary && " (primary)", model.nodes.get(node)?.status === "down" && " (down)");
   return h("div", { key: id, class: "row line" }, h("b", "", shardLink(id)),
-    badge(TONES[state.replace("unassigned", "unavailable")] ?? "idle", state), [...(primary ? [primary] : []), ...replicas].map(holder));
+    shardBadge(model.shardState(id)), [...(primary ? [primary] : []), ...replicas].map(holder));
 }
 
 /** @param {Model} model @param {CollectionRecord} record */
@@ -106,8 +119,8 @@ export function collectionDetail(model, record) {
       ["Partitioned by", record.partition_separator && `“${record.partition_separator}”`],
       ["Placement rules", rules(record).join("; ")],
     ]),
-    error && h("p", "banner bad", error),
-    warnings.map((warning) => h("p", "banner warn", warning)),
+    error && h("p", "banner bad", prose(error)),
+    warnings.map((warning) => h("p", "banner warn", prose(warning))),
     polledHealth(model, record)?.reasons.map((reason) => finding(model, reason)),
     h("h3", "", count(shards.length, "shard")),
     h("div", "", WORST_FIRST.flatMap((state) => byState.get(state) ?? []).slice(0, LISTED_SHARDS).map((id) => shardRow(model, id))),

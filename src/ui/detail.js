@@ -2,11 +2,12 @@
 
 /** @import {Model} from "./model.js" */
 /** @import {Explanation} from "./types.js" */
-import { failure, get } from "./api.js";
+import { failure, get, Refusal } from "./api.js";
 import { collectionDetail } from "./collections.js";
 import { draw, element, h } from "./dom.js";
 import { collectionName } from "./model.js";
 import { nodeDetail } from "./node-detail.js";
+import { prose } from "./parts.js";
 import { shardDetail } from "./shard-detail.js";
 
 const MIN_PERIOD_MS = 3_000;
@@ -21,7 +22,9 @@ class Subject {
   /** The number of vectors in the copy of the shard's primary. @type {number | null} */
   vectors = null;
   error = "";
-  /** The shard's row and the revision at the last request for an explanation. @type {{row?: object, revision?: number | null}} */
+  /** Whether the shard has ceased to exist since it was explained. */
+  isPurged = false;
+  /** The shard's row and status, and the revision, at the last request for an explanation. @type {{row?: object, status?: string, revision?: number | null}} */
   requested = {};
   explainedAt = -Infinity;
   /** Infinite while a request is in flight. */
@@ -45,6 +48,7 @@ class Subject {
 
   /** @param {Model} model */
   isDue(model) {
+    if (this.isPurged) return false;
     return performance.now() - this.respondedAt >= MIN_PERIOD_MS && (this.shard !== null || model.nodes.has(this.node));
   }
 
@@ -54,6 +58,8 @@ class Subject {
    */
   needsExplanation(model, shard) {
     if (this.error || !this.explanation || model.shards[shard] !== this.requested.row) return true;
+    // A heartbeat changes the status without a new revision.
+    if (model.shardState(shard) !== this.requested.status) return true;
     return model.revision !== this.requested.revision && performance.now() - this.explainedAt > model.shardCount * 0.6;
   }
 
@@ -65,7 +71,7 @@ class Subject {
         model.refreshNode(await get(`nodes/${encodeURIComponent(this.node)}`, model.consistency, this.end.signal));
       } else {
         if (this.needsExplanation(model, this.shard)) {
-          this.requested = { row: model.shards[this.shard], revision: model.revision };
+          this.requested = { row: model.shards[this.shard], status: model.shardState(this.shard), revision: model.revision };
           this.explanation = await get(`shards/${this.shard}/explain`, model.consistency, this.end.signal);
           this.explainedAt = performance.now();
         }
@@ -75,7 +81,8 @@ class Subject {
       }
       this.error = "";
     } catch (error) {
-      this.error = failure(error);
+      this.isPurged = this.explanation !== null && error instanceof Refusal && error.status === 404;
+      this.error = this.isPurged ? "" : failure(error);
     }
     this.respondedAt = performance.now();
   }
@@ -90,6 +97,7 @@ class Subject {
       const node = model.nodes.get(this.node);
       return node ? nodeDetail(model, node) : [h("p", "", "The cluster has no such data node.")];
     }
+    if (this.isPurged) return [h("p", "", "This shard no longer exists: its collection was purged.")];
     if (this.explanation) return shardDetail(model, this.explanation, this.vectors, dialog.querySelector("input")?.value.trim() ?? "");
     return [!this.error && h("p", "muted", "Loading the explanation…")];
   }
@@ -111,7 +119,7 @@ export function drawDetail(model, onResponse) {
   if (subject.isDue(model)) subject.read(model).then(onResponse);
   draw("detail-title", title);
   draw("detail-body", [
-    subject.error && h("p", "banner bad", `The request failed: ${subject.error}.`),
+    subject.error && h("p", "banner bad", prose(`The request failed: ${subject.error}.`)),
     !model.live && h("p", "banner warn", "This data is not confirmed by a leader, and may be out of date."),
     ...subject.view(model),
   ]);

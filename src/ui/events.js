@@ -3,7 +3,7 @@
 /** @import {Model} from "./model.js" */
 import { h } from "./dom.js";
 import { time, words } from "./format.js";
-import { command, empty, shardLink, table } from "./parts.js";
+import { command, empty, prose, shardLink, table } from "./parts.js";
 
 /** @param {Model} model */
 export function eventsView({ events, now }) {
@@ -14,7 +14,7 @@ export function eventsView({ events, now }) {
         `${event.revision}.${event.seq}`,
         h("time", { datetime: event.at, class: "muted" }, time(event.at, now)),
         words(event.kind),
-        [event.shard != null && [shardLink(event.shard), ": "], event.detail],
+        [event.shard != null && [shardLink(event.shard), ": "], prose(event.detail)],
         [event.actor, event.address && h("span", "muted", ` from ${event.address}`)],
       ]))),
     h("div", "row line", h("span", "muted", "For more:"), command("ruvector-cluster events --since 24h")),

@@ -1,4 +1,4 @@
-// Polls what the watch does not carry: health, unreplicated node fields, progress and events.
+// Polls what the watch does not carry: health, the shards' statuses, unreplicated node fields, progress and events.
 // The leader serves these, so a larger cluster is polled less often. Each poll has at most one request in flight.
 
 /** @import {Model} from "./model.js" */
@@ -15,6 +15,8 @@ const SPLITS = 200;
 const EVENTS = 50;
 /** The pause after a request that runs the planner, as a multiple of its duration. */
 const PLAN_REST = 20;
+/** The statuses of 100,000 shards are read at most every 5 s. */
+const SHARDS_PER_MS = 20;
 
 /** @typedef {{changed: () => void, refused: (refusal: Refusal) => void, eventKind: () => string}} Page */
 
@@ -24,6 +26,9 @@ export class Follower {
   #eventKind = "";
   #round = 0;
   #planMs = 0;
+  #explainMs = 0;
+  /** What the model had when the statuses were last requested. @type {{revision?: number | null, statusAt?: number}} */
+  #statusesRead = {};
 
   /** @param {Model} model @param {AbortSignal} signal @param {Page} page */
   constructor(model, signal, page) {
@@ -54,7 +59,10 @@ export class Follower {
       () => this.#migrations());
     const hasSplits = () => model.status?.health.reasons.some(({ code }) => code === "shards_splitting") === true;
     this.#poll("splits", (ageMs) => regularly(ageMs) && (model.splitting.length > 0 || hasSplits()), () => this.#splits());
-    this.#poll("shards", (ageMs) => ageMs >= this.#listPeriodMs && model.revision !== null, () => this.#unserved());
+    this.#poll("shards", (ageMs) => this.#areStatusesDue(ageMs), () => this.#statuses());
+    const hasNext = () => model.nextTransfer !== null || model.status?.moving.next_shard !== undefined;
+    this.#poll("next transfer", (ageMs) => hasNext() && ageMs >= Math.max(this.#listPeriodMs, PLAN_REST * this.#explainMs),
+      () => this.#nextTransfer());
     this.#poll("collections", (ageMs) => model.hasCollections && ageMs >= this.#listPeriodMs, () => this.#collections());
     this.#poll("hotspots", (ageMs) => ageMs >= Math.max(10_000, this.#listPeriodMs), () => this.#hotspots());
     this.#poll("resources", (ageMs) => model.live && ageMs >= Math.max(10_000, this.#listPeriodMs, PLAN_REST * this.#planMs),
@@ -118,13 +126,27 @@ export class Follower {
     }
   }
 
-  async #unserved() {
-    const unserved = new Map();
-    for (const status of ["unassigned", "unavailable"]) {
-      if (!this.model.status?.health.shards[status]) continue;
-      for (const { id } of (await this.#get("shards", { status, ...this.model.allShards })).shards) unserved.set(id, status);
-    }
-    this.model.unserved = unserved;
+  async #statuses() {
+    const { revision, statusAt } = this.model;
+    /** @type {Record<string, number[]>} */
+    const byStatus = await this.#get("statuses");
+    this.model.statuses = new Map(Object.entries(byStatus).flatMap(([status, ids]) => ids.map((id) => [id, status])));
+    this.#statusesRead = { revision, statusAt };
+  }
+
+  /** A change of the map may change a status. So may a heartbeat, which the page learns of only by polling. @param {number} ageMs */
+  #areStatusesDue(ageMs) {
+    const { revision, statusAt, shardCount } = this.model;
+    const mayHaveChanged = revision !== this.#statusesRead.revision || statusAt !== this.#statusesRead.statusAt;
+    return mayHaveChanged && ageMs >= shardCount / SHARDS_PER_MS;
+  }
+
+  /** Each request runs the planner. */
+  async #nextTransfer() {
+    const shard = this.model.status?.moving.next_shard;
+    const began = performance.now();
+    this.model.nextTransfer = shard === undefined ? null : await this.#get(`shards/${shard}/explain`);
+    this.#explainMs = performance.now() - began;
   }
 
   async #migrations() {

@@ -9,13 +9,28 @@ export const number = (n) => integers.format(n);
 /** @param {number} n @param {string} one */
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 
-/** @param {number | null | undefined} n */
+/** As the command line prints it: in powers of 1,024, rounded down. @param {number | null | undefined} n */
 export function bytes(n) {
   if (n == null) return UNKNOWN;
-  const units = ["B", "kB", "MB", "GB", "TB", "PB"];
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
   let unit = 0;
-  for (; n >= 999.5 && unit < units.length - 1; unit++) n /= 1000;
-  return `${n.toFixed(unit > 0 && n < 9.95 ? 1 : 0)} ${units[unit]}`;
+  for (; n >= 1024 && unit < units.length - 1; unit++) n /= 1024;
+  return unit === 0 ? `${n} B` : `${(Math.floor(10 * n) / 10).toFixed(1)} ${units[unit]}`;
+}
+
+/**
+ * Returns a function that cuts any of `names` to `max` characters. It cuts in the middle, or else nearer to either end if names
+ * would look the same. If no cut tells all of them apart, they stay whole.
+ * @param {string[]} names @param {number} max @returns {(name: string) => string}
+ */
+export function shortener(names, max) {
+  const distinct = new Set(names).size;
+  for (const head of [Math.floor(max / 2), 3, max - 4]) {
+    /** @param {string} name */
+    const shorten = (name) => (name.length <= max ? name : `${name.slice(0, head)}…${name.slice(head + 1 - max)}`);
+    if (new Set(names.map(shorten)).size === distinct) return shorten;
+  }
+  return (name) => name;
 }
 
 /** Microseconds of work per second. @param {number} us */

@@ -37,20 +37,20 @@ export function bannerView(model) {
     const verb = error instanceof Refusal && error.code ? "returns an error" : "is not responding";
     const others = status?.control_nodes.filter((node) => node.id !== status.answered_by) ?? [];
     return h("p", "banner bad",
-      h("b", { role: "alert" }, `${status ? `Control node ${status.answered_by}` : "The control node"} ${verb}: ${failure(error)}. `),
+      h("b", { role: "alert" }, prose(`${status ? `Control node ${status.answered_by}` : "The control node"} ${verb}: ${failure(error)}. `)),
       status && `Nothing below was updated since ${when(status.now)}. `,
       "The page keeps retrying.",
       others.length > 0 && [" Open it on:", ...others.map((node) => [" ", dashboardLink(node, node.id)])]);
   }
   if (!status) return empty("Connecting to the control node…");
   if (model.outdated) return h("p", "banner warn", `This data is from ${when(status.now)}. Refreshing…`);
-  if (!status.from_leader && status.cluster_id) {
+  if (model.leaderless && status.cluster_id) {
     return h("p", "banner warn",
-      h("b", { role: "alert" }, `No leader is reachable, so this is the last state known to ${status.answered_by}. `),
+      h("b", { role: "alert" }, `No leader is reachable, so this is the last state known to ${status.answered_by}. It may be outdated. `),
       model.confirmedAt && `A leader last confirmed it at ${when(model.confirmedAt)}. `,
       status.changed_at ? `Its last change is from ${when(status.changed_at)}.` : "The time of its last change is unknown.");
   }
-  return [...failures].map(([name, error]) => h("p", "banner warn", `The page could not update the ${name}: ${failure(error)}.`));
+  return [...failures].map(([name, error]) => h("p", "banner warn", prose(`The page could not update the ${name}: ${failure(error)}.`)));
 }
 
 /** @param {Model} model @param {Reason} reason */
@@ -86,7 +86,7 @@ export function healthView(model, status) {
     h("div", "summary",
       h("h2", { "aria-live": "polite" }, badge(tone, lost ? `was ${health.status}` : health.status)),
       facts([
-        [`Data nodes${known}`, `${number(health.healthy_nodes)} of ${number(health.total_nodes)} healthy`],
+        [`Data nodes${known}`, `${number(health.healthy_nodes)} of ${number(health.total_nodes)} alive`],
         [`Shards${known}`, shards ? `${shards} of ${number(health.shards.total)}`
           : `${number(health.shards.total)}${factor}`],
         attached ? ["Attached storage", attached] : [`Vectors${status.vectors ? known : ""}`, vectorsText(status)],

@@ -52,7 +52,7 @@ function redraw() {
   draw("node-count", nodeCount(model));
   draw("nodes", nodesView(model, found));
   element("collections").hidden = !model.hasCollections;
-  draw("collections", collectionsView(model, found.collections));
+  draw("collections", collectionsView(model, found.collections, element("collections").querySelector("th")?.clientWidth ?? innerWidth / 4));
   draw("moving", status && movingView(model, status));
   element("splits").hidden = model.splitting.length === 0;
   draw("splits", splitsView(model));
@@ -88,6 +88,7 @@ function follow() {
 }
 
 document.addEventListener("visibilitychange", follow);
+addEventListener("resize", changed);
 document.addEventListener("click", ({ target }) => {
   if (target instanceof HTMLElement && target.matches(".copy")) copy(target);
 });

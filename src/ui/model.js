@@ -3,7 +3,7 @@
 // The map and the watch decide which nodes and shards exist. Polled rows only add to nodes that exist,
 // so that a late response can't bring a removed node back.
 
-/** @import {Change, ClusterEvent, ClusterMap, Collection, CollectionRecord, DataNode, Hotspots, Migration, Resources, Shard, Splitting, Status} from "./types.js" */
+/** @import {Change, ClusterEvent, ClusterMap, Collection, CollectionRecord, DataNode, Hotspots, Migration, Reason, Resources, Shard, Splitting, Status} from "./types.js" */
 
 const collator = new Intl.Collator("en", { numeric: true });
 /** Puts d2 before d10. @param {string} a @param {string} b */
@@ -11,6 +11,9 @@ export const byName = (a, b) => collator.compare(a, b);
 
 /** Another collection may have taken the name of a dropped one. @param {CollectionRecord} record */
 export const collectionName = ({ name, state }) => (state === "dropped" ? `${name} (dropped)` : name);
+
+/** The statuses of shards. */
+export const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "active"];
 
 /** @param {Shard} shard */
 const holders = (shard) => [...(shard.primary ? [shard.primary] : []), ...shard.replicas, ...(shard.learners ?? [])];
@@ -26,6 +29,8 @@ export class Model {
   failures = new Map();
   /** The revision of the map; null while the map has to be read. @type {number | null} */
   revision = null;
+  /** Whether the watch has last said that its control node has no leader. */
+  isWatchLeaderless = false;
   /** The shards by id. The array is sparse, since the ids of split-off shards have gaps. @type {Shard[]} */
   shards = [];
   shardCount = 0;
@@ -43,8 +48,10 @@ export class Model {
   nodesAt = 0;
   /** The shards of each node. @type {Map<string, Set<number>>} */
   held = new Map();
-  /** States that the map can't show: a shard is not opened yet, or its last copy is lost. @type {Map<number, string>} */
-  unserved = new Map();
+  /** The status of each shard that is not active; null until they are read. @type {Map<number, string> | null} */
+  statuses = null;
+  /** What the next transfer waits for. @type {{shard: number, waits: Reason[]} | null} */
+  nextTransfer = null;
   /** Active migrations, by shard. @type {Map<number, Migration>} */
   migrations = new Map();
   /** @type {Hotspots} */
@@ -68,9 +75,14 @@ export class Model {
     return Date.now() - this.statusAt > 15_000;
   }
 
+  /** Whether the control node has no leader. Its watch says so before the next status does. */
+  get leaderless() {
+    return this.status?.from_leader !== true || this.isWatchLeaderless;
+  }
+
   /** Whether a leader has just confirmed the status. */
   get live() {
-    return this.status?.from_leader === true && !this.failures.has("status") && !this.outdated;
+    return !this.leaderless && !this.failures.has("status") && !this.outdated;
   }
 
   /** Whether the cluster has a collection besides `default`. */
@@ -85,7 +97,7 @@ export class Model {
 
   /** The query of a read that has to work without a leader too. */
   get consistency() {
-    return { consistency: this.status?.from_leader ? "linearizable" : "stale" };
+    return { consistency: this.leaderless ? "stale" : "linearizable" };
   }
 
   /** @param {Status} status */
@@ -144,7 +156,8 @@ export class Model {
     if (this.shards[id]) for (const node of holders(this.shards[id])) this.held.get(node)?.delete(id);
     else this.shardCount += 1;
     this.shards[id] = shard;
-    this.unserved.delete(id);
+    // A watch has only the replicated status, so it can't tell that a shard serves again. The next poll does.
+    if (shard.status && shard.status !== "active" && !this.statuses?.has(id)) this.statuses?.set(id, shard.status);
     for (const node of holders(shard)) this.held.set(node, (this.held.get(node) ?? new Set()).add(id));
   }
 
@@ -206,16 +219,9 @@ export class Model {
     return record ? ` of ${collectionName(record)}` : "";
   }
 
-  /** A shard's state. It is computed here because a node's death changes it without a change of the row. @param {number} id */
+  /** A shard's status, as the control node has decided it. @param {number} id */
   shardState(id) {
-    const shard = this.shards[id];
-    const unserved = this.unserved.get(id);
-    if (unserved && this.status?.health.shards[unserved]) return unserved;
-    if (shard.primary === null) return "unassigned";
-    const alive = shard.in_sync.filter((node) => this.nodes.get(node)?.status !== "down").length;
-    if (alive === 0) return "unavailable";
-    if (alive < ((this.#namedCollectionOf(id) ?? this.status)?.replication_factor ?? 0)) return "degraded";
-    return this.migrations.has(id) ? "migrating" : "active";
+    return this.statuses ? (this.statuses.get(id) ?? "active") : "unknown";
   }
 
   /** The health reasons that name a node. @param {string} id */

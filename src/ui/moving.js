@@ -4,7 +4,7 @@
 /** @import {DataNode, Migration, Move, Splitting, Status} from "./types.js" */
 import { h } from "./dom.js";
 import { bytes, count, nodeCommand, number, timeLeft, words } from "./format.js";
-import { badge, bar, command, empty, heading, nodeLink, shardLink } from "./parts.js";
+import { badge, bar, command, empty, heading, nodeLink, prose, shardLink } from "./parts.js";
 
 const ROWS = 10;
 const BLOCKED_SHARDS = 3;
@@ -49,11 +49,11 @@ function drainRow(model, node) {
   return h("div", { key: `node ${node.id}`, class: "row" },
     h("div", "line", nodeLink(node.id), node.drain?.stalled ? badge("warn", "drain stalled") : badge("note", "draining")),
     drainProgress(node),
-    node.drain?.blocked.slice(0, BLOCKED_SHARDS).map(({ shard, detail }) => h("p", "small", shardLink(shard), `: ${detail}`)));
+    node.drain?.blocked.slice(0, BLOCKED_SHARDS).map(({ shard, detail }) => h("p", "small", shardLink(shard), ": ", prose(detail))));
 }
 
 /** @param {Move} move */
-export const moveText = ({ kind, from, to }) => [kind, from && `from ${from}`, to && `to ${to}`].filter(Boolean).join(" ");
+const moveText = ({ kind, from, to }) => [kind, from && `from ${from}`, to && `to ${to}`].filter(Boolean).join(" ");
 
 /** @param {Model} model @param {Migration} migration */
 function migrationRow(model, migration) {
@@ -62,10 +62,19 @@ function migrationRow(model, migration) {
   return h("div", { key: id, class: "row migration" },
     h("div", "line spread", h("span", "", shardLink(migration.shard), `${model.ofCollection(migration.shard)} ${moveText(migration)}`), words(migration.phase)),
     total ? bar(done ?? 0, total, `Migration ${id}`) : null,
-    h("div", "line spread muted small", h("span", "", `#${id}: ${migration.reason}`),
+    h("div", "line spread muted small", h("span", "", `#${id}: `, prose(migration.reason)),
       total ? `${bytes(done ?? 0)} of ${bytes(total)} · ${timeLeft(migration.eta_ms)}` : null),
-    awaited && h("p", "muted small", `Waiting: ${awaited.detail}.`),
-    migration.error && badge("warn", migration.error));
+    awaited && h("p", "muted small", prose(`Waiting: ${awaited.detail}.`)),
+    migration.error && badge("warn", prose(migration.error)));
+}
+
+/** Says why the next transfer doesn't start. @param {Model} model */
+function nextTransferRow(model) {
+  const next = model.nextTransfer;
+  if (!next?.waits.length || next.shard !== model.status?.moving.next_shard) return null;
+  return h("div", { key: "next", class: "row" },
+    h("p", "", "The next transfer, of ", shardLink(next.shard), `${model.ofCollection(next.shard)}, waits: `,
+      prose(`${next.waits.map(({ detail }) => detail).join("; ")}.`)));
 }
 
 /** @param {Model} model @param {Splitting} shard */
@@ -73,7 +82,8 @@ function splitRow(model, { id, replicas, split }) {
   return h("div", { key: id, class: "row migration" },
     h("div", "line spread", h("span", "", shardLink(id), `${model.ofCollection(id)} is splitting off shard ${split.into}`), words(split.phase)),
     split.phase === "dividing" && split.ready && bar(split.ready.length, replicas.length + 1, `Divided copies of shard ${id}`),
-    h("div", "line spread muted small", h("span", "", split.reason), split.waits_for && `waiting for ${split.waits_for}`));
+    h("div", "line spread muted small", h("span", "", prose(split.reason)),
+      split.waits_for && h("span", "", "waiting for ", prose(split.waits_for))));
 }
 
 /** @param {Model} model */
@@ -92,7 +102,7 @@ export function movingView(model, { moving, paused }) {
   const migrations = [...model.migrations.values()].sort((a, b) => Number(a.phase === "queued") - Number(b.phase === "queued"));
   const summary = [
     paused && "rebalancing is paused",
-    moving.migrations > 0 && [
+    (moving.migrations > 0 || Boolean(moving.waiting)) && [
       `${number(moving.migrations)} active`, moving.waiting && `${number(moving.waiting)} waiting`,
       moving.bytes_left && `${bytes(moving.bytes_left)} to go`, timeLeft(moving.eta_ms),
     ],
@@ -102,6 +112,7 @@ export function movingView(model, { moving, paused }) {
     h("div", "panel",
       drains.slice(0, ROWS).map((node) => drainRow(model, node)),
       drains.length > ROWS && empty(`${count(drains.length - ROWS, "more drain")}: search the data nodes for “drain”.`),
+      nextTransferRow(model),
       migrations.slice(0, ROWS).map((migration) => migrationRow(model, migration)),
       moving.migrations > ROWS && h("div", "row", h("p", "muted", `To list all ${number(moving.migrations)}:`),
         command("ruvector-cluster migrations list --active")),

@@ -1,20 +1,25 @@
 // The data nodes by zone and rack. A small cluster shows each node as a card, with its shards as cells.
 // A large one shows small chips, and cards only for nodes that need attention, so the page does not grow with the number of shards.
 
+/** @import {View} from "./dom.js" */
 /** @import {Model} from "./model.js" */
 /** @import {Tone} from "./parts.js" */
 /** @import {DataNode} from "./types.js" */
 import { cellsView, legend } from "./cells.js";
 import { h } from "./dom.js";
-import { bytes, count, number, words } from "./format.js";
-import { byName } from "./model.js";
+import { bytes, count, number, shortener, words } from "./format.js";
+import { byName, WORST_FIRST } from "./model.js";
 import { drainProgress, startProgress } from "./moving.js";
 import { badge, collectionHref, collectionLink, empty, nodeHref, nodeLink, shardLink } from "./parts.js";
 
 const MAX_CARDS = 48;
 const TROUBLED_CARDS = 8;
-const LINKED_COLLECTIONS = 8;
-const WORST_FIRST = ["bad", "warn", "note", "good"];
+const LINKS = 8;
+/** The longest name that fits a chip. */
+const NAME_LENGTH = 16;
+/** A shorter search is more likely the start of a name than of a status. */
+const STATUS_PREFIX = 4;
+const WORST_TONE_FIRST = ["bad", "warn", "note", "good"];
 
 /** @param {Model} model @param {DataNode} node @returns {{tone: Tone, text: string}} */
 export function nodeState(model, node) {
@@ -57,22 +62,44 @@ export function search(model, query) {
     .sort((a, b) => byName(a.name, b.name));
   const shardsOf = collections.length > 0 ? model.shardsByCollection() : null;
   const shards = new Set(shard === null ? collections.flatMap(({ id }) => shardsOf?.get(id) ?? []) : [shard]);
+  const status = query.length < STATUS_PREFIX ? undefined : WORST_FIRST.find((name) => name.startsWith(query.toLowerCase()));
+  const withStatus = status ? Object.keys(model.shards).map(Number).filter((id) => model.shardState(id) === status) : [];
+  for (const id of withStatus) shards.add(id);
   const holds = (/** @type {DataNode} */ node) => [...(model.held.get(node.id) ?? [])].some((id) => shards.has(id));
-  return { query, shard, collections, shards, nodes, shown: query ? all.filter((node) => nodes.includes(node) || (shards.size > 0 && holds(node))) : all };
+  const shown = query ? all.filter((node) => nodes.includes(node) || (shards.size > 0 && holds(node))) : all;
+  return { query, shard, status, withStatus, collections, shards, nodes, shown };
 }
 
 /** What Enter in the search box opens, if the search has one result. @param {Model} model @param {string} query */
 export function searchTarget(model, query) {
   if (model.nodes.has(query)) return nodeHref(query);
-  const { shard, nodes, collections } = search(model, query);
+  const { shard, withStatus, nodes, collections } = search(model, query);
   if (shard !== null) return `#shard=${shard}`;
   const named = model.collectionNamed(query);
-  const targets = named ? [collectionHref(named)] : [...nodes.map(({ id }) => nodeHref(id)), ...collections.map(collectionHref)];
+  if (named) return collectionHref(named);
+  const targets = [...nodes.map(({ id }) => nodeHref(id)), ...collections.map(collectionHref), ...withStatus.map((id) => `#shard=${id}`)];
   return targets.length === 1 ? targets[0] : null;
 }
 
+/** Links the first of the things that a search has found. @template T @param {T[]} all @param {(one: T) => View} link */
+function links(all, link) {
+  return [
+    ...all.slice(0, LINKS).flatMap((one, index) => [index > 0 && ", ", link(one)]),
+    all.length > LINKS && ` and ${number(all.length - LINKS)} more`,
+  ];
+}
+
 /** @param {Model} model @param {ReturnType<typeof search>} found */
-function resultText(model, { query, shard, nodes, collections }) {
+function resultText(model, found) {
+  const { status, withStatus, nodes, collections } = found;
+  if (!status) return namesText(model, found);
+  const ofNames = nodes.length + collections.length > 0 ? namesText(model, found) : [];
+  if (withStatus.length === 0) return [`No shard is ${status}. `, ofNames].flat();
+  return [`${count(withStatus.length, "shard is", "shards are")} ${status}: `, links(withStatus, shardLink), ". ", ofNames].flat();
+}
+
+/** Describes the matches of a name or a number. @param {Model} model @param {ReturnType<typeof search>} found */
+function namesText(model, { query, shard, nodes, collections }) {
   if (shard !== null) return [shardLink(shard), `${model.ofCollection(shard)} is ${model.shardState(shard)}. Press Enter for its explanation.`];
   if (collections.length === 0) {
     return nodes.length === 0 && model.hasCollections ? `No node or collection matches “${query}”.` : `${count(nodes.length, "node matches", "nodes match")} “${query}”.`;
@@ -81,13 +108,12 @@ function resultText(model, { query, shard, nodes, collections }) {
   return [
     nodes.length > 0 && `${count(nodes.length, "node")} and `,
     `${count(collections.length, "collection")} ${isOne && nodes.length === 0 ? "matches" : "match"} “${query}”: `,
-    ...collections.slice(0, LINKED_COLLECTIONS).flatMap((record, index) => [index > 0 && ", ", collectionLink(record)]),
-    collections.length > LINKED_COLLECTIONS && ` and ${number(collections.length - LINKED_COLLECTIONS)} more`,
+    ...links(collections, collectionLink),
     `. ${isOne ? "Its" : "Their"} shards are highlighted.`,
   ];
 }
 
-/** @param {Model} model @param {DataNode} node @param {Set<number>} [found] */
+/** @param {Model} model @param {DataNode} node @param {Set<number>} found */
 function card(model, node, found) {
   const { tone, text } = nodeState(model, node);
   const copies = model.held.get(node.id)?.size ?? 0;
@@ -106,15 +132,15 @@ function card(model, node, found) {
     node.intent === "draining" && drainProgress(node));
 }
 
-/** @param {Model} model @param {DataNode[]} nodes */
-function chips(model, nodes) {
+/** @param {Model} model @param {DataNode[]} nodes @param {(id: string) => string} shorten */
+function chips(model, nodes, shorten) {
   return h("div", nodes.some((node) => node.id.length > 6) ? "chips long-names" : "chips", nodes.map((node, index) => {
     const { tone, text } = nodeState(model, node);
     const label = `${node.id}: ${text}`;
     return h("a", {
       key: node.id, href: nodeHref(node.id), class: tone === "idle" ? "chip" : `chip badge ${tone}`,
       title: label, "aria-label": label, tabindex: index === 0 ? 0 : -1,
-    }, node.id);
+    }, shorten(node.id));
   }));
 }
 
@@ -123,7 +149,7 @@ function grouped(nodes, level) {
   return [...Map.groupBy(nodes, (node) => node[level] ?? "")].sort(([a], [b]) => byName(a, b));
 }
 
-/** @param {DataNode[]} nodes @param {(rack: DataNode[]) => import("./dom.js").View} rackView */
+/** @param {DataNode[]} nodes @param {(rack: DataNode[]) => View} rackView */
 function zonesView(nodes, rackView) {
   const zones = grouped(nodes, "zone");
   const hasRacks = nodes.some((node) => node.rack);
@@ -135,14 +161,14 @@ function zonesView(nodes, rackView) {
         hasRacks && h("h4", "", rack ? `Rack ${rack}` : "No rack"), rackView(held))))));
 }
 
-/** @param {Model} model @param {DataNode[]} nodes */
-function troubledView(model, nodes) {
+/** @param {Model} model @param {DataNode[]} nodes @param {(id: string) => string} shorten @param {Set<number>} found */
+function troubledView(model, nodes, shorten, found) {
   const byTone = Map.groupBy(nodes, (node) => String(nodeState(model, node).tone));
-  const troubled = WORST_FIRST.flatMap((tone) => byTone.get(tone) ?? []);
+  const troubled = WORST_TONE_FIRST.flatMap((tone) => byTone.get(tone) ?? []);
   return troubled.length > 0 && h("div", "panel zone troubled",
     h("h3", "", "Need attention", h("span", "muted", count(troubled.length, "node"))),
-    h("div", "cards", troubled.slice(0, TROUBLED_CARDS).map((node) => card(model, node))),
-    chips(model, troubled.slice(TROUBLED_CARDS)));
+    h("div", "cards", troubled.slice(0, TROUBLED_CARDS).map((node) => card(model, node, found))),
+    chips(model, troubled.slice(TROUBLED_CARDS), shorten));
 }
 
 /** @param {Model} model */
@@ -159,8 +185,9 @@ export function nodesView(model, found) {
   const nodes = found.shown;
   const result = found.query && h("p", { class: "result", role: "status" }, resultText(model, found));
   if (nodes.length > MAX_CARDS) {
-    const troubled = troubledView(model, nodes);
-    return [result, troubled, troubled && legend(), h("div", "panel many", zonesView(nodes, (rack) => chips(model, rack)))];
+    const shorten = shortener([...model.nodes.keys()], NAME_LENGTH);
+    const troubled = troubledView(model, nodes, shorten, found.shards);
+    return [result, troubled, troubled && legend(), h("div", "panel many", zonesView(nodes, (rack) => chips(model, rack, shorten)))];
   }
   return [result, zonesView(nodes, (rack) => h("div", "cards", rack.map((node) => card(model, node, found.shards)))), nodes.length > 0 && legend()];
 }

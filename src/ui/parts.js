@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 
 /** Each tone has its own colour and its own sign. @typedef {"good" | "note" | "warn" | "bad" | "idle"} Tone */
 
-/** @param {Tone} tone @param {string} text */
+/** @param {Tone} tone @param {Content} text */
 export const badge = (tone, text) => h("span", `badge ${tone}`, text);
 
 /** @param {string} id */
@@ -22,7 +22,7 @@ export const shardLink = (id) => h("a", { href: `#shard=${id}` }, `shard ${id}`)
 export const collectionHref = (record) => `#collection=@${record.id}`;
 
 /** @param {CollectionRecord} record */
-export const collectionLink = (record) => h("a", { key: record.id, href: collectionHref(record), title: record.name }, record.name);
+export const collectionLink = (record, text = record.name) => h("a", { key: record.id, href: collectionHref(record), title: record.name }, text);
 
 /** @param {string} title @param {Content} summary */
 export const heading = (title, summary) => h("header", "", h("h2", "", title), h("span", "muted", summary));
@@ -30,7 +30,13 @@ export const heading = (title, summary) => h("header", "", h("h2", "", title), h
 /** Renders a server message, in which backticks mark commands. */
 export const prose = (text = "") => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", "", part) : part));
 
-/** @param {string} text */
+/** @type {Record<string, Tone>} */
+const SHARD_TONES = { unavailable: "bad", unassigned: "bad", degraded: "warn" };
+
+/** @param {string} status */
+export const shardBadge = (status) => badge(SHARD_TONES[status] ?? "idle", status);
+
+/** @param {Content} text */
 export const empty = (text) => h("p", "empty", text);
 
 /** @param {number} value @param {number} max @param {string} label */

@@ -6,7 +6,7 @@ import { failure } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, count, duration, isLight, number, UNKNOWN, work } from "./format.js";
 import { byName } from "./model.js";
-import { badge, empty, facts, heading, nodeLink, table } from "./parts.js";
+import { badge, empty, facts, heading, nodeLink, prose, table } from "./parts.js";
 
 /** The table has the fullest nodes. The panel of a node shows any other. */
 const ROWS = 12;
@@ -69,7 +69,7 @@ export function nodeResources(model, id) {
 export function resourcesView(model) {
   const { resources, resourcesError } = model;
   /** @param {string} text */
-  const only = (text) => [heading("Resources", ""), h("div", "panel", empty(text))];
+  const only = (text) => [heading("Resources", ""), h("div", "panel", empty(prose(text)))];
   if (!model.status?.from_leader) return only("Memory, disk and load are unavailable without a leader.");
   const problem = resourcesError ? `The last request failed: ${failure(resourcesError)}.` : "";
   if (!resources) return only(problem || "Waiting for the leader's figures…");
@@ -93,6 +93,6 @@ export function resourcesView(model) {
         node.id, nodeLink(node.id), ...reported(gauges(model, node)).map((view) => view ?? UNKNOWN),
       ])),
       nodes.length > ROWS && h("p", "row muted", `These ${ROWS} of ${number(nodes.length)} nodes are the fullest. Open any other node to see its figures.`),
-      problem && h("p", "row muted", problem)),
+      problem && h("p", "row muted", prose(problem))),
   ];
 }

@@ -13,7 +13,7 @@
  *   changed_at: string | null, num_shards: number, replication_factor: number, paused: boolean, health: Health,
  *   data_backups?: {oldest_at: string | null, missing: number} | null,
  *   last_backup_at: string | null, control_nodes: ControlNode[], vectors?: {counted: number, uncounted_shards: number} | null,
- *   moving: {migrations: number, waiting?: number, bytes_left: number | null, eta_ms: number | null}}} Status
+ *   moving: {migrations: number, waiting?: number, next_shard?: number, bytes_left: number | null, eta_ms: number | null}}} Status
  *
  * @typedef {{copies_total: number, copies_left: number, bytes_total: number, bytes_left: number, eta_ms: number | null,
  *   stalled: boolean, blocked: {shard: number, detail: string}[]}} Drain
@@ -28,7 +28,7 @@
  *   capacity_bytes: number | null, maintenance_until: string | null, drain: Drain | null, starting: Start,
  *   attached: string, version: string}>} DataNode
  *
- * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard
+ * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[], status?: string}} Shard
  *
  * @typedef {{id: number, name: string, aliases: string[], state: string, num_shards: number, replication_factor: number,
  *   placement: {require?: Record<string, string[]>, exclude?: Record<string, string[]>}, purge_at?: string,
@@ -65,7 +65,7 @@
  * @typedef {{revision: number, seq: number, at: string, kind: string, detail: string, actor: string, address?: string,
  *   shard?: number}} ClusterEvent
  *
- * @typedef {{shard: number, epoch: number, revision: number, summary: string, next: Move[], waits: Reason[],
+ * @typedef {{shard: number, epoch: number, revision: number, summary: string, waits: Reason[],
  *   copies: {node: string, role: string, in_sync: boolean, complete?: boolean, origin: {detail: string}, detail: string}[],
  *   nodes: {node: string, may_take: boolean, in_place_of: string[], detail: string}[]}} Explanation
  */

@@ -37,8 +37,14 @@ async function stream(model, signal, changed) {
   try {
     const response = await open("watch", { from: model.revision ?? 0 }, AbortSignal.any([signal, end.signal]));
     model.failures.delete("map");
+    model.isWatchLeaderless = response.headers.has("X-No-Leader");
+    changed();
     for await (const line of lines(response)) {
       if (model.revision === null) return;
+      if (line === "event: no_leader") {
+        model.isWatchLeaderless = true;
+        changed();
+      }
       if (!line.startsWith("data:")) continue;
       clearTimeout(timer);
       timer = setTimeout(() => end.abort(), IDLE_TIMEOUT_MS);

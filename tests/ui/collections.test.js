@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { card, openPage, readsWell, shows } from "./support/browser.js";
+import { card, fits, openPage, readsWell, shows } from "./support/browser.js";
 import { Cluster } from "./support/cluster.js";
 import { freeAddress } from "./support/ports.js";
 import { until } from "./support/wait.js";
@@ -67,12 +67,15 @@ test("the page follows a collection from its creation to its purge", async (t) =
   await cluster.ask("POST", "aliases", { changes: [{ alias: "latest", from: "docs" }] });
   await cluster.ask("DELETE", "collections/docs");
   await shows(page, "#collections", /docs dropped · purged at /);
+  await page.getByLabel("shard 17 of docs (dropped),").click();
+  await shows(page, "dialog", /Copies d1 primary/);
   await cluster.ask("DELETE", `collections/@${id}?grace_ms=0`);
   await until(async () => {
     await play();
     return page.locator("#collections").isHidden();
   });
   await shows(page, card("d1"), /0 copies/);
+  await shows(page, "#detail-body", /^This shard no longer exists: its collection was purged\.$/);
 });
 
 test("a collection whose index fails is unavailable, and comes first", async (t) => {
@@ -86,6 +89,7 @@ test("a collection whose index fails is unavailable, and comes first", async (t)
   await shows(page, "#collections", /apples healthy .*orders healthy/);
   await play({}, { failing: [{ shard: id, cause: "index", detail: MARKUP }] });
   await shows(page, "#collections", /orders unavailable .*<img src=x .*apples healthy/);
+  await page.getByLabel(`shard ${id} of orders, unavailable;`).waitFor();
   assert.equal(await page.locator("main img").count(), 0);
 });
 
@@ -109,4 +113,16 @@ test("the page shows a partitioned collection from its watch and from the map", 
     await current.locator("#collections").getByRole("link", { name: "tenants" }).click();
     await shows(current, "dialog", /Partitioned by “<”/);
   }
+});
+
+test("long names with a common prefix are cut in the middle", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  const names = ["east", "west"].map((region) => `customer-support-knowledge-base-embeddings-${region}`);
+  for (const name of names) await cluster.ask("POST", "collections", { name, num_shards: 1, replication_factor: 1 });
+  await shows(page, card("d1"), /customer-sup…\S*-east .*customer-sup…\S*-west /);
+  await page.setViewportSize({ width: 390, height: 844 });
+  const texts = page.locator(".collection span, #collections td:first-child");
+  await shows(page, "#collections", /cus\S*…\S*east .*cus\S*…\S*west /);
+  await until(() => texts.evaluateAll((all) => all.every((box) => box.scrollWidth <= box.clientWidth)));
+  await fits(page, "long-names");
 });

@@ -28,7 +28,7 @@ test("a healthy cluster shows its leader, its load, and each copy by zone and ra
     return writer;
   });
   await shows(page, "#load", /busiest nodes .*Writes\/s d\d+ 0 [1-9]/);
-  await shows(page, "#health", /^Healthy .*12 of 12 healthy/);
+  await shows(page, "#health", /^Healthy .*12 of 12 alive/);
   await shows(page, "#control", /3 of 3 responding · 1 may fail.* leader /);
   await shows(page, "#nodes", /Zone eu-a.*Rack r1 d1 .*Rack r2 d3 .*Zone eu-c.*d9 .*d10 .*disk \d+% full/);
   await until(async () => {
@@ -96,7 +96,7 @@ test("the leader is killed, then the quorum is lost, then both come back", async
   await shows(page, "#health", /control nodes gone/);
 
   await cluster.kill(third);
-  await shows(page, "#banner", /No leader is reachable.*last confirmed it at .* ago/);
+  await shows(page, "#banner", /No leader is reachable.*may be outdated.*last confirmed it at .* ago/);
   await page.reload();
   await shows(page, "#banner", /No leader is reachable.*last change is from .* ago/);
   await shows(page, "#health", /^Unavailable .*no leader.*ruvector-cluster /);

@@ -7,17 +7,17 @@ import { Cluster } from "./support/cluster.js";
 import { freeAddress } from "./support/ports.js";
 
 const NODES = 14;
-const GB = 1e9;
+const GIB = 2 ** 30;
 const cluster = new Cluster();
 const row = (id) => `#resources tr:has(a[href="#node=${id}"])`;
 
-// Node dN uses N of its 20 GB of memory.
+// Node dN uses N of its 20 GiB of memory.
 before(async () => {
   await cluster.startControls(1, { options: ["--failure-timeout", "1h", "--heartbeat-interval", "10m"] });
   for (let n = 1; n <= NODES; n++) {
     const { incarnation, revision } = await cluster.ask("PUT", `nodes/d${n}`, { addr: await freeAddress(), store_id: `d${n}` });
     await cluster.ask("POST", `nodes/d${n}/heartbeat`, {
-      incarnation, installed_revision: revision, shards: [], memory: { total_bytes: 20 * GB, available_bytes: (20 - n) * GB },
+      incarnation, installed_revision: revision, shards: [], memory: { total_bytes: 20 * GIB, available_bytes: (20 - n) * GIB },
     });
   }
 });
@@ -31,22 +31,22 @@ test("the table has the fullest nodes, and a node's panel has any other", async 
   const page = await openPage(t, `${cluster.url()}/ui/`, (page) => page.on("request", (request) => {
     requests += Number(request.url().endsWith("/v1/resources"));
   }));
-  await shows(page, "#resources", /Node Memory d14 70% of 20 GB limit 90% .* d3 15% of 20 GB limit 90% These 12 of 14 nodes/);
+  await shows(page, "#resources", /Node Memory d14 70% of 20\.0 GiB limit 90% .* d3 15% of 20\.0 GiB limit 90% These 12 of 14 nodes/);
   await page.locator(`${card("d1")} b a`).click();
-  await shows(page, "dialog", /Resources Memory 5% of 20 GB limit 90%/);
+  await shows(page, "dialog", /Resources Memory 5% of 20\.0 GiB limit 90%/);
   assert(requests <= 1 + (Date.now() - began) / 10_000, `${requests} requests`);
 });
 
 test("bars and text show the limit and the planned use", async (t) => {
-  const memory = (used, planned) => ({ used: used * GB, planned: planned * GB, total: 20 * GB, limit: 18 * GB });
-  const disk = { used: 30 * GB, planned: 30 * GB, total: 100 * GB, limit: 90 * GB - 1 };
+  const memory = (used, planned) => ({ used: used * GIB, planned: planned * GIB, total: 20 * GIB, limit: 18 * GIB });
+  const disk = { used: 30 * GIB, planned: 30 * GIB, total: 100 * GIB, limit: 90 * GIB - 1 };
   const load = { used: 300_000, planned: 200_000, total: 200_000, limit: 250_000 };
   const nodes = [{ id: "d1", memory: memory(19, 15), disk, load }, { id: "d2", memory: memory(8, 12), disk, load: null }];
   const page = await openWith(t, { json: { base_revision: 1, moves: 3, load_is_time: true, nodes } });
   await shows(page, "#resources header", /now, and after 3 moves/);
-  await shows(page, row("d1"), /95% of 20 GB, 75% planned over the limit of 90% 30% of 100 GB limit 90%/);
+  await shows(page, row("d1"), /95% of 20\.0 GiB, 75% planned over the limit of 90% 30% of 100\.0 GiB limit 90%/);
   await shows(page, row("d1"), /150% of its share \(200 ms\/s\), 100% planned over the limit of 125%/);
-  await shows(page, row("d2"), /40% of 20 GB, 60% planned limit 90%/);
+  await shows(page, row("d2"), /40% of 20\.0 GiB, 60% planned limit 90%/);
   const marks = await page.locator(`${row("d1")} .gauge`).first().evaluate((bar) =>
     ["::before", "::after"].map((mark) => Math.round((100 * parseFloat(window.getComputedStyle(bar, mark).left)) / bar.clientWidth)));
   assert.deepEqual(marks, [90, 75]);

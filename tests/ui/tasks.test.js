@@ -143,10 +143,11 @@ test("a hidden page sends nothing, and catches up even if its revision is compac
 
 test("a drain from begin to end", async (t) => {
   const page = await openPage(t, home());
-  await shows(page, card("d4"), /copies · [\d.]+ [kM]B/);
+  await shows(page, card("d4"), /copies · [\d.]+ [KM]iB/);
   await cluster.setPolicy({ max_bytes_per_s: 1 });
   await cluster.ask("POST", "nodes/d4/drain");
   await shows(page, "#moving", /d4 drain.* \d+ of \d+ copies moved · .*B to go · .*(left|stalled)/);
+  await shows(page, "#moving", /The next transfer, of shard \d+, waits: .*transfers are limited to 1 B\/s/);
   await readsWell(page, "drain");
   assert.equal(await page.getByText("safe to stop").count(), 0);
   await cluster.setPolicy({ max_bytes_per_s: 0 });
@@ -182,7 +183,7 @@ test("a migration shows its bytes and the time left", async (t) => {
     await page.route(/v1\/status/, (route) => route.fulfill({ json: status }));
     await page.route(/v1\/migrations/, (route) => route.fulfill({ json: { migrations: [migration] } }));
   });
-  await shows(page, "#moving", /1 active · 750 MB to go.*shard 1 move from d1 to d2 copying .*250 MB of 1.0 GB · about 3 min left/);
+  await shows(page, "#moving", /1 active · 715\.2 MiB to go.*shard 1 move from d1 to d2 copying .*238\.4 MiB of 953\.6 MiB · about 3 min left/);
 });
 
 test("markup in a zone, rack or label stays text, and no node can have it as its name", async (t) => {
