@@ -41,7 +41,7 @@ use axum::Router;
 use ruvector_cluster_protocol::origin::AllowedOrigins;
 
 pub(crate) use app::{App, Setup};
-pub(crate) use error::{HttpError, no_place};
+pub(crate) use error::HttpError;
 pub(crate) use limits::Limits;
 pub(crate) use local::pace::RateLimit;
 pub(crate) use peers::codec::{answer_forwarded, is_heartbeat, is_urgent};

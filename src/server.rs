@@ -22,7 +22,7 @@ use std::time::Duration;
 use axum::Router;
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use ruvector_cluster_process::serving::{self, Tls};
+use ruvector_cluster_process::serving::{self, Bounds, Classes, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
@@ -57,7 +57,7 @@ const FINISH_WAIT: Duration = Duration::from_secs(10);
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 /// The listen backlog.
 const BACKLOG: u32 = 1_024;
-/// The maximum number of client connections: one for each permitted watch or long poll, and as many again for other requests.
+/// The maximum number of client connections. Clients may use half of them for watches and long polls.
 const MAX_CONNECTIONS: usize = 40_000;
 /// The maximum number of concurrent requests on one HTTP/2 connection. The client queues any further ones.
 const MAX_STREAMS: u32 = 200;
@@ -75,6 +75,7 @@ pub struct Running {
     ending: CancellationToken,
     forwarding: Arc<Forwarding>,
     clients: Handle,
+    classes: Arc<Classes>,
     security: Option<Arc<Security>>,
     tasks: Vec<(JoinHandle<()>, &'static str)>,
 }
@@ -162,11 +163,12 @@ pub(crate) async fn start_queued(
         setup,
         security.clone(),
     );
+    let classes = app.limits.classes.clone();
     let router = api::router(app, config.allowed_origins.clone());
     let router = simulated.into_iter().fold(router, host::behind);
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);
-    Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
+    Ok(Running { node, router, state, ending, forwarding, clients, classes, security, tasks })
 }
 
 /// Starts the task that wakes waiting requests. It runs on the `clients`' runtime if they have one, and is else added to `tasks`.
@@ -286,8 +288,8 @@ impl Running {
         let maintenance = OptionFuture::from(self.security.clone().map(|security| {
             futures::future::join(security.clone().follow_files(), handshakes::run(security, node.clone()))
         }));
-        let accepting =
-            serving::serve_with(listener, self.router.clone(), client_bounds(), tls, serving.clone());
+        let bounds = Bounds { classes: self.classes.clone(), streams: MAX_STREAMS };
+        let accepting = serving::serve_with(listener, self.router.clone(), bounds, tls, serving.clone());
         let server = self.clients.spawn(accepting);
         let fatal = tokio::select! {
             // A failure must be returned even if the caller has already reacted to it with a shutdown.
@@ -366,10 +368,6 @@ fn max_connections() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let descriptors = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
     descriptors.saturating_sub(OWN_DESCRIPTORS).max(descriptors / 2).min(MAX_CONNECTIONS)
-}
-
-fn client_bounds() -> serving::Bounds {
-    serving::Bounds { connections: max_connections(), streams: MAX_STREAMS, refusal: api::no_place() }
 }
 
 async fn finish(mut server: JoinHandle<()>) -> Result<(), ServerError> {

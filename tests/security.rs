@@ -4,6 +4,7 @@ mod audience;
 mod backups;
 mod bad_input;
 mod certificates;
+mod classes;
 mod clients;
 mod clocks;
 mod embedded;

@@ -23,6 +23,7 @@ use crate::api::local::arrivals::Arrivals;
 use crate::api::local::assignment_polls::AssignmentPolls;
 use crate::api::local::control_nodes::ControlNodes;
 use crate::api::local::foreign_nodes::ForeignNodes;
+use crate::api::local::health_checks::HealthChecks;
 use crate::api::local::history::EarlierHistory;
 use crate::api::local::lowered::LoweredCache;
 use crate::api::local::map_cache::MapCache;
@@ -112,6 +113,7 @@ pub(crate) struct App {
     pub(crate) setup: Setup,
     pub(crate) settlements: Settlements,
     pub(crate) stalls: Stalls,
+    pub(crate) health_checks: HealthChecks,
     pub(crate) vector_count: VectorCountCache,
     pub(crate) lowered: LoweredCache,
     pub(crate) earlier_history: EarlierHistory,
@@ -165,6 +167,7 @@ impl App {
             setup,
             settlements: Settlements::default(),
             stalls: Stalls::default(),
+            health_checks: HealthChecks::default(),
             vector_count: VectorCountCache::default(),
             lowered: LoweredCache::default(),
             earlier_history: EarlierHistory::default(),
@@ -326,9 +329,9 @@ impl App {
     }
 
     /// Runs an assessment of health on a background thread. Its cost grows with the shards that have a problem. Assessments wait
-    /// for their turn, so they are never refused, and leave the other cores to leases.
+    /// for their class's turn, so they are never refused, and leave the other cores to leases.
     pub(crate) async fn assess<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = self.limits.assessing.clone().lock_owned().await;
+        let turn = self.limits.turn_for_assessment().await;
         let work = move || {
             let _turn = turn;
             work()

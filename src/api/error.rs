@@ -4,7 +4,6 @@
 //! the error and the request id into the body, so handlers don't need to know the request id.
 
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_protocol::wire::security::CHALLENGE;
@@ -289,22 +288,6 @@ pub(crate) fn not_bootstrapped() -> HttpError {
         ErrorCode::Rejected(RejectionCode::Founding),
         "the cluster is not bootstrapped yet: too few of its control nodes have found each other",
     )
-}
-
-/// Returns the raw 429 response for a connection over the limit. It is sent before anything is read from the connection.
-pub(crate) fn no_place() -> Bytes {
-    let error = HttpError::new(
-        ErrorCode::Overloaded,
-        "too many connections with requests in progress; nothing was done",
-    );
-    let body = serde_json::to_string(&error.problem("none")).unwrap_or_default();
-    let (status, retry_after_s) = (error.status(), error.retry_after_s().unwrap_or(1));
-    let head = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_JSON}\r\nretry-after: {retry_after_s}\r\nconnection: close\r\n\
-         content-length: {}\r\n\r\n",
-        body.len()
-    );
-    Bytes::from(head + &body)
 }
 
 impl IntoResponse for HttpError {

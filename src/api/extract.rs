@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use percent_encoding::percent_decode_str;
 use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::Revision;
@@ -67,11 +67,16 @@ impl Incoming<'_> {
     /// # Errors
     /// 400 if the segment is not UTF-8.
     pub(crate) fn path_id(&self) -> Result<Option<String>, HttpError> {
-        let mut segments = self.pattern.split('/').zip(self.parts.uri.path().split('/'));
-        let id = segments.find(|(pattern, _)| *pattern == "{id}");
-        let id = id.map(|(_, id)| percent_decode_str(id).decode_utf8().map(Cow::into_owned));
-        id.transpose().map_err(|_| HttpError::malformed("the path is not UTF-8"))
+        path_id(self.pattern, &self.parts.uri)
     }
+}
+
+/// Like [`Incoming::path_id`], for a request to the route with this `pattern`.
+pub(crate) fn path_id(pattern: &str, uri: &Uri) -> Result<Option<String>, HttpError> {
+    let mut segments = pattern.split('/').zip(uri.path().split('/'));
+    let id = segments.find(|(pattern, _)| *pattern == "{id}");
+    let id = id.map(|(_, id)| percent_decode_str(id).decode_utf8().map(Cow::into_owned));
+    id.transpose().map_err(|_| HttpError::malformed("the path is not UTF-8"))
 }
 
 /// A running handler.

@@ -1,10 +1,15 @@
 //! Limits on the number of concurrent API requests. Requests over a limit get 429, except where a field says that they wait.
+//!
+//! The listener's [`Classes`] divide connections, memory and CPU time among the classes of work. This module adds each class's
+//! permits. A request runs [`in_class`], so a handler takes the permits of its caller's class without knowing it.
 
 mod adaptive;
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use ruvector_cluster_process::serving::{Classes, SMALL_BODY_BYTES};
+use ruvector_cluster_security::Class;
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use self::adaptive::AdaptiveLimit;
 use crate::api::error::{ErrorCode, HttpError};
@@ -46,14 +51,6 @@ impl PermitKind {
         }
     }
 
-    /// Starts an empty reservation in the memory budget for this kind of request.
-    pub(crate) fn reservation(self, limits: &Limits) -> Reservation {
-        match self {
-            Self::Write | Self::LeaderRead => limits.body(),
-            Self::NodeWrite | Self::Registration => limits.node_body(),
-        }
-    }
-
     /// Acquires a permit.
     ///
     /// # Errors
@@ -70,49 +67,81 @@ impl PermitKind {
 /// A permit for one in-flight request.
 pub(crate) type Permit = OwnedSemaphorePermit;
 
+tokio::task_local! {
+    static CLASS: Class;
+}
+
+/// Runs `work` as part of `class`.
+pub(crate) fn in_class<F: Future>(class: Class, work: F) -> impl Future<Output = F::Output> {
+    CLASS.scope(class, work)
+}
+
+/// Returns the class of the running request, or `None` outside of one.
+pub(crate) fn current_class() -> Option<Class> {
+    CLASS.try_with(|class| *class).ok()
+}
+
+/// The permits of one class.
+struct Permits {
+    /// Each write holds a proposal or a forwarded call.
+    writes: Arc<Semaphore>,
+    max_writes: usize,
+    reads: Arc<Semaphore>,
+    plans: Arc<Semaphore>,
+    /// The bytes of bodies beyond [`SMALL_BODY_BYTES`]. A body counts from its first byte until the response.
+    bodies: Arc<Semaphore>,
+    assessing: Arc<Mutex<()>>,
+}
+
+impl Permits {
+    fn new(max_writes: usize, reads: usize, body_bytes: usize) -> Self {
+        Self {
+            writes: semaphore(max_writes),
+            max_writes,
+            reads: semaphore(reads),
+            plans: semaphore(MAX_PLANS),
+            bodies: semaphore(body_bytes),
+            assessing: Arc::default(),
+        }
+    }
+}
+
 /// The concurrency limits of a control node. Requests over a limit get 429 instead of queueing.
 pub(crate) struct Limits {
-    /// Each write holds a proposal or a forwarded call, and a part of [`BODIES_BYTES`].
-    writes: Arc<Semaphore>,
+    pub(crate) classes: Arc<Classes>,
+    of_clients: Permits,
+    of_operators: Permits,
+    of_cluster: Permits,
     pub(crate) adaptive: AdaptiveLimit,
-    node_writes: Arc<Semaphore>,
-    reads: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
     backups: Arc<Semaphore>,
-    plans: Arc<Semaphore>,
     what_ifs: Arc<Semaphore>,
     unknown_callers: Arc<Semaphore>,
-    bodies: Arc<Semaphore>,
-    node_bodies: Arc<Semaphore>,
-    /// Assessments of health wait for this.
-    pub(crate) assessing: Arc<Mutex<()>>,
     /// The bytes of reports that may be in flight. Further ones wait.
     reports: Semaphore,
     /// Heartbeats wait for one of these permits before they are forwarded.
     pub(crate) forwarded_heartbeats: Semaphore,
 }
 
-/// Sized for the heartbeats, reports and registrations of thousands of data nodes. They have a separate limit, so client load
-/// can't block lease renewal.
+/// Sized for the heartbeats, reports and registrations of thousands of data nodes.
 const MAX_NODE_WRITES: usize = 4_096;
+/// Clients only record backups and restores.
+const MAX_CLIENT_WRITES: usize = 64;
 /// A data node sends a slow heartbeat to the followers too. This bounds what they add to a slow leader's queue. It allows over
 /// 1,000 heartbeats per second even at a round trip of 200 ms.
 const MAX_FORWARDED_HEARTBEATS: usize = 256;
 /// About 2,000 reports, which are applied within 50 ms. More would only delay everything else in the log, until their senders give
 /// up and repeat them.
 const REPORTS_BYTES: usize = 256 << 10;
-/// Reads that are forwarded to the leader.
+/// Clients' reads that are forwarded to the leader.
 const MAX_SOFT_READS: usize = 1_024;
-/// Open watches and long polls. They may also use at most `STREAMS_PERCENT` of all connections, to leave some for other requests.
-const MAX_STREAMS: usize = 20_000;
-const STREAMS_PERCENT: usize = 75;
-/// The memory budget for client bodies above [`FREE_BODY_BYTES`]. A body counts from its first byte until the response.
-const BODIES_BYTES: usize = 128 << 20;
-/// The same budget for heartbeats, reports and registrations: 32 bodies of the maximum size.
+/// The same for each higher class. All forwarded requests together fit the 8,192 calls that a follower may have in flight.
+const MAX_OTHER_READS: usize = 512;
+/// The memory for the large bodies of clients, and separately of operators.
+const BODIES_BYTES: usize = 64 << 20;
+/// The same for heartbeats, reports and registrations: 32 bodies of the maximum size.
 const NODE_BODIES_BYTES: usize = 512 << 20;
-/// The part of each body that is exempt from the budgets. Most bodies are smaller, so large or slow ones can't block a heartbeat.
-/// The connection limit bounds the total.
-const FREE_BODY_BYTES: usize = 64 << 10;
+/// The memory for each class's unread responses.
+const RESPONSE_BYTES: usize = 256 << 20;
 /// Each backup pins a whole state, and walks it to validate and encode it.
 const MAX_BACKUPS: usize = 4;
 /// Each plan walks a whole state and holds a model of it.
@@ -125,23 +154,26 @@ const MAX_UNKNOWN_CALLERS: usize = 128;
 impl Limits {
     /// Creates the limits for a listener that accepts up to `connections` connections.
     pub(crate) fn new(connections: usize) -> Self {
-        let semaphore = |n| Arc::new(Semaphore::new(n));
-        let streams = MAX_STREAMS.min(connections.saturating_mul(STREAMS_PERCENT) / 100);
         Self {
-            writes: semaphore(adaptive::MAX),
+            classes: Classes::new(connections, RESPONSE_BYTES),
+            of_clients: Permits::new(MAX_CLIENT_WRITES, MAX_SOFT_READS, BODIES_BYTES),
+            of_operators: Permits::new(adaptive::MAX, MAX_OTHER_READS, BODIES_BYTES),
+            of_cluster: Permits::new(MAX_NODE_WRITES, MAX_OTHER_READS, NODE_BODIES_BYTES),
             adaptive: AdaptiveLimit::default(),
-            node_writes: semaphore(MAX_NODE_WRITES),
-            reads: semaphore(MAX_SOFT_READS),
-            streams: semaphore(streams),
             backups: semaphore(MAX_BACKUPS),
-            plans: semaphore(MAX_PLANS),
             what_ifs: semaphore(MAX_WHAT_IFS),
             unknown_callers: semaphore(MAX_UNKNOWN_CALLERS),
-            bodies: semaphore(BODIES_BYTES),
-            node_bodies: semaphore(NODE_BODIES_BYTES),
-            assessing: Arc::default(),
             reports: Semaphore::new(REPORTS_BYTES),
             forwarded_heartbeats: Semaphore::new(MAX_FORWARDED_HEARTBEATS),
+        }
+    }
+
+    /// Returns the permits of the running request's class. The node's own tasks count as an operator.
+    fn permits(&self) -> &Permits {
+        match current_class() {
+            Some(Class::Client | Class::Monitoring) => &self.of_clients,
+            Some(Class::Operator) | None => &self.of_operators,
+            Some(Class::Cluster) => &self.of_cluster,
         }
     }
 
@@ -151,8 +183,9 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub(crate) fn write_permit(&self, leads: bool) -> Result<Permit, HttpError> {
-        let permit = acquire(&self.writes, "writes")?;
-        let in_flight = adaptive::MAX - self.writes.available_permits();
+        let Permits { writes, max_writes, .. } = self.permits();
+        let permit = acquire(writes, "writes")?;
+        let in_flight = max_writes - writes.available_permits();
         if leads && in_flight > self.adaptive.limit() { Err(too_many("writes")) } else { Ok(permit) }
     }
 
@@ -166,7 +199,7 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub(crate) fn node_write_permit(&self) -> Result<Permit, HttpError> {
-        acquire(&self.node_writes, "heartbeats, reports and registrations")
+        acquire(&self.of_cluster.writes, "heartbeats, reports and registrations")
     }
 
     /// Waits until a request with this many bytes of reports may be proposed or forwarded.
@@ -179,15 +212,12 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub(crate) fn read_permit(&self) -> Result<Permit, HttpError> {
-        acquire(&self.reads, "reads")
+        acquire(&self.permits().reads, "reads")
     }
 
-    /// Acquires a permit for a watch or a long poll.
-    ///
-    /// # Errors
-    /// 429 when all are taken.
-    pub(crate) fn stream_permit(&self) -> Result<Permit, HttpError> {
-        acquire(&self.streams, "watches and long polls")
+    /// Waits until no other assessment of this class runs.
+    pub(crate) async fn turn_for_assessment(&self) -> OwnedMutexGuard<()> {
+        self.permits().assessing.clone().lock_owned().await
     }
 
     /// Acquires a permit for a plan.
@@ -195,7 +225,7 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub(crate) fn plan_permit(&self) -> Result<Permit, HttpError> {
-        acquire(&self.plans, "plans")
+        acquire(&self.permits().plans, "plans")
     }
 
     /// Acquires a permit for a what-if plan, which also needs one for a plan.
@@ -214,14 +244,9 @@ impl Limits {
         acquire(&self.backups, "backups")
     }
 
-    /// Starts an empty reservation for the body of a client request.
+    /// Starts an empty reservation for a body.
     pub(crate) fn body(&self) -> Reservation {
-        Reservation::new(&self.bodies)
-    }
-
-    /// Starts an empty reservation for the body of a heartbeat, reports or a registration.
-    pub(crate) fn node_body(&self) -> Reservation {
-        Reservation::new(&self.node_bodies)
+        Reservation { budget: self.permits().bodies.clone(), held: None, len: 0 }
     }
 }
 
@@ -233,18 +258,14 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    fn new(budget: &Arc<Semaphore>) -> Self {
-        Self { budget: budget.clone(), held: None, len: 0 }
-    }
-
     /// Reserves `bytes` more.
     ///
     /// # Errors
     /// 429 if the budget is exhausted.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), HttpError> {
-        let counted = self.len.saturating_sub(FREE_BODY_BYTES);
+        let counted = self.len.saturating_sub(SMALL_BODY_BYTES);
         self.len = self.len.saturating_add(bytes);
-        let more = self.len.saturating_sub(FREE_BODY_BYTES) - counted;
+        let more = self.len.saturating_sub(SMALL_BODY_BYTES) - counted;
         if more == 0 {
             return Ok(());
         }
@@ -262,6 +283,10 @@ impl Reservation {
         }
         Ok(())
     }
+}
+
+fn semaphore(permits: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(permits))
 }
 
 fn acquire(permits: &Arc<Semaphore>, what: &str) -> Result<Permit, HttpError> {
@@ -293,6 +318,18 @@ mod tests {
             |leads| (0..).map_while(|_| limits.write_permit(leads).ok()).collect::<Vec<Permit>>().len();
         assert_eq!(permits(false), adaptive::MAX);
         assert!(permits(true) < 100);
+    }
+
+    #[tokio::test]
+    async fn clients_leave_the_permits_of_higher_classes() {
+        let limits = Limits::new(100);
+        let take = || [limits.write_permit(true), limits.read_permit(), limits.plan_permit()];
+        let _held =
+            in_class(Class::Client, async { Vec::from_iter((0..MAX_SOFT_READS).map(|_| take())) }).await;
+        assert!(in_class(Class::Client, async { take() }).await.iter().all(Result::is_err));
+        for class in [Class::Operator, Class::Cluster] {
+            assert!(in_class(class, async { take() }).await.iter().all(Result::is_ok));
+        }
     }
 
     /// Otherwise a flood of writes could delay a registration until the node's old lease has expired.

@@ -5,8 +5,10 @@
 
 pub(crate) mod arrivals;
 pub(crate) mod assignment_polls;
+pub(crate) mod batches;
 pub(crate) mod control_nodes;
 pub(crate) mod foreign_nodes;
+pub(crate) mod health_checks;
 pub(crate) mod history;
 pub(crate) mod lowered;
 pub(crate) mod map_cache;

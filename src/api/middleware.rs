@@ -1,6 +1,6 @@
 //! The steps that every request passes through before and after its handler. The names below are submodules.
 //!
-//! 1. `observe` assigns the request id.
+//! 1. `observe` assigns the request id. `classify` decides its class of work, whose share it takes for steps 2 to 7.
 //! 2. A node without security rejects a caller outside its audience. Any node rejects a request that is meant for another cluster
 //!    (`local/foreign_nodes.rs`).
 //! 3. `cross_origin` rejects requests from web pages of other origins.
@@ -18,22 +18,28 @@
 
 mod authorization;
 mod body;
+mod classify;
 mod cross_origin;
 mod limited_token;
 mod observe;
 mod to_leader;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{ConnectInfo, MatchedPath, Request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::on;
+use axum::{Json, Router};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use http::StatusCode;
 use http::request::Parts;
+use ruvector_cluster_process::serving::{Resource, Work};
 use ruvector_cluster_protocol::origin::AllowedOrigins;
+use ruvector_cluster_security::Class;
+use serde_json::json;
 
 use self::authorization::Authorization;
 use self::body::RequestBody;
@@ -42,7 +48,7 @@ use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::limits::BODY_LIMIT_BYTES;
+use crate::api::limits::{BODY_LIMIT_BYTES, in_class};
 use crate::api::local::foreign_nodes::check_early_write;
 use crate::api::parameters::Params;
 use crate::api::route::{AnsweredBy, Query, Route};
@@ -99,8 +105,7 @@ impl axum::handler::Handler<(), Arc<App>> for Endpoint {
         let mut body = RequestBody::new(&parts.headers, body);
         Box::pin(async move {
             let observation = Observation::start(&app, self.target.pattern(&parts), &parts);
-            let result = self.serve(&app, &parts, &mut body, &observation).await;
-            let mut response = result.unwrap_or_else(HttpError::into_response);
+            let mut response = self.serve_in_class(&app, &parts, &mut body, &observation).await;
             if body.needs_discarding(response.status()) {
                 Box::pin(body.discard()).await;
             }
@@ -111,6 +116,37 @@ impl axum::handler::Handler<(), Arc<App>> for Endpoint {
 }
 
 impl Endpoint {
+    async fn serve_in_class(
+        &self,
+        app: &Arc<App>,
+        parts: &Parts,
+        body: &mut RequestBody,
+        observation: &Observation,
+    ) -> Response {
+        let mut work = Work { class: Class::Client, is_wait: false, body_bytes: body.length() };
+        if let Target::Route(route) = self.target {
+            work.class = classify::class_of(app, route, parts);
+            work.is_wait = classify::is_wait(route, parts);
+        }
+        let classes = &app.limits.classes;
+        let admitted = match classes.admit(work, parts, || classify::identify(app, parts)).await {
+            Ok(admitted) => admitted,
+            // This costs no more than a refusal, for which a supervisor would restart the node.
+            Err(_) if parts.uri.path() == "/livez" => {
+                return Json(json!({ "status": "ok" })).into_response();
+            }
+            Err(full) => return HttpError::new(ErrorCode::Overloaded, full.to_string()).into_response(),
+        };
+        let serving = pin!(in_class(work.class, self.serve(app, parts, body, observation)));
+        let response = admitted.run(serving).await.unwrap_or_else(HttpError::into_response);
+        // A refusal that the leader has sent has no such extension.
+        let is_refused = response.status() == StatusCode::TOO_MANY_REQUESTS;
+        if is_refused && response.extensions().get::<HttpError>().is_some() {
+            classes.note_refusal(work.class, Resource::Permits);
+        }
+        response
+    }
+
     async fn serve(
         &self,
         app: &Arc<App>,

@@ -8,8 +8,9 @@
 use std::any::type_name;
 use std::sync::LazyLock;
 
-use axum::Json;
+use axum::response::IntoResponse;
 use axum::routing::MethodFilter;
+use http::header;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, DebugReport, HealthReport, NodeDetails};
 use ruvector_cluster_protocol::wire::security::{
     CertificateRequest, CreateTokenRequest, EnforceRequest, RosterResponse, SecurityReport, SecurityStatus,
@@ -261,7 +262,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/ui/{id}",                      Anyone,   Any,                  Ignored, () => File, dashboard::file;
 };
 
-async fn document() -> Json<&'static Value> {
-    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| openapi::document(ROUTES));
-    Json(&DOCUMENT)
+async fn document() -> impl IntoResponse {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| openapi::document(ROUTES).to_string());
+    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str())
 }

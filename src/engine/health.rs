@@ -34,6 +34,7 @@ pub(crate) mod drain_plan;
 pub(crate) mod drains;
 mod failed_migrations;
 pub(crate) mod foreign_nodes;
+pub(crate) mod full_classes;
 mod indexes;
 pub(crate) mod issue;
 mod memory;

@@ -24,7 +24,9 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{CollectionDisk, DiskReport, HeartbeatRequest, MemoryReport, SlowPeer};
+use ruvector_cluster_protocol::wire::{
+    Class, CollectionDisk, DiskReport, FullClass, HeartbeatRequest, MemoryReport, SlowPeer,
+};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::engine::metadata::Metadata;
@@ -114,6 +116,8 @@ pub(crate) struct Details {
     pub(crate) version: Option<Arc<str>>,
     /// Whether the node enforces a `min_in_sync` that is a number, but not `auto`.
     pub(crate) ignores_auto: bool,
+    /// The classes of work that have used up their share on the node.
+    pub(crate) full_classes: Vec<FullClass>,
 }
 
 fn bounded_version(text: &str) -> Arc<str> {
@@ -175,6 +179,7 @@ impl NodeReport {
                 index_version: beat.index_version.as_deref().map(bounded_version),
                 version: beat.version.as_deref().map(bounded_version),
                 ignores_auto: beat.enforces_min_in_sync && !beat.shard_minimums,
+                full_classes: beat.full_classes.iter().take(Class::ALL.len()).map(bounded_class).collect(),
             },
         }
     }
@@ -201,7 +206,8 @@ impl NodeReport {
             has_stopped: _,
             details,
         } = self;
-        let Details { storage, collections, index_version, version: _, ignores_auto: _ } = details;
+        let Details { storage, collections, index_version, version: _, ignores_auto: _, full_classes: _ } =
+            details;
         if index_version.is_none() {
             index_version.clone_from(&previous.details.index_version);
         }
@@ -253,6 +259,15 @@ impl NodeReport {
 /// Drops the ratios of 0, which stand for a missing or negative number, and would make every copy fit on every disk.
 fn bounded_ratios(listed: &[CollectionDisk]) -> Vec<CollectionDisk> {
     listed.iter().filter(|entry| entry.ratio.0 > 0).take(MAX_LISTED).copied().collect()
+}
+
+fn bounded_class(full: &FullClass) -> FullClass {
+    let mut callers: Vec<_> = full.callers.iter().take(FullClass::MAX_CALLERS).cloned().collect();
+    for caller in &mut callers {
+        caller.address = one_line(&caller.address);
+        caller.identity = caller.identity.as_deref().map(one_line);
+    }
+    FullClass { class: one_line(&full.class), resource: one_line(&full.resource), callers }
 }
 
 fn bounded_disk(mut disk: DiskReport) -> DiskReport {

@@ -17,8 +17,8 @@ const TO_CLIENTS: usize = 3_000;
 const TO_PEERS: usize = 600;
 /// The number of heartbeats. At ten per second, they span more than a lease.
 const HEARTBEATS: usize = 30;
-/// The limit on watches and long polls that follows from that many connection permits.
-const WATCHES: usize = 768;
+/// The limit on clients' watches and long polls that follows from that many connection permits.
+const WATCHES: usize = 512;
 /// The number of watches requested beyond that limit.
 const TOO_MANY: usize = 20;
 
@@ -97,7 +97,7 @@ async fn thousands_of_idle_connections_lock_out_neither_a_heartbeat_nor_a_peer()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_beyond_the_limit_is_refused_and_a_heartbeat_is_not() {
+async fn a_watch_beyond_the_limit_is_refused_and_data_nodes_and_health_are_not() {
     let _alone = crate::ALONE.lock().await;
     allow_many_files();
     let (cluster, _process) = start_with_few_descriptors(1);
@@ -122,12 +122,29 @@ async fn a_watch_beyond_the_limit_is_refused_and_a_heartbeat_is_not() {
         assert_eq!(problem["code"], "overloaded", "{problem}");
     }
     assert!(waiting.try_join_next().is_none(), "a watch ended early");
+    let health: Value = api.get_as("/v1/health?wait_for=healthy&wait_ms=1").await.unwrap();
+    let full = health["reasons"].as_array().unwrap().iter().find(|reason| reason["code"] == "class_full");
+    let expected = "the client class has used up its watches and long polls; held by 127.0.0.1 (";
+    assert!(full.unwrap()["detail"].as_str().unwrap().contains(expected), "{health}");
+    let metrics = http.get(format!("{}/metrics", api.base())).send().await.unwrap().text().await.unwrap();
+    assert!(metrics.contains(r#"ruvector_cluster_class_full{class="client"} 1"#), "{metrics}");
+    // A data node's long polls are admitted, although this one is not registered yet.
+    let assignments = api.send("GET", "/v1/nodes/d1/assignments?wait_ms=1", &[], None).await.unwrap();
+    assert_eq!(assignments.status, 404);
+    let changes = format!("/v1/map/changes?from={from}&wait_ms=1");
+    assert_eq!(api.send("GET", &changes, &[("x-node-id", "d1")], None).await.unwrap().status, 200);
+    assert_eq!(api.send("GET", &changes, &[], None).await.unwrap().status, 429);
     let body = json!({"addr": "127.0.0.1:1", "store_id": "s"});
     let registered: Value = api.put_as("/v1/nodes/d1", &body).await.unwrap();
-    let beat =
-        json!({"incarnation": registered["incarnation"], "installed_revision": registered["revision"]});
+    let beat = json!({
+        "incarnation": registered["incarnation"],
+        "installed_revision": registered["revision"],
+        "full_classes": [{"class": "client", "resource": "connections"}],
+    });
     let granted: Value = api.post_as("/v1/nodes/d1/heartbeat", &beat).await.unwrap();
     assert!(granted["lease_ms"].as_u64().unwrap() > 0, "{granted}");
+    let health: Value = api.get_as("/v1/health").await.unwrap();
+    assert!(health.to_string().contains("d1 refuses requests: the client class"), "{health}");
     // All watches deliver the registration, and then release their permits.
     while let Some(response) = waiting.join_next().await {
         assert_eq!(response.unwrap().unwrap().status().as_u16(), 200);

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use ruvector_cluster_protocol::wire::RepairSource;
+use ruvector_cluster_security::ClassUsage;
 
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
@@ -82,6 +83,14 @@ pub async fn remove_copies<N: NodeStore>(
     shards: &BTreeSet<ShardId>,
 ) -> Option<Vec<Arc<N::Copy>>> {
     copies.remove(shards).await
+}
+
+/// Makes `node` report the classes of work of its HTTP server, in its heartbeats and its metrics.
+pub fn report_classes<S: ShardStore>(
+    node: &DataNode<S>,
+    usage: impl Fn() -> Vec<ClassUsage> + Send + Sync + 'static,
+) {
+    node.inner.for_agent.class_usage.get_or_init(|| Box::new(usage));
 }
 
 /// Makes `node` log the searches that take `threshold_ms` or longer.

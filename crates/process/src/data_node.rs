@@ -1,16 +1,25 @@
-//! Sets up a data node's process with default logging, signal handling and connection limits.
+//! Sets up a data node's process with default logging, signal handling and connection limits, and assigns its requests to
+//! the classes of work.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
-use bytes::Bytes;
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, header};
 use rustix::process::{Resource, getrlimit};
-use ruvector_cluster_security::Credentials;
+use ruvector_cluster_security::{Class, Credentials, Need, Peer, now_ms};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::log::{Format, Log};
-use crate::serving::{self, Bounds, Tls};
+use crate::serving::{self, Bounds, Classes, Full, Tls, Work};
 pub use crate::starting::StartingListener;
 use crate::{filter, signals};
 
@@ -18,11 +27,11 @@ use crate::{filter, signals};
 const MAX_CONNECTIONS: usize = 40_000;
 /// The maximum number of concurrent requests per HTTP/2 connection, which is hyper's default.
 const MAX_STREAMS: u32 = 200;
-/// The problem document (RFC 9457) for a connection that gets no slot.
-const OVERLOADED: &str = concat!(
-    r#"{"type":"urn:ruvector-cluster:problem:overloaded","title":"overloaded","status":429,"code":"overloaded","#,
-    r#""detail":"too many connections with requests in progress; nothing was done","retryable":true,"request_id":"none"}"#
-);
+/// The memory for a class's unread responses. It exceeds the JSON of all points that `vector-node` allows its tenants to fetch at
+/// once, so that one tenant can't fill it.
+const RESPONSE_BYTES: usize = 1 << 30;
+/// How long the body of a refused request is read, so that its sender can read the response.
+const DISCARD_WITHIN: Duration = Duration::from_secs(10);
 
 /// The log and the signal handlers of this process. Dropping it flushes the log.
 #[derive(Debug)]
@@ -91,15 +100,92 @@ pub async fn serve_started(
     credentials: Option<Credentials>,
     closing: CancellationToken,
 ) -> io::Result<()> {
-    let (listener, waiting) = listener.into_parts();
+    serve_classes(listener, router, credentials, classes(), closing).await
+}
+
+/// Creates the shares of a data node's listener.
+#[doc(hidden)]
+pub fn classes() -> Arc<Classes> {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-    let connections = files.map_or(MAX_CONNECTIONS, |files| (files / 2).min(MAX_CONNECTIONS));
-    let refusal = Bytes::from(format!(
-        "HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
-         connection: close\r\ncontent-length: {}\r\n\r\n{OVERLOADED}",
-        OVERLOADED.len()
-    ));
-    let bounds = Bounds { connections, streams: MAX_STREAMS, refusal };
+    Classes::new(files.map_or(MAX_CONNECTIONS, |files| (files / 2).min(MAX_CONNECTIONS)), RESPONSE_BYTES)
+}
+
+/// As [`serve_started`], for a node that reports the use of its `classes`.
+///
+/// # Errors
+/// As `serve`.
+#[doc(hidden)]
+pub async fn serve_classes(
+    listener: StartingListener,
+    router: Router,
+    credentials: Option<Credentials>,
+    classes: Arc<Classes>,
+    closing: CancellationToken,
+) -> io::Result<()> {
+    let (listener, waiting) = listener.into_parts();
+    let router = admitting(router, classes.clone(), credentials.clone());
+    let bounds = Bounds { classes, streams: MAX_STREAMS };
     serving::serve_after(waiting, listener, router, bounds, credentials.map(Tls::ForClients), closing).await;
     Ok(())
+}
+
+/// Makes each request of `router` take its class's share first.
+pub(crate) fn admitting(router: Router, classes: Arc<Classes>, credentials: Option<Credentials>) -> Router {
+    router.layer(from_fn_with_state(Arc::new(Admission { classes, credentials }), admit))
+}
+
+struct Admission {
+    classes: Arc<Classes>,
+    credentials: Option<Credentials>,
+}
+
+/// Returns the class of a path, and the permission that a caller needs to enter it.
+fn class_of(path: &str) -> (Class, Need) {
+    // A request that another node forwards for its client remains a client's.
+    let is_forwarded = || ["/reads", "/writes", "/search"].iter().any(|call| path.ends_with(call));
+    match path {
+        "/livez" | "/readyz" | "/metrics" | "/v1/stats" => (Class::Monitoring, Need::Anyone),
+        "/v1/debug" => (Class::Operator, Need::Admin),
+        _ if path.starts_with("/peer/v1/") && !is_forwarded() => (Class::Cluster, Need::DataNode),
+        _ => (Class::Client, Need::Anyone),
+    }
+}
+
+/// Middleware that runs a request within the share of its class.
+async fn admit(State(admission): State<Arc<Admission>>, request: Request, next: Next) -> Response {
+    let (head, body) = request.into_parts();
+    let roster = || admission.credentials.as_ref().map(Credentials::roster);
+    let proof = || Peer::proof(&head.headers, &head.extensions);
+    let (class, need) = class_of(head.uri.path());
+    let class = class.for_caller(need, |need| match roster() {
+        Some(roster) if roster.enforced => roster.judge_in(None, &proof(), need, None, now_ms()).is_ok(),
+        Some(_) | None => true,
+    });
+    let work = Work { class, is_wait: false, body_bytes: body.size_hint().upper() };
+    let identify = || roster()?.identify(&proof(), now_ms()).ok();
+    let admitted = admission.classes.admit(work, &head, identify).await;
+    match admitted {
+        Ok(admitted) => admitted.run(pin!(next.run(Request::from_parts(head, body)))).await,
+        // This costs no more than a refusal, for which a supervisor would restart the node.
+        Err(_) if head.uri.path() == "/livez" => next.run(Request::from_parts(head, Body::empty())).await,
+        // This client sends its body only when it is asked to.
+        Err(full) if head.headers.contains_key(header::EXPECT) => refusal(full),
+        Err(full) => {
+            tokio::time::timeout(DISCARD_WITHIN, discard(body)).await.unwrap_or_default();
+            refusal(full)
+        }
+    }
+}
+
+async fn discard(mut body: Body) {
+    while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
+}
+
+/// Returns the problem document (RFC 9457) for a request whose class is full.
+fn refusal(full: Full) -> Response {
+    let problem = format!(
+        r#"{{"type":"urn:ruvector-cluster:problem:overloaded","title":"overloaded","status":429,"code":"overloaded","detail":"{full}","retryable":true,"request_id":"none"}}"#
+    );
+    let headers = [(header::CONTENT_TYPE, "application/problem+json"), (header::RETRY_AFTER, "1")];
+    (StatusCode::TOO_MANY_REQUESTS, headers, problem).into_response()
 }

@@ -1,18 +1,20 @@
 //! Builds the response to a scrape of `/metrics`, including the build, process and disk metrics that all nodes expose.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 use prometheus_client::encoding::text::encode_registry;
-use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
+use ruvector_cluster_security::ClassUsage;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -108,6 +110,39 @@ impl Scrape {
             family.get_or_create(&labels.into_iter().zip(texts.map(str::to_owned)).collect()).set(value);
         }
         self.add(name, help, family);
+    }
+
+    /// Adds what each class of work holds on this node.
+    pub fn add_classes(&mut self, all: &[ClassUsage]) {
+        let mut each = |name: &str, help: &str, value: fn(&ClassUsage) -> u64| {
+            self.gauges(
+                name,
+                help,
+                ["class"],
+                all.iter().map(|one| ([one.class.as_str()], value(one) as f64)),
+            );
+        };
+        each("class_connections", "Connections of each class of work", |one| one.connections);
+        each("class_memory_bytes", "Memory for the requests and unread responses of each class", |one| {
+            one.memory_bytes
+        });
+        each("class_full", "1 while a class has used up its share, and for 30 s afterwards", |one| {
+            one.full.is_some().into()
+        });
+        let refused = Family::<Vec<(&'static str, &'static str)>, Counter>::default();
+        for one in all {
+            refused.get_or_create(&vec![("class", one.class.as_str())]).inc_by(one.refused);
+        }
+        self.add("class_refused_requests", "Requests that got 429 because their class was full", refused);
+        // The metrics may be open to anyone, so they name no token.
+        let mut held = BTreeMap::<[&str; 2], f64>::new();
+        for full in all.iter().filter_map(|one| one.full.as_ref()) {
+            for caller in &full.callers {
+                *held.entry([&full.class, &caller.address]).or_default() += caller.held as f64;
+            }
+        }
+        let help = "Open requests and idle connections of the largest callers of a full class";
+        self.gauges("class_held", help, ["class", "address"], held);
     }
 
     /// Encodes the metrics as OpenMetrics text, without the final `# EOF` line.

@@ -69,6 +69,7 @@ pub use problem::*;
 pub use registration::*;
 pub use resources::{NodeResources, ResourceUse, Resources};
 pub use route::*;
+pub use ruvector_cluster_security::{Class, ClassCaller, FullClass};
 pub use serving::*;
 pub use settings::*;
 pub use shard::*;

@@ -9,6 +9,7 @@
 //! | calls between nodes, with or without TLS | [`PeerClient`] |
 //! | authentication and authorization | [`Peer::proof`] gets the credentials, and [`Roster::judge`] (pure) checks them |
 //! | callers that don't authenticate | [`Audience`], [`Gate`] |
+//! | who may enter a class of work | [`Class`] |
 //! | secrets in messages | [`redact`] |
 //!
 //! Invariants:
@@ -25,6 +26,7 @@ mod audit;
 mod authority;
 mod causes;
 mod certificate;
+mod class;
 mod connect;
 mod credentials;
 mod directory;
@@ -52,6 +54,7 @@ pub use audience::{Audience, CallerAddress, Gate};
 pub use audit::{Audit, Refused};
 pub use authority::{Authority, Issued, NodeKey, Stage};
 pub use certificate::{Validity, now_ms};
+pub use class::{Class, ClassCaller, ClassUsage, FullClass};
 pub use credentials::Credentials;
 pub use directory::SecurityDir;
 pub use error::SecurityError;

@@ -16,8 +16,8 @@ use ruvector_cluster_data_node::node::{
     self, DataDirError, DataNode, NodeConfig, OpenError, SecurityConfig, ShardStore,
 };
 use ruvector_cluster_data_node::security::NodeSecurity;
-use ruvector_cluster_data_node::unstable::set_slow_search_ms;
-use ruvector_cluster_process::data_node::{StartingListener, serve_started};
+use ruvector_cluster_data_node::unstable::{report_classes, set_slow_search_ms};
+use ruvector_cluster_process::data_node::{StartingListener, classes, serve_classes};
 use ruvector_cluster_process::supervisor;
 use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_security::OwnCertificate;
@@ -142,7 +142,10 @@ pub async fn serve<S: ShardStore>(
         set_slow_search_ms(&node, threshold_ms);
     }
     let credentials = node.credentials();
-    let server = serve_started(listener, routes(node), credentials, task.closing());
+    let classes = classes();
+    let reported = classes.clone();
+    report_classes(&node, move || reported.usage());
+    let server = serve_classes(listener, routes(node), credentials, classes, task.closing());
     Ok(task.run(shutdown, server).await.map_err(with_option_names)?)
 }
 

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use ruvector_cluster_process::serving::{self, Bounds, Tls};
+use ruvector_cluster_process::serving::{self, Bounds, Classes, Tls};
 use ruvector_cluster_security::{Gate, Peer};
 use tokio_util::sync::CancellationToken;
 
@@ -49,7 +49,8 @@ pub(super) async fn listen(
         .route("/peer/v1/{kind}", post(receive))
         .layer(DefaultBodyLimit::max(MESSAGE_LIMIT_BYTES))
         .with_state(Server { handler, gate, closed: closed.clone() });
-    let bounds = Bounds { connections: MAX_CONNECTIONS, streams: MAX_STREAMS, refusal: Bytes::new() };
+    // Only control nodes use this port, so no request enters a class, and none is refused.
+    let bounds = Bounds { classes: Classes::new(MAX_CONNECTIONS, usize::MAX), streams: MAX_STREAMS };
     tokio::spawn(serving::serve_with(listener, router, bounds, tls, closed.clone()));
     Ok(Listening::new(addr, closed.drop_guard()))
 }

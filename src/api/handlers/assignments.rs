@@ -14,7 +14,6 @@ use tokio::sync::watch;
 
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
-use crate::api::limits::Permit;
 use crate::api::local::assignment_polls::has_update;
 use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::response;
@@ -37,7 +36,6 @@ pub(crate) async fn assignments(
     };
     let since = Revision(params.integer("since")?.unwrap_or(0));
     let wait = params.wait()?;
-    let permit = app.limits.stream_permit()?;
     let state = app.read(&params).await?;
     // A stale read may lack the state merely because this control node lags.
     let seen =
@@ -53,7 +51,7 @@ pub(crate) async fn assignments(
     // A waiting request must not pin a state.
     drop(state);
     if wants_stream(&headers) {
-        return Ok(stream(app, subscription, since, permit));
+        return Ok(stream(app, subscription, since));
     }
     if !wait.is_zero() && since > Revision(0) {
         let mut waiting = Waiting { app: app.clone(), node: Some(subscription.node.clone()) };
@@ -130,12 +128,11 @@ struct Updates {
     wakeups: watch::Receiver<()>,
     sent: Revision,
     first: bool,
-    _permit: Permit,
 }
 
-fn stream(app: Arc<App>, subscription: Subscription, since: Revision, permit: Permit) -> Response {
+fn stream(app: Arc<App>, subscription: Subscription, since: Revision) -> Response {
     let wakeups = app.news.clone();
-    let updates = Updates { app, subscription, wakeups, sent: since, first: true, _permit: permit };
+    let updates = Updates { app, subscription, wakeups, sent: since, first: true };
     response::stream(events(updates))
 }
 

@@ -15,12 +15,11 @@ use ruvector_cluster_protocol::wire::{
 use tokio::time::Instant;
 
 use crate::api::app::App;
-use crate::api::error::{ErrorCode, HttpError};
+use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::driver::run_blocking;
 use crate::engine::admission::collections::{
     check_known_fields, check_look_up, plan_aliases, plan_creation, plan_drop, plan_update,
 };
@@ -48,7 +47,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let state = app.read(&params).await?;
     let rows =
         state.collections().filter(|row| Some(row.id) > after && (has_dropped || !row.is_dropped)).collect();
-    let collections = described(&app, &state, rows).await?;
+    let collections = described(&app, &state, rows).await;
     page.list(state.revision(), "collections", collections.into_iter(), |last| last.record.id.to_string())
 }
 
@@ -61,7 +60,6 @@ pub(crate) async fn get(
 ) -> HandlerResult {
     let (wait, consistency) = (params.wait()?, params.consistency()?);
     let (deadline, mut pause) = (Instant::now() + wait, FIRST_PAUSE);
-    let _permit = (!wait.is_zero()).then(|| app.limits.stream_permit()).transpose()?;
     // Resolved once, so that a wait stays with its collection if the name moves on.
     let id = {
         let state = app.read(&params).await?;
@@ -111,7 +109,7 @@ pub(super) async fn health(
     }
     let state = app.published();
     let view = app.leader_view().or_else(|| (consistency == Consistency::Stale).then(Arc::default))?;
-    run_blocking(move || Assessor::new(&state, &view).assess(&row)).await.ok()
+    Some(app.assess(move || Assessor::new(&state, &view).assess(&row)).await)
 }
 
 fn ends_wait(collection: &Collection, consistency: Consistency) -> bool {
@@ -207,7 +205,7 @@ pub(crate) async fn aliases(State(app): State<Arc<App>>, write: Write<AliasesReq
     rows.sort_by_key(|row| row.id);
     rows.dedup_by_key(|row| row.id);
     let mut response = AliasesResponse::default();
-    response.collections = described(&app, &state, rows).await?;
+    response.collections = described(&app, &state, rows).await;
     response::ok(revision, &response)
 }
 
@@ -239,15 +237,11 @@ fn respond(status: StatusCode, revision: Revision, collection: &Collection) -> H
 }
 
 async fn one(app: &App, state: &Arc<Metadata>, row: Arc<CollectionRow>) -> Result<Collection, HttpError> {
-    described(app, state, vec![row]).await?.pop().ok_or_else(|| HttpError::unexpected("a collection"))
+    described(app, state, vec![row]).await.pop().ok_or_else(|| HttpError::unexpected("a collection"))
 }
 
 /// Adds the soft fields, which are null on a follower. That visits each shard, so it runs on another thread.
-async fn described(
-    app: &App,
-    state: &Arc<Metadata>,
-    rows: Vec<Arc<CollectionRow>>,
-) -> Result<Vec<Collection>, HttpError> {
+async fn described(app: &App, state: &Arc<Metadata>, rows: Vec<Arc<CollectionRow>>) -> Vec<Collection> {
     let (state, view, reports) = (Arc::clone(state), app.leader_view(), app.coordinator.collection_reports());
     let describe_all = move || {
         let assessor = view.as_deref().map(|view| Assessor::new(&state, view));
@@ -259,9 +253,7 @@ async fn described(
         };
         rows.iter().map(with_health).collect()
     };
-    let failed =
-        |error| HttpError::new(ErrorCode::Internal, format!("cannot describe the collections: {error}"));
-    let mut collections: Vec<Collection> = run_blocking(describe_all).await.map_err(failed)?;
+    let mut collections: Vec<Collection> = app.assess(describe_all).await;
     app.settlements.confirm(&mut collections).await;
-    Ok(collections)
+    collections
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::operator::{HealthReport, Moving};
+use ruvector_cluster_protocol::wire::operator::HealthReport;
 use ruvector_cluster_protocol::wire::{HealthStatus, Member};
 use ruvector_cluster_raft::{Phase, REMOVED};
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ use crate::api::handlers::collections;
 use crate::api::handlers::members;
 use crate::api::handlers::new_leader;
 use crate::api::handlers::security;
+use crate::api::local::health_checks::HealthCheck;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
@@ -52,11 +53,13 @@ pub(crate) async fn health(State(app): State<Arc<App>>, params: Params) -> Handl
         }
     };
     let (wait, consistency) = (params.wait()?, params.consistency()?);
-    let _permit = app.limits.stream_permit()?;
     let deadline = Instant::now() + wait;
     loop {
         let (revision, assessment) = match consistency {
-            Consistency::Stale => assess_locally(&app).await,
+            Consistency::Stale => {
+                let own = app.clone();
+                app.health_checks.stale.join(Box::pin(async move { assess_locally(&own).await })).await
+            }
             Consistency::Linearizable => {
                 let checked = check(&app).await;
                 (checked.state.revision(), checked.health)
@@ -96,19 +99,14 @@ async fn of_collection(
     Ok(assessment::narrow(&state, &row, report, from_leader))
 }
 
-/// The result of one health check.
-pub(crate) struct HealthCheck {
-    pub(crate) state: Arc<Metadata>,
-    /// Names a leader only if a quorum has confirmed it.
-    pub(crate) health: Assessment,
-    pub(crate) members: Vec<Member>,
-    /// One entry per member. `None` if the member didn't respond.
-    pub(crate) reports: Vec<Option<SelfReport>>,
-    pub(crate) moving: Moving,
+/// Checks health, together with the other requests that wait for that.
+pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
+    let own = app.clone();
+    app.health_checks.linearizable.join(Box::pin(async move { run_check(&own).await })).await
 }
 
 /// Queries the leader, and then the control nodes that the leader is in contact with. Without a leader, queries all of them.
-pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
+async fn run_check(app: &Arc<App>) -> HealthCheck {
     let query = async {
         let confirmed = tokio::time::timeout(LEADER_TIMEOUT, app.node.read_index()).await;
         confirmed.map_err(|_| HttpError::no_leader())??;

@@ -43,7 +43,6 @@ pub(crate) async fn changes(
 ) -> HandlerResult {
     let from = params.cached_revision()?;
     let wait = params.wait()?;
-    let _permit = app.limits.stream_permit()?;
     bootstrapped(&app.published())?;
     check_not_of_predecessor(&app.published(), from)?;
     if app.published().map_revision() > from {

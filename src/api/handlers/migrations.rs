@@ -98,7 +98,6 @@ pub(crate) async fn get(
     let mut state = app.read(&params).await?;
     let mut row = state.migration(id).ok_or_else(|| not_found(id))?;
     if !row.phase.is_ended() && !wait.is_zero() {
-        let _permit = app.limits.stream_permit()?;
         let ended = app.wait_until(wait, |state| state.migration(id).is_none_or(|row| row.phase.is_ended()));
         state = app.long_poll(params.consistency()?, ended).await?;
         row = state.migration(id).ok_or_else(|| compacted(id))?;

@@ -94,7 +94,6 @@ pub(crate) async fn get(
         }
     };
     let (deadline, consistency) = (Instant::now() + wait, params.consistency()?);
-    let _permit = (!wait.is_zero()).then(|| app.limits.stream_permit()).transpose()?;
     loop {
         // A long poll also runs on a follower, but only the leader has the data nodes' reports.
         let from_leader = match consistency {

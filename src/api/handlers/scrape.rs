@@ -33,6 +33,11 @@ use crate::engine::metadata::{Metadata, NodeRow};
 use crate::metrics::{Levels, by_status};
 
 pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> HandlerResult {
+    let text = app.health_checks.scrapes.join(Box::pin(encode(app.clone()))).await?;
+    Ok(response(&headers, text).map(Body::from))
+}
+
+async fn encode(app: Arc<App>) -> Result<String, HttpError> {
     new_leader::wait_for_contact(&app).await;
     let confirmed = tokio::time::timeout(READY_TIMEOUT, app.node.read_index()).await;
     let has_leader = matches!(confirmed, Ok(Ok(_) | Err(ReadError::Overloaded)));
@@ -52,6 +57,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         "Splits that are queued or dividing",
         app.published().active_splits().count() as u64,
     );
+    scrape.add_classes(&app.limits.classes.usage());
     let consistency = if has_leader { Consistency::Linearizable } else { Consistency::Stale };
     let lowered = statuses::lowered(&app, consistency).await;
     add_collections(&mut scrape, &app.published(), &lowered);
@@ -85,7 +91,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         .metrics
         .encode(&levels(&app, &lowered))
         .map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
-    Ok(response(&headers, scrape.text() + &accumulated).map(Body::from))
+    Ok(scrape.text() + &accumulated)
 }
 
 fn add_findings(scrape: &mut Scrape, issues: &[Issue]) {

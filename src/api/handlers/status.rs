@@ -10,16 +10,16 @@ use ruvector_cluster_process::log;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, ControlNode, DebugReport};
 
 use crate::api::app::App;
-use crate::api::handlers::health::{self, HealthCheck};
+use crate::api::handlers::health;
 use crate::api::handlers::members;
 use crate::api::handlers::vector_count;
+use crate::api::local::health_checks::HealthCheck;
 use crate::api::response::{self, HandlerResult};
 use crate::engine::health::backups;
 use crate::engine::metadata::view;
 
 /// `GET /v1/status`.
 pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
-    let _permit = app.limits.stream_permit()?;
     let HealthCheck { state, health: assessment, members, reports, moving } = health::check(&app).await;
     let health = assessment.render();
     let mut status = ClusterStatus::default();

@@ -53,7 +53,6 @@ pub(crate) async fn get(
     let (id, wait) = (id.parse::<u64>().map_err(malformed)?, params.wait()?);
     let mut state = app.read(&params).await?;
     if !wait.is_zero() {
-        let _permit = app.limits.stream_permit()?;
         let ended = app.wait_until(wait, |state| state.running_verifications().all(|row| row.id.0 != id));
         state = app.long_poll(params.consistency()?, ended).await?;
     }

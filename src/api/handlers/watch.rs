@@ -28,7 +28,6 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::api::app::App;
 use crate::api::error::{HttpError, bootstrapped};
-use crate::api::limits::Permit;
 use crate::api::local::history::{check_not_of_predecessor, compacted};
 use crate::api::local::map_cache::Coding;
 use crate::api::parameters::Params;
@@ -80,7 +79,6 @@ pub(crate) async fn watch(
     }
     // The route table also allows the long poll's parameters, which a stream doesn't accept.
     params.only(&["from", "consistency"])?;
-    let permit = app.limits.stream_permit()?;
     // A reconnecting browser repeats its original URL, including `from`, and sends its actual position in the header.
     let from = last_event_id(&headers)?.or(params.integer("from")?).map(Revision);
     let (sent, published, map) = match from {
@@ -100,7 +98,7 @@ pub(crate) async fn watch(
         }
     };
     let snapshot = map.into_iter().flat_map(move |map| snapshot_event(sent, map));
-    let events = futures::stream::iter(snapshot).chain(events(Watcher::new(app, sent, permit)));
+    let events = futures::stream::iter(snapshot).chain(events(Watcher::new(app, sent)));
     let mut response = response::encoded_stream(Body::from_stream(events.map(Ok::<_, Infallible>)));
     response.headers_mut().insert(CLUSTER_REVISION, published.0.into());
     Ok(response)
@@ -126,7 +124,6 @@ async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
     let consistency = params.consistency()?;
     let from = params.cached_revision()?;
     let wait = params.wait()?;
-    let _permit = app.limits.stream_permit()?;
     bootstrapped(&app.published())?;
     let has_changes = |state: &Metadata| {
         app.changes.after(from, state.revision(), 1).map_or(true, |changes| !changes.is_empty())
@@ -232,7 +229,6 @@ struct Watcher {
     /// `None` once the event `no_leader` was sent.
     loss_of_leader: Option<BoxFuture<'static, ()>>,
     opened_at: Instant,
-    _permit: Permit,
 }
 
 fn events(watcher: Watcher) -> impl Stream<Item = Bytes> {
@@ -243,7 +239,7 @@ fn events(watcher: Watcher) -> impl Stream<Item = Bytes> {
 }
 
 impl Watcher {
-    fn new(app: Arc<App>, sent: Revision, permit: Permit) -> Self {
+    fn new(app: Arc<App>, sent: Revision) -> Self {
         let bookmark_at = Instant::now() + BOOKMARK_EVERY;
         Self {
             wakeups: app.news.clone(),
@@ -254,7 +250,6 @@ impl Watcher {
             loss_of_leader: Some(Box::pin(app.node.loses_leader())),
             opened_at: Instant::now(),
             app,
-            _permit: permit,
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpErr
 
 /// Returns the gate and the caller's address, if the gate doesn't admit it. Only a request from the listener has that address: a
 /// follower has already judged the requests that it forwards.
-fn outsider<'a>(app: &'a App, parts: &Parts) -> Option<(&'a Gate, IpAddr)> {
+pub(super) fn outsider<'a>(app: &'a App, parts: &Parts) -> Option<(&'a Gate, IpAddr)> {
     let gate = &app.setup.gate;
     let caller = parts.extensions.get::<CallerAddress>()?.0;
     if gate.admits(caller) { None } else { Some((gate, caller)) }

@@ -46,6 +46,11 @@ impl RequestBody {
         Self { body, progress }
     }
 
+    /// Returns the body's length, if it is known.
+    pub(super) fn length(&self) -> Option<u64> {
+        self.body.size_hint().upper()
+    }
+
     /// Reads the whole body and decodes it to plain UTF-8. `limit` applies both before and after decoding. The bytes are charged
     /// to `reservation`, which the caller must hold as long as the body.
     ///
@@ -144,9 +149,10 @@ fn too_large(limit: usize) -> HttpError {
 #[cfg(test)]
 mod tests {
     use futures::stream::{self, StreamExt};
+    use ruvector_cluster_security::Class;
 
     use super::*;
-    use crate::api::limits::{LARGE_BODY_LIMIT_BYTES, Limits};
+    use crate::api::limits::{LARGE_BODY_LIMIT_BYTES, Limits, in_class};
 
     /// Builds a body of `count` chunks of 1 MiB. Unless `ends` is set, it then stalls forever.
     fn chunks(count: usize, ends: bool) -> Body {
@@ -165,7 +171,7 @@ mod tests {
     async fn stalled_body_times_out() {
         let limits = Limits::new(100);
         let started = tokio::time::Instant::now();
-        let refused = read(chunks(1, false), &mut limits.node_body()).await.unwrap_err();
+        let refused = read(chunks(1, false), &mut limits.body()).await.unwrap_err();
         assert_eq!(refused, StatusCode::REQUEST_TIMEOUT);
         assert!(started.elapsed() >= BODY_WITHIN && started.elapsed() < BODY_WITHIN * 2);
     }
@@ -174,21 +180,24 @@ mod tests {
     async fn large_bodies_share_a_budget_and_small_ones_are_exempt() {
         let limits = Limits::new(100);
         let mut held = Vec::new();
-        for _ in 0..8 {
+        for _ in 0..4 {
             let mut reservation = limits.body();
             read(chunks(16, true), &mut reservation).await.unwrap();
             held.push(reservation);
         }
-        // 8 x 16 MiB, minus each body's free allowance, leaves less than 1 MiB.
+        // 4 x 16 MiB, minus each body's free allowance, leaves less than 1 MiB.
         assert_eq!(
             read(chunks(1, true), &mut limits.body()).await.unwrap_err(),
             StatusCode::TOO_MANY_REQUESTS
         );
         assert!(read(Body::from(vec![0; 60_000]), &mut limits.body()).await.is_ok());
-        assert!(
-            read(chunks(16, true), &mut limits.node_body()).await.is_ok(),
-            "clients use up the heartbeats' budget"
-        );
+        for class in [Class::Client, Class::Cluster] {
+            let mut reservation = in_class(class, async { limits.body() }).await;
+            assert!(
+                read(chunks(16, true), &mut reservation).await.is_ok(),
+                "{class:?} has no budget of its own"
+            );
+        }
         held.pop();
         assert!(read(chunks(1, true), &mut limits.body()).await.is_ok());
     }

@@ -45,7 +45,7 @@ pub(super) async fn serve(
 ) -> Result<Response, HttpError> {
     let (app, parts) = (request.app, request.parts);
     // Read the body first, so that a slow sender doesn't hold a permit.
-    let mut reservation = kind.reservation(&app.limits);
+    let mut reservation = app.limits.body();
     request.body = body.read(&parts.headers, kind.body_limit(), &mut reservation).await?;
     let leads = app.leads();
     let _permit = kind.acquire(&app.limits, leads)?;

@@ -12,13 +12,14 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use ruvector_cluster_protocol::control::NODE_ID;
-use ruvector_cluster_security::{Peer, Proof};
+use ruvector_cluster_security::{Class, Peer, Proof};
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 
 use super::messages::ROW_VIEWS_PATH;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{Forwarded, IDEMPOTENCY_KEY, Incoming};
+use crate::api::limits::current_class;
 use crate::api::response::REQUEST_ID;
 
 /// The buffer space for a message's head. Most heads are smaller, so the buffer seldom grows.
@@ -71,6 +72,9 @@ struct RequestHead {
     /// The client's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     from: Option<SocketAddr>,
+    /// The class of work of the request that has caused this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    class: Option<Class>,
     headers: Vec<(String, String)>,
 }
 
@@ -106,6 +110,7 @@ pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, HttpErro
         uri: parts.uri.path_and_query().map_or("/", |p| p.as_str()).to_owned(),
         proof,
         from: parts.extensions.get().map(|ConnectInfo(from)| *from),
+        class: current_class(),
         headers,
     };
     frame(&head, &request.body)
@@ -121,7 +126,7 @@ pub(super) fn encode_internal(
 ) -> Result<Bytes, HttpError> {
     let (method, uri) = (method.as_str().to_owned(), uri.to_owned());
     let headers = vec![(REQUEST_ID.as_str().to_owned(), request_id)];
-    frame(&RequestHead { method, uri, proof, from: None, headers }, body)
+    frame(&RequestHead { method, uri, proof, from: None, class: current_class(), headers }, body)
 }
 
 fn frame(head: &impl Serialize, body: &[u8]) -> Result<Bytes, HttpError> {
@@ -155,6 +160,9 @@ fn decode_request(message: Bytes) -> Result<Request<Body>, HttpError> {
     }
     if let Some(from) = head.from {
         builder = builder.extension(ConnectInfo(from));
+    }
+    if let Some(class) = head.class {
+        builder = builder.extension(class);
     }
     for (name, value) in head.headers {
         builder = builder.header(name, value);
@@ -202,6 +210,14 @@ mod tests {
         let expected =
             concat!(r#"{"method":"POST","uri":"/v1/self","headers":[["x-request-id","1"]]}"#, "\n ");
         assert_eq!(message("/v1/self", 1), expected);
+    }
+
+    #[tokio::test]
+    async fn forwarded_request_keeps_its_class() {
+        for class in Class::ALL {
+            let sent = crate::api::limits::in_class(class, async { message("/v1/members", 0) }).await;
+            assert_eq!(decode_request(sent).unwrap().extensions().get(), Some(&class));
+        }
     }
 
     /// Parsing a heartbeat of 16 MiB on the consensus runtime would delay Raft's heartbeats.

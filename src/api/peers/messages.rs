@@ -16,7 +16,7 @@ pub(crate) const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
 pub(super) const ROW_VIEWS_PATH: &str = "/v1/told";
 
 /// A control node's report about itself.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SelfReport {
     pub(crate) version: Option<String>,

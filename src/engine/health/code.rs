@@ -31,6 +31,7 @@ codes! {
     CasDiffer = "cas_differ",
     CertificateEnds = "certificate_ends",
     CertificateRefused = "certificate_refused",
+    ClassFull = "class_full",
     ClockDiffers = "clock_differs",
     CollectionDropped = "collection_dropped",
     CollectionError = "collection_error",

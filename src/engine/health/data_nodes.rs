@@ -37,6 +37,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Issue>
     all.extend(broken_links(leader_view));
     all.extend(full);
     all.extend(super::memory::over_watermark(state, leader_view));
+    all.extend(super::full_classes::of_data_nodes(state, leader_view));
     all.extend(super::indexes::mixed_versions(state, leader_view));
     all.extend(super::min_in_sync::not_enforced(state, leader_view));
     all

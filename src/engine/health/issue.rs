@@ -159,6 +159,7 @@ impl From<Sent> for Issue {
 }
 
 /// The cluster's health before it is rendered.
+#[derive(Clone)]
 pub(crate) struct Assessment {
     /// The report without its status and reasons.
     pub(crate) summary: HealthReport,

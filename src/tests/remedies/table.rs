@@ -157,6 +157,7 @@ pub(super) fn proof(code: Code) -> Proof {
         Code::ControlNodesGone => Processes(CONTROL_NODES, "printed_commands_replace_and_remove_dead_voters"),
         Code::NoLeader => Processes(CONTROL_NODES, "survivor_shows_its_state_and_its_backup_restores_the_cluster"),
         Code::LeaderOverloaded => Processes(CONTROL_NODES, "printed_command_moves_the_leadership_off_a_starved_machine"),
+        Code::ClassFull => NoCommand(ONLY_SHOWS),
         Code::UpgradePending => Processes("upgrade/rolling.rs", "a_manual_upgrade_can_be_undone_until_the_operator_finishes_it"),
         Code::NotFounded | Code::ControlNodesUnheard | Code::ControlQuorumStalled | Code::ControlDiskFull
         | Code::ControlDiskStalled | Code::ControlLogStalled | Code::ControlPeerPortBlocked

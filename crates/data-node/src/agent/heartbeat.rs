@@ -219,6 +219,7 @@ impl Session<'_> {
         request.trouble = self.agent.host.trouble();
         // Read after the copies, so that it covers each epoch that they show.
         request.serving = self.agent.host.serving();
+        request.full_classes = self.agent.host.full_classes();
         request.disk_free_bytes = self.agent.host.disk_free_bytes();
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
         request.disk_ratios = self.agent.host.disk_ratios(request.copies());

@@ -1,6 +1,6 @@
 //! Defines [`ShardHost`], through which the agent delivers assignments to a node's copies, and collects their state.
 
-use ruvector_cluster_protocol::wire::{CollectionDisk, SearchTime, ServingReport};
+use ruvector_cluster_protocol::wire::{CollectionDisk, FullClass, SearchTime, ServingReport};
 
 use super::*;
 
@@ -147,6 +147,11 @@ pub trait ShardHost: Send + Sync + 'static {
     /// Returns the assigned copies that don't serve yet, if the host may need time after [`install`](ShardHost::install).
     fn serving(&self) -> Option<ServingReport> {
         None
+    }
+
+    /// Returns the classes of work that have used up their share of the node's HTTP server.
+    fn full_classes(&self) -> Vec<FullClass> {
+        Vec::new()
     }
 
     /// Whether the host's primaries follow the [fencing rules](crate::replica::fencing), as those of

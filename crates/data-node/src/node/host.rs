@@ -2,15 +2,17 @@
 //! agent delivers assignments to the node's copies, and reads the state of those copies. The agent also learns which other data
 //! nodes this node can't reach.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use ruvector_cluster_protocol::wire::{
-    CollectionDisk, IndexBacklog, IntegrityReport, MemoryReport, SearchTime, SplitReport, VerifyRequest,
+    CollectionDisk, FullClass, IndexBacklog, IntegrityReport, MemoryReport, SearchTime, SplitReport,
+    VerifyRequest,
 };
+use ruvector_cluster_security::ClassUsage;
 
 use super::partition_names::{conceal_in_damage, conceal_in_error};
 use super::shutdown;
@@ -36,7 +38,11 @@ pub(crate) struct NodeHost<S: ShardStore> {
     pub(super) peers: Peers,
     pub(super) reachability: Reachability,
     pub(super) server_state: ServerState,
+    /// Set if the node's HTTP server reports its classes of work.
+    pub(crate) class_usage: OnceLock<UsageSource>,
 }
+
+type UsageSource = Box<dyn Fn() -> Vec<ClassUsage> + Send + Sync>;
 
 #[async_trait]
 impl<S: ShardStore> ShardHost for NodeHost<S> {
@@ -177,6 +183,11 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         }
         trouble.unreachable = self.reachability.unreachable();
         trouble
+    }
+
+    fn full_classes(&self) -> Vec<FullClass> {
+        let usage = self.class_usage.get().map(|usage| usage()).unwrap_or_default();
+        usage.into_iter().filter_map(|one| one.full).collect()
     }
 
     fn is_fenced_by_copies(&self) -> bool {

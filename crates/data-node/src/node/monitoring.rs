@@ -62,6 +62,9 @@ impl<S: ShardStore> DataNode<S> {
         scrape.add("node_write_duration_seconds", help, inner.write_seconds.clone());
         let help = "Duration of one fsync of a copy's journal";
         scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
+        if let Some(usage) = inner.for_agent.class_usage.get() {
+            scrape.add_classes(&usage());
+        }
         inner.for_agent.integrity.add_metrics(&mut scrape);
         inner.for_agent.indexes.add_metrics(&mut scrape);
         self.add_collection_metrics(&mut scrape, &held);

@@ -1,6 +1,6 @@
 //! Assembles a data node at startup. This module opens the node's directory, security state and copies, and connects these parts.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions, Http};
@@ -136,6 +136,7 @@ impl<S: ShardStore> DataNode<S> {
             peers: peers.clone(),
             reachability,
             server_state: server_state.clone(),
+            class_usage: OnceLock::new(),
         });
         let audience = Arc::new(open_audience(&config).await);
         let gossip = config.gossip_config(&store_id, audience.gate.clone());

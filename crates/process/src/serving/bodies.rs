@@ -1,15 +1,17 @@
-//! Wraps the bodies of HTTP requests and responses, to track whether a connection has a request in progress. The server never
-//! closes a connection with a request in progress to make space for a new connection.
+//! Wraps the bodies of HTTP requests and responses, to track whether a connection has a request in progress, and how much of its
+//! responses the client has not read.
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use axum::body::{Body, HttpBody};
 use bytes::{Buf, Bytes};
 use hyper::body::{Frame, Incoming, SizeHint};
 
-use super::RequestGuard;
+use super::admission::RequestGuard;
+use super::classes::ChunkId;
 
 /// A request body that marks its request as in progress once it has fully arrived.
 pub(super) struct RequestBody {
@@ -29,6 +31,8 @@ impl HttpBody for RequestBody {
         let polled = Pin::new(&mut request.body).poll_frame(context);
         if matches!(polled, Poll::Ready(None)) || request.body.is_end_stream() {
             request.guard.begin();
+        } else if polled.is_ready() {
+            request.guard.activity.note_progress();
         }
         polled
     }
@@ -46,7 +50,26 @@ impl HttpBody for RequestBody {
 /// chunk, hyper drops the body much earlier.
 pub(super) struct ResponseChunk {
     bytes: Bytes,
-    _guard: Arc<RequestGuard>,
+    guard: Arc<RequestGuard>,
+    /// Present if the chunk counts against its class.
+    id: Option<ChunkId>,
+}
+
+impl ResponseChunk {
+    fn new(bytes: Bytes, guard: Arc<RequestGuard>) -> Self {
+        guard.activity.add_unsent(bytes.len());
+        let id = guard.class().and_then(|class| guard.classes.hold_chunk(class, &bytes));
+        Self { bytes, guard, id }
+    }
+}
+
+impl Drop for ResponseChunk {
+    fn drop(&mut self) {
+        self.guard.activity.unsent_bytes.fetch_sub(self.bytes.len(), Ordering::AcqRel);
+        if let Some(id) = self.id {
+            self.guard.classes.release_chunk(id);
+        }
+    }
 }
 
 impl Buf for ResponseChunk {
@@ -60,6 +83,10 @@ impl Buf for ResponseChunk {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        let activity = &self.guard.activity;
+        if count > 0 && activity.unsent_bytes.fetch_sub(count, Ordering::AcqRel) > count {
+            activity.note_progress();
+        }
     }
 }
 
@@ -79,7 +106,7 @@ impl HttpBody for ResponseBody {
     ) -> Poll<Option<Result<Frame<ResponseChunk>, axum::Error>>> {
         let response = self.get_mut();
         let polled = Pin::new(&mut response.body).poll_frame(context);
-        let chunk = |bytes| ResponseChunk { bytes, _guard: response.guard.clone() };
+        let chunk = |bytes| ResponseChunk::new(bytes, response.guard.clone());
         polled.map_ok(|frame| frame.map_data(chunk))
     }
 

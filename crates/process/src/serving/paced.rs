@@ -5,6 +5,8 @@
 //! closes the connection if there are too many. That fails all other requests on it. But
 //! hyper takes all pending requests in each poll. So a limit on the bytes per poll bounds their number and
 //! their memory, and the rest waits in the socket.
+//!
+//! The stream also notes how large hyper's read buffer has become, and whether the client reads.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,6 +16,11 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
+use super::activity::Activity;
+use super::classes::Classes;
+
+/// The initial size of hyper's read buffer. It grows with the requests, up to the size of the largest head.
+const INITIAL_BUFFER_BYTES: usize = 8 << 10;
 const BYTES_PER_POLL: usize = 64 << 10;
 /// The size of an empty HEADERS frame and a RST_STREAM frame (RFC 9113, sections 4.1 and 6.4).
 const MIN_CANCELLED_BYTES: usize = 9 + 13;
@@ -35,6 +42,26 @@ impl Allowance {
 pub(super) struct Paced<S> {
     pub(super) stream: S,
     pub(super) allowance: Allowance,
+    pub(super) classes: Arc<Classes>,
+    pub(super) activity: Arc<Activity>,
+}
+
+impl<S> Paced<S> {
+    fn note_read(&self, bytes: usize) {
+        let read_bytes = self.activity.read_bytes.load(Ordering::Relaxed);
+        let read_bytes = (read_bytes + bytes).min(BYTES_PER_POLL);
+        self.activity.read_bytes.store(read_bytes, Ordering::Relaxed);
+        if read_bytes > self.activity.buffer_bytes.load(Ordering::Relaxed).max(INITIAL_BUFFER_BYTES) {
+            self.classes.grow_buffer(&self.activity, read_bytes.next_power_of_two());
+        }
+    }
+
+    fn note_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if self.activity.is_blocked.swap(written.is_pending(), Ordering::Relaxed) != written.is_pending() {
+            self.activity.note_progress();
+        }
+        written
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
@@ -49,7 +76,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
             return Poll::Pending;
         }
         let polled = Pin::new(&mut (&mut self.stream).take(left as u64)).poll_read(context, buffer);
-        self.allowance.0.store(left - (buffer.filled().len() - before), Ordering::Relaxed);
+        let bytes = buffer.filled().len() - before;
+        self.allowance.0.store(left - bytes, Ordering::Relaxed);
+        self.note_read(bytes);
         polled
     }
 }
@@ -60,7 +89,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Paced<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.note_write(written)
     }
 
     fn poll_write_vectored(
@@ -68,7 +98,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Paced<S> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
+        self.note_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,18 +1,25 @@
 mod cancellation;
+mod classes;
 
 use axum::routing::{get, post};
-use ruvector_cluster_security::{Authority, Https, NodeKey, NodeKind, now_ms};
+use bytes::Bytes;
+use ruvector_cluster_security::{Authority, Class, ClassUsage, Https, NodeKey, NodeKind, now_ms};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::*;
+use crate::data_node::admitting;
 
 /// A timeout that is long enough for any step, even on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SLOTS: usize = 64;
+/// The slots that clients may use.
+const CLIENTS: usize = 40;
 
 /// The address of a test listener, and the handles that control it.
 struct Rig {
     addr: std::net::SocketAddr,
+    classes: Arc<Classes>,
     /// Requests to `/held` that have arrived.
     entered: Arc<Semaphore>,
     /// Requests to `/held` that may be answered.
@@ -23,8 +30,8 @@ struct Rig {
 /// Larger than the socket buffers of both sides.
 const LARGE_BYTES: usize = 64 << 20;
 
-/// Starts a listener with `SLOTS` slots. It answers `/` and `/large` (with a large body) immediately, `/held` once released, and
-/// `/body` once the whole body has arrived.
+/// Starts a listener with `SLOTS` slots. It answers `/held` once released, `/body` once the whole body has arrived, `/large`
+/// with a large body, and any other path immediately. Paths have the classes that they have on a data node.
 async fn served() -> Rig {
     served_with(None).await
 }
@@ -36,18 +43,20 @@ async fn served_with(tls: Option<Tls>) -> Rig {
         enter.add_permits(1);
         held.acquire().await.unwrap().forget();
     };
+    let large = Bytes::from(vec![0; LARGE_BYTES]);
     let router = Router::new()
-        .route("/", get(async || "here"))
-        .route("/large", get(async || Bytes::from(vec![b'x'; LARGE_BYTES])))
+        .fallback(async || "here")
+        .route("/large", get(move || std::future::ready(large.clone())))
         .route("/held", get(hold))
         .route("/body", post(async |body: Bytes| body.len().to_string()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let refusal = Bytes::from_static(b"HTTP/1.1 429 Too Many Requests\r\nretry-after: 1\r\n\r\n");
-    let bounds = Bounds { connections: SLOTS, streams: 10, refusal };
+    let classes = Classes::new(SLOTS, usize::MAX);
+    let router = admitting(router, classes.clone(), None);
+    let bounds = Bounds { classes: classes.clone(), streams: 10 };
     let stop = CancellationToken::new();
     tokio::spawn(serve_with(listener, router, bounds, tls, stop.clone()));
-    Rig { addr, entered, release, stop }
+    Rig { addr, classes, entered, release, stop }
 }
 
 async fn send(stream: &mut TcpStream, text: &str) {
@@ -103,17 +112,17 @@ async fn idle_and_slow_connections_do_not_lock_out_others() {
 async fn busy_connections_are_not_evicted_and_new_ones_are_refused() {
     let Rig { addr, entered, release, .. } = served().await;
     let mut held = JoinSet::new();
-    for _ in 0..SLOTS {
+    for _ in 0..CLIENTS {
         let mut stream = connect(addr).await;
         send(&mut stream, "GET /held HTTP/1.1\r\nHost: x\r\n\r\n").await;
         held.spawn(async move { read_to(&mut stream, "\r\n\r\n").await });
     }
-    entered.acquire_many(SLOTS as u32).await.unwrap().forget();
+    entered.acquire_many(CLIENTS as u32).await.unwrap().forget();
     for _ in 0..3 {
         let received = ask(&mut connect(addr).await, "/", "\r\n\r\n").await;
         assert!(received.starts_with("HTTP/1.1 429") && received.contains("retry-after: 1"), "{received}");
     }
-    release.add_permits(SLOTS);
+    release.add_permits(CLIENTS);
     while let Some(answer) = held.join_next().await {
         assert!(answer.unwrap().starts_with("HTTP/1.1 200"));
     }
@@ -142,7 +151,7 @@ async fn slow_download_is_not_evicted() {
 async fn longest_idle_connection_is_evicted_first() {
     let Rig { addr, .. } = served().await;
     let mut old = Vec::new();
-    for _ in 0..SLOTS - 1 {
+    for _ in 0..CLIENTS - 1 {
         let mut stream = connect(addr).await;
         ask(&mut stream, "/", "here").await;
         old.push(stream);
@@ -152,7 +161,7 @@ async fn longest_idle_connection_is_evicted_first() {
     let mut first = old.remove(0);
     ask(&mut first, "/", "here").await;
     let mut more = Vec::new();
-    for _ in 0..SLOTS / 2 {
+    for _ in 0..CLIENTS / 2 {
         let mut stream = connect(addr).await;
         ask(&mut stream, "/", "here").await;
         more.push(stream);
@@ -165,7 +174,7 @@ async fn longest_idle_connection_is_evicted_first() {
 
 #[tokio::test]
 async fn shutdown_finishes_requests_in_progress() {
-    let Rig { addr, entered, release, stop } = served().await;
+    let Rig { addr, entered, release, stop, .. } = served().await;
     let (mut busy, mut idle) = (connect(addr).await, connect(addr).await);
     ask(&mut idle, "/", "here").await;
     send(&mut busy, "GET /held HTTP/1.1\r\nHost: x\r\n\r\n").await;
@@ -199,6 +208,8 @@ async fn keepalive_and_user_timeout_are_set() {
     assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE_EVERY);
     #[cfg(target_os = "linux")]
     assert_eq!(socket.tcp_user_timeout().unwrap(), Some(UNREAD_TIMEOUT));
+    #[cfg(target_os = "linux")]
+    assert_eq!(socket.tcp_notsent_lowat().unwrap(), UNSENT_LIMIT_BYTES);
 }
 
 #[tokio::test]

@@ -91,6 +91,9 @@ pub struct HeartbeatRequest {
     /// Present if the node reports which of its copies serve. Without it, each assigned copy counts as serving.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub serving: Option<super::ServingReport>,
+    /// The classes of work that have used up their share on the node. Health shows them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub full_classes: Vec<super::FullClass>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -126,6 +129,7 @@ impl HeartbeatRequest {
             disk: None,
             slow_peers: None,
             serving: None,
+            full_classes: Vec::new(),
             trouble: Trouble::default(),
         }
     }

@@ -340,6 +340,27 @@ async fn idle_connections_leave_files_for_copies_and_lock_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_bodies_fill_only_the_class_of_clients() {
+    let (coordinator, dir) =
+        (Coordinator::start(CoordinatorOptions::default()).await, tempfile::tempdir().unwrap());
+    let node = Limited::start("-n 200", &coordinator, dir.path());
+    coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;
+    let _stalled: Vec<TcpStream> = (0..250).map(|_| begin(&node.addr, "/v1/vectors", 1_000)).collect();
+    let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(30)).build().unwrap();
+    let hello = http.post(format!("http://{}/peer/v1/hello", node.addr)).send().await.unwrap();
+    assert_eq!(hello.status(), 200);
+    let metrics =
+        http.get(format!("http://{}/metrics", node.addr)).send().await.unwrap().text().await.unwrap();
+    for series in [
+        r#"class_full{class="client"} 1"#,
+        r#"class_full{class="cluster"} 0"#,
+        r#"class_held{class="client",address="127.0.0.1"}"#,
+    ] {
+        assert!(metrics.contains(series), "{series}: {metrics}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_foreign_or_misdirected_request_gets_a_readable_rejection() {
     let (coordinator, dir) =
         (Coordinator::start(CoordinatorOptions::default()).await, tempfile::tempdir().unwrap());

@@ -18,7 +18,7 @@ use crate::api::response::{self, HandlerResult};
 use crate::engine::health::control_links::{ControlLinks, RoundTrips};
 use crate::engine::health::control_nodes::Replacement;
 use crate::engine::health::issue::Issue;
-use crate::engine::health::{control_faults, control_nodes};
+use crate::engine::health::{control_faults, control_nodes, full_classes};
 
 /// `POST /v1/self`, from another control node.
 pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {
@@ -28,8 +28,12 @@ pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {
 /// Builds this control node's report.
 pub(crate) fn local(app: &App) -> SelfReport {
     let full = NodeId::new(app.node.name()).ok().filter(|_| app.node.status().disk_full);
-    let findings =
-        full.iter().map(control_nodes::disk_full).chain(faults(app)).chain(recovery::refusals(app));
+    let findings = full
+        .iter()
+        .map(control_nodes::disk_full)
+        .chain(faults(app))
+        .chain(recovery::refusals(app))
+        .chain(full_classes(app));
     let report = app.security.as_ref().map(|security| security.report(&app.published()));
     let state = app.published();
     let pending = control_nodes::upgrade_pending(&state).filter(|_| app.setup.is_upgrade_manual);
@@ -58,6 +62,12 @@ fn faults(app: &App) -> impl Iterator<Item = Issue> {
         };
         Some(describe(&NodeId::new(&member.info.name).ok()?))
     })
+}
+
+fn full_classes(app: &App) -> Vec<Issue> {
+    let Ok(node) = NodeId::new(app.node.name()) else { return Vec::new() };
+    let full = app.limits.classes.usage().into_iter().filter_map(|usage| usage.full);
+    full.map(|full| full_classes::finding(&node, &full)).collect()
 }
 
 fn round_trips(app: &App) -> RoundTrips {

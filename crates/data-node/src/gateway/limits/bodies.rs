@@ -25,6 +25,7 @@ const FORWARDED_BYTES: usize = 256 << 20;
 /// The budget for replication messages, in bytes.
 const MESSAGES_BYTES: usize = 512 << 20;
 /// The part of each body that is exempt from the budget. Most requests are smaller, so large ones never cause their rejection.
+/// The HTTP server counts this part against the request's class of work.
 const FREE_BYTES: usize = 64 << 10;
 /// The timeout for receiving a body. The largest body takes this long at about 1 MiB per second.
 const BODY_WITHIN: Duration = Duration::from_secs(60);

@@ -1,0 +1,158 @@
+//! Bounds the CPU time that one class of work can put ahead of any other task.
+//!
+//! A runtime polls its tasks in the order in which they became ready. So a heartbeat would wait for every ready request, however
+//! many there are. Here, time is divided into *rounds*. A round ends when a marker task has passed through the runtime's queue.
+//! Once a class has used its budget for the round, its tasks leave that queue, and wait here for a later round.
+//!
+//! While the runtime's queue is short, rounds end before the budget is used, so nothing waits and nothing is locked.
+//!
+//! Invariant: waiting tasks continue in the order of their arrival.
+//!
+//! Caveat: a poll can't be interrupted, so each thread may exceed the budget by one poll.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use tokio::time::Instant;
+
+/// The budget of a round, for each core. A heartbeat passes through the queue about four times, and the leader counts as late
+/// after 150 ms. A thousand ordinary requests fit.
+const BUDGET_PER_CORE_US: u64 = 20_000;
+/// How many tasks a round wakes at least. The number doubles while rounds leave most of their budget unused.
+const MIN_WOKEN: usize = 64;
+
+/// The CPU time of one class.
+#[derive(Debug)]
+pub(super) struct Turns {
+    budget_us: u64,
+    used_us: AtomicU64,
+    /// Whether `Queue::waiting` has entries, for reading without the lock.
+    has_waiters: AtomicBool,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    waiting: BTreeMap<u64, Waker>,
+    next_position: u64,
+    has_marker: bool,
+}
+
+/// A task's position in the queue. A task that is woken after the budget is used returns to the same position.
+#[derive(Debug, Default)]
+pub(super) struct Position(Option<u64>);
+
+impl Turns {
+    pub(super) fn new() -> Arc<Self> {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        Arc::new(Self {
+            budget_us: BUDGET_PER_CORE_US * cores as u64,
+            used_us: AtomicU64::new(0),
+            has_waiters: AtomicBool::new(false),
+            queue: Mutex::default(),
+        })
+    }
+
+    /// Returns `Ready` if the task may do one poll's work now.
+    pub(super) fn poll_turn(self: &Arc<Self>, position: &mut Position, context: &Context<'_>) -> Poll<()> {
+        let has_budget = || self.used_us.load(Relaxed) < self.budget_us;
+        if position.0.is_none() && has_budget() && !self.has_waiters.load(Relaxed) {
+            return Poll::Ready(());
+        }
+        let mut queue = self.queue();
+        let is_next = match position.0 {
+            Some(own) => !queue.waiting.contains_key(&own),
+            None => queue.waiting.is_empty(),
+        };
+        if is_next && has_budget() {
+            position.0 = None;
+            return Poll::Ready(());
+        }
+        queue.next_position += 1;
+        let own = *position.0.get_or_insert(queue.next_position);
+        queue.waiting.insert(own, context.waker().clone());
+        self.has_waiters.store(true, Relaxed);
+        self.start_marker(queue);
+        Poll::Pending
+    }
+
+    /// Counts the time since `started` against the budget.
+    pub(super) fn charge(self: &Arc<Self>, started: Instant) {
+        let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(self.budget_us);
+        let before_us = self.used_us.fetch_add(took_us, Relaxed);
+        // Starting early lets the round end before anybody has to wait.
+        let early_us = self.budget_us / 8;
+        if before_us < early_us && before_us + took_us >= early_us {
+            self.start_marker(self.queue());
+        }
+    }
+
+    fn start_marker(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) {
+        let is_running = std::mem::replace(&mut queue.has_marker, true);
+        drop(queue);
+        if !is_running {
+            tokio::spawn(self.clone().end_rounds());
+        }
+    }
+
+    /// The marker task. It ends rounds until nobody waits.
+    async fn end_rounds(self: Arc<Self>) {
+        let mut count = MIN_WOKEN;
+        loop {
+            // The runtime first polls its other ready tasks, and its sockets.
+            tokio::task::yield_now().await;
+            let mut queue = self.queue();
+            let used_us = self.used_us.swap(0, Relaxed);
+            if queue.waiting.is_empty() {
+                queue.has_marker = false;
+                return;
+            }
+            count = if used_us < self.budget_us / 2 { count.saturating_mul(2) } else { MIN_WOKEN };
+            let woken: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_first()).take(count).collect();
+            self.has_waiters.store(!queue.waiting.is_empty(), Relaxed);
+            drop(queue);
+            woken.into_iter().for_each(|(_, waker)| waker.wake());
+        }
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::time::Duration;
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn other_task_overtakes_a_backlog_that_keeps_its_order() {
+        let turns = Arc::new(Turns { budget_us: 1_000, ..Arc::into_inner(Turns::new()).unwrap() });
+        let done = Arc::new(Mutex::new(Vec::new()));
+        let mut backlog = JoinSet::new();
+        for n in 0..200 {
+            let (turns, done) = (turns.clone(), done.clone());
+            backlog.spawn(async move {
+                let mut position = Position::default();
+                poll_fn(|context| turns.poll_turn(&mut position, context)).await;
+                let started = Instant::now();
+                std::thread::sleep(Duration::from_millis(1));
+                turns.charge(started);
+                done.lock().unwrap().push(n);
+            });
+        }
+        let seen = done.clone();
+        let ahead = tokio::spawn(async move { seen.lock().unwrap().len() }).await.unwrap();
+        assert!(ahead < 10, "{ahead} tasks ran first");
+        backlog.join_all().await;
+        assert_eq!(*done.lock().unwrap(), Vec::from_iter(0..200));
+    }
+}
