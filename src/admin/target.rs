@@ -152,6 +152,7 @@ impl Target {
             None => ControlClient::new(options)?,
         };
         control.prefer(0);
+        control.introduce_operator();
         Connected::new(urls, control, credentials, self.idempotency_key.clone())
     }
 

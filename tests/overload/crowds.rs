@@ -133,6 +133,7 @@ async fn a_watch_beyond_the_limit_is_refused_and_data_nodes_and_health_are_not()
     assert_eq!(assignments.status, 404);
     let changes = format!("/v1/map/changes?from={from}&wait_ms=1");
     assert_eq!(api.send("GET", &changes, &[("x-node-id", "d1")], None).await.unwrap().status, 200);
+    assert_eq!(api.send("GET", &changes, &[("x-operator", "1")], None).await.unwrap().status, 200);
     assert_eq!(api.send("GET", &changes, &[], None).await.unwrap().status, 429);
     let body = json!({"addr": "127.0.0.1:1", "store_id": "s"});
     let registered: Value = api.put_as("/v1/nodes/d1", &body).await.unwrap();

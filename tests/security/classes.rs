@@ -11,9 +11,10 @@ async fn wait_for_connections(world: &World, class: &str, count: usize) {
 async fn readers_and_callers_without_a_token_stay_in_the_lower_classes() {
     let world = World::start(1, 0).await;
     let callers = [world.create("app", "reader").await, world.nobody()];
-    let as_node = [("x-node-id", "d1")];
+    let claims = [("x-node-id", "d1"), ("x-operator", "1")];
     let requests = [
         ("GET", "/v1/map"),
+        ("GET", "/v1/nodes"),
         ("GET", "/v1/nodes/d1/assignments"),
         ("POST", "/v1/rebalance/pause"),
         ("GET", "/v1/health"),
@@ -24,16 +25,16 @@ async fn readers_and_callers_without_a_token_stay_in_the_lower_classes() {
     for who in &callers {
         for (method, path) in requests {
             let client = world.control(0, who);
-            client.send(method, path, &as_node, None).await.unwrap();
+            client.send(method, path, &claims, None).await.unwrap();
             clients.push(client);
         }
     }
-    wait_for_connections(&world, "client", 6).await;
+    wait_for_connections(&world, "client", 8).await;
     wait_for_connections(&world, "monitoring", 4).await;
     wait_for_connections(&world, "cluster", 0).await;
 
     let (_key, node) = world.join("d1").await;
     let node = world.control(0, &node);
-    assert_eq!(node.send("GET", "/v1/map", &as_node, None).await.unwrap().status, 200);
+    assert_eq!(node.send("GET", "/v1/map", &claims, None).await.unwrap().status, 200);
     wait_for_connections(&world, "cluster", 1).await;
 }

@@ -58,7 +58,7 @@ pub use attempt::NO_LEADER;
 use attempt::{Attempt, Raw, classify, is_blocking_status, plain_problem};
 pub use backoff::Backoff;
 use binding::ClusterBinding;
-pub use binding::{CLUSTER_ID, NODE_ID, RESTORED_FROM, Stranger};
+pub use binding::{CLUSTER_ID, NODE_ID, OPERATOR, RESTORED_FROM, Stranger};
 pub use budget::RetryBudget;
 use budget::Tokens;
 pub use call::Call;
@@ -273,6 +273,11 @@ impl ControlClient {
     /// Adds the data node's id to all further requests, so that a control node that rejects them can report the sender.
     pub fn introduce(&self, node: &NodeId) {
         self.inner.binding.set_node_id(node);
+    }
+
+    /// Marks all further requests as an operator's, so that clients can't crowd out its reads.
+    pub fn introduce_operator(&self) {
+        self.inner.binding.set_operator();
     }
 
     /// Returns the last foreign control node that responded, unless a node of the client's own cluster has responded since.

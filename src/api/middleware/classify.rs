@@ -3,7 +3,7 @@
 
 use http::header;
 use http::request::Parts;
-use ruvector_cluster_protocol::control::NODE_ID;
+use ruvector_cluster_protocol::control::{NODE_ID, OPERATOR};
 use ruvector_cluster_security::{Class, Identity, Need, Peer};
 
 use super::authorization::outsider;
@@ -21,6 +21,7 @@ pub(super) fn class_of(app: &App, route: &Route, parts: &Parts) -> Class {
     if let Some(class) = parts.extensions.get::<Class>() {
         return *class;
     }
+    let has = |need| has_permission(app, route, parts, need);
     let class = match route.need {
         _ if route.answered_by == AnsweredBy::Peers && parts.extensions.get::<Forwarded>().is_some() => {
             return Class::Cluster;
@@ -29,9 +30,13 @@ pub(super) fn class_of(app: &App, route: &Route, parts: &Parts) -> Class {
         Need::Operator | Need::Admin => Class::Operator,
         _ if MONITORING.contains(&route.path) => Class::Monitoring,
         Need::Routing if parts.headers.contains_key(NODE_ID) => Class::Cluster,
+        // The route's own permission would admit any reader.
+        _ if parts.headers.contains_key(OPERATOR) => {
+            return Class::Operator.for_caller(Need::Operator, has);
+        }
         _ => Class::Client,
     };
-    class.for_caller(route.need, |need| has_permission(app, route, parts, need))
+    class.for_caller(route.need, has)
 }
 
 fn has_permission(app: &App, route: &Route, parts: &Parts, need: Need) -> bool {

@@ -28,6 +28,9 @@ pub const RESTORED_FROM: HeaderName = HeaderName::from_static("x-cluster-restore
 /// The request header with the id of the sending data node.
 pub const NODE_ID: HeaderName = HeaderName::from_static("x-node-id");
 
+/// The request header with which an operator's tool asks for the operators' class of work, also for its reads.
+pub const OPERATOR: HeaderName = HeaderName::from_static("x-operator");
+
 /// The client's cluster binding, and the URLs at which that cluster has responded.
 #[derive(Debug, Default)]
 pub(super) struct ClusterBinding(Mutex<State>);
@@ -37,6 +40,8 @@ struct State {
     cluster: Option<Arc<str>>,
     /// The data node that the client is part of, if any.
     node: Option<NodeId>,
+    /// Whether the client is an operator's tool.
+    is_operator: bool,
     /// The base URLs whose responses have named the client's cluster, so at most one entry per endpoint.
     verified: BTreeSet<String>,
     /// The last response from another cluster.
@@ -89,6 +94,10 @@ impl ClusterBinding {
         self.state().node = Some(node.clone());
     }
 
+    pub(super) fn set_operator(&self) {
+        self.state().is_operator = true;
+    }
+
     /// Adds the headers that name the client's cluster and its data node.
     pub(super) fn add_headers(&self, mut request: http::request::Builder) -> http::request::Builder {
         let state = self.state();
@@ -97,6 +106,9 @@ impl ClusterBinding {
         }
         if let Some(node) = &state.node {
             request = request.header(NODE_ID, node.as_str());
+        }
+        if state.is_operator {
+            request = request.header(OPERATOR, "1");
         }
         request
     }
