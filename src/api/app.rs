@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::gossip::Sighting;
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::{Leadership, Node, ReadError};
 use ruvector_cluster_security::{Audience, Gate};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -329,9 +329,17 @@ impl App {
     }
 
     /// Runs an assessment of health on a background thread. Its cost grows with the shards that have a problem. Assessments wait
-    /// for their class's turn, so they are never refused, and leave the other cores to leases.
+    /// for their turn, so they are never refused, and leave the other cores to leases.
     pub(crate) async fn assess<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = self.limits.turn_for_assessment().await;
+        Self::run_in_turn(&self.limits.assessing, work).await
+    }
+
+    /// Waits for one of `turns`, and runs `work` on a background thread.
+    pub(crate) async fn run_in_turn<T: Send + 'static>(
+        turns: &Arc<Semaphore>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let turn = turns.clone().acquire_owned().await;
         let work = move || {
             let _turn = turn;
             work()

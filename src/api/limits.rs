@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ruvector_cluster_process::serving::{Classes, SMALL_BODY_BYTES};
 use ruvector_cluster_security::Class;
-use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use self::adaptive::AdaptiveLimit;
 use crate::api::error::{ErrorCode, HttpError};
@@ -90,7 +90,7 @@ struct Permits {
     plans: Arc<Semaphore>,
     /// The bytes of bodies beyond [`SMALL_BODY_BYTES`]. A body counts from its first byte until the response.
     bodies: Arc<Semaphore>,
-    assessing: Arc<Mutex<()>>,
+    descriptions: Arc<Semaphore>,
 }
 
 impl Permits {
@@ -101,7 +101,7 @@ impl Permits {
             reads: semaphore(reads),
             plans: semaphore(MAX_PLANS),
             bodies: semaphore(body_bytes),
-            assessing: Arc::default(),
+            descriptions: semaphore(MAX_DESCRIPTIONS),
         }
     }
 }
@@ -116,6 +116,8 @@ pub(crate) struct Limits {
     backups: Arc<Semaphore>,
     what_ifs: Arc<Semaphore>,
     unknown_callers: Arc<Semaphore>,
+    /// Assessments of health wait for this. They run only in shared checks, so few wait.
+    pub(crate) assessing: Arc<Semaphore>,
     /// The bytes of reports that may be in flight. Further ones wait.
     reports: Semaphore,
     /// Heartbeats wait for one of these permits before they are forwarded.
@@ -146,6 +148,8 @@ const RESPONSE_BYTES: usize = 256 << 20;
 const MAX_BACKUPS: usize = 4;
 /// Each plan walks a whole state and holds a model of it.
 const MAX_PLANS: usize = 4;
+/// Each description of a collection visits its shards, on a thread of its own.
+const MAX_DESCRIPTIONS: usize = 2;
 /// A what-if plan may take seconds. One at a time leaves a core to failovers, and the other permits for plans to drains.
 const MAX_WHAT_IFS: usize = 1;
 /// Anybody can send an unknown token, so such requests get only a small share of the linearizable reads.
@@ -163,6 +167,7 @@ impl Limits {
             backups: semaphore(MAX_BACKUPS),
             what_ifs: semaphore(MAX_WHAT_IFS),
             unknown_callers: semaphore(MAX_UNKNOWN_CALLERS),
+            assessing: semaphore(1),
             reports: Semaphore::new(REPORTS_BYTES),
             forwarded_heartbeats: Semaphore::new(MAX_FORWARDED_HEARTBEATS),
         }
@@ -215,9 +220,9 @@ impl Limits {
         acquire(&self.permits().reads, "reads")
     }
 
-    /// Waits until no other assessment of this class runs.
-    pub(crate) async fn turn_for_assessment(&self) -> OwnedMutexGuard<()> {
-        self.permits().assessing.clone().lock_owned().await
+    /// Returns the permits for which descriptions of collections wait.
+    pub(crate) fn descriptions(&self) -> &Arc<Semaphore> {
+        &self.permits().descriptions
     }
 
     /// Acquires a permit for a plan.

@@ -28,10 +28,10 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, MatchedPath, Request};
+use axum::Router;
+use axum::extract::{ConnectInfo, MatchedPath, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::on;
-use axum::{Json, Router};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::StatusCode;
@@ -39,7 +39,6 @@ use http::request::Parts;
 use ruvector_cluster_process::serving::{Resource, Work};
 use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_security::Class;
-use serde_json::json;
 
 use self::authorization::Authorization;
 use self::body::RequestBody;
@@ -48,6 +47,7 @@ use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
+use crate::api::handlers::probes;
 use crate::api::limits::{BODY_LIMIT_BYTES, in_class};
 use crate::api::local::foreign_nodes::check_early_write;
 use crate::api::parameters::Params;
@@ -133,7 +133,7 @@ impl Endpoint {
             Ok(admitted) => admitted,
             // This costs no more than a refusal, for which a supervisor would restart the node.
             Err(_) if parts.uri.path() == "/livez" => {
-                return Json(json!({ "status": "ok" })).into_response();
+                return probes::livez(State(app.clone())).await.into_response();
             }
             Err(full) => return HttpError::new(ErrorCode::Overloaded, full.to_string()).into_response(),
         };

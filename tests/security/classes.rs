@@ -4,7 +4,7 @@ use crate::security::world::World;
 
 /// Waits until this many connections of the first control node are in `class`.
 async fn wait_for_connections(world: &World, class: &str, count: usize) {
-    world.wait_for_page("/metrics", &[&format!(r#"class_connections{{class="{class}"}} {count}"#)]).await;
+    world.wait_for_page("/metrics", &[&format!(r#"class_connections{{class="{class}"}} {count}.0"#)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,6 +34,7 @@ async fn readers_and_callers_without_a_token_stay_in_the_lower_classes() {
     wait_for_connections(&world, "cluster", 0).await;
 
     let (_key, node) = world.join("d1").await;
+    wait_for_connections(&world, "cluster", 0).await;
     let node = world.control(0, &node);
     assert_eq!(node.send("GET", "/v1/map", &claims, None).await.unwrap().status, 200);
     wait_for_connections(&world, "cluster", 1).await;

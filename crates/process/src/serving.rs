@@ -11,13 +11,15 @@
 //!
 //! Invariants:
 //! - There are never more connections than slots.
-//! - A connection with a request in progress is evicted only if its client has stopped reading. A request is *in progress* once
+//! - A connection with a request in progress is evicted only if its client has stopped reading, if the request was refused, or if
+//!   it is a client's watch and the cluster needs the slot. A request is *in progress* once
 //!   it has fully arrived or its response has started, whichever is first. The request stays in progress until the whole response
 //!   is written to the socket. A chunk of the response counts as unwritten for as long as the HTTP library, hyper, holds the chunk.
 //!
 //! Caveats:
 //! - Request handlers must finish within a bounded time, because a connection with a request in progress keeps its slot.
 //! - Handlers must not act on a partial body, because a connection may be evicted while its request is arriving.
+//! - Over HTTP/2, one unread response can get all requests of its connection evicted.
 //! - Accepting, TLS handshakes and refusals come before any class, so their CPU time is not divided.
 
 mod activity;
@@ -179,7 +181,7 @@ impl Connection {
 
     /// Returns whether an eviction still applies. The client may have made progress since.
     fn is_evictable(&self) -> bool {
-        !self.activity.has_request_in_progress() || self.activity.has_unread_response(self.classes.now_ms())
+        self.activity.is_dismissed() || !self.activity.has_request_in_progress()
     }
 }
 

@@ -39,7 +39,7 @@ pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 ///
 /// # Errors
 /// If the connection closes before sending a byte.
-pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
+async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     match stream.peek(&mut first).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),

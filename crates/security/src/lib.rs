@@ -48,7 +48,7 @@ mod trust;
 mod unfinished;
 mod verify;
 
-pub use accept::{Peer, Stream, accept, begins_tls};
+pub use accept::{Peer, Stream, accept};
 pub use access::{Access, TOKEN_VARIABLE};
 pub use audience::{Audience, CallerAddress, Gate};
 pub use audit::{Audit, Refused};

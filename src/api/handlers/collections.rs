@@ -109,7 +109,7 @@ pub(super) async fn health(
     }
     let state = app.published();
     let view = app.leader_view().or_else(|| (consistency == Consistency::Stale).then(Arc::default))?;
-    Some(app.assess(move || Assessor::new(&state, &view).assess(&row)).await)
+    Some(App::run_in_turn(app.limits.descriptions(), move || Assessor::new(&state, &view).assess(&row)).await)
 }
 
 fn ends_wait(collection: &Collection, consistency: Consistency) -> bool {
@@ -253,7 +253,7 @@ async fn described(app: &App, state: &Arc<Metadata>, rows: Vec<Arc<CollectionRow
         };
         rows.iter().map(with_health).collect()
     };
-    let mut collections: Vec<Collection> = app.assess(describe_all).await;
+    let mut collections: Vec<Collection> = App::run_in_turn(app.limits.descriptions(), describe_all).await;
     app.settlements.confirm(&mut collections).await;
     collections
 }

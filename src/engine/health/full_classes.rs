@@ -11,19 +11,13 @@ use super::message::Message;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::Metadata;
 
-/// Returns the finding for one class of a control node or a data node. It is a notice unless the cluster's own work is refused.
+/// Returns the finding for one class of a control node or a data node. It is a notice unless nodes can't connect or lack memory.
 pub(crate) fn finding(node: &NodeId, full: &FullClass) -> Issue {
-    let (status, advice) = if full.class == Class::Cluster.as_str() {
-        (
-            Degraded,
-            "Leases and replication are at risk. Stop any caller that is no node, or raise the limit of open files. Then",
-        )
-    } else {
-        (
-            Healthy,
-            "The other classes keep their shares. Repair or slow down these callers, or raise the limit of open files. Then",
-        )
-    };
+    // Permits run out briefly in any burst, and an overloaded leader has a finding of its own.
+    let is_at_risk = full.class == Class::Cluster.as_str() && full.resource != "permits";
+    let status = if is_at_risk { Degraded } else { Healthy };
+    let advice = "The other classes keep their shares. Repair or slow down these callers. For more connections and watches, \
+                  raise the node's limit of open files. Then";
     let mut detail = Message::from(format!("{node} refuses requests: "));
     // A token that is limited to collections must not see who else calls.
     detail += Message::data(None, full.to_string());

@@ -16,7 +16,7 @@ use super::turns::{Position, Turns};
 /// So a flood of new connections can't cut off a heartbeat that is on its way.
 const GRACE_MS: u64 = 100;
 /// Any caller has this long to read more of a response. It covers a retransmission.
-const UNREAD_GRACE_MS: u64 = 1_000;
+pub(super) const UNREAD_GRACE_MS: u64 = 1_000;
 
 /// What a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub(super) enum State {
     Stalled,
     /// The client doesn't read a response.
     Unread,
+    /// It has only watches and long polls, which their client can resume.
+    Watching,
 }
 
 /// The state of a connection, shared by its task, its requests and the table of connections.
@@ -46,6 +48,10 @@ pub(super) struct Activity {
     pub(super) open_requests: AtomicU32,
     /// Those that have fully arrived, or whose response has started.
     pub(super) requests_in_progress: AtomicU32,
+    /// The watches and long polls among the open requests.
+    pub(super) waits: AtomicU32,
+    /// Whether it may be closed whatever it does, since it has no class and must not hold a slot. Joining a class ends that.
+    is_dismissed: AtomicBool,
     /// The bytes that were read since the last request's head.
     pub(super) read_bytes: AtomicUsize,
     /// The bytes of responses that hyper has not written yet.
@@ -71,6 +77,8 @@ impl Activity {
             buffer_bytes: AtomicUsize::new(0),
             open_requests: AtomicU32::new(0),
             requests_in_progress: AtomicU32::new(0),
+            waits: AtomicU32::new(0),
+            is_dismissed: AtomicBool::new(false),
             read_bytes: AtomicUsize::new(0),
             unsent_bytes: AtomicUsize::new(0),
             is_blocked: AtomicBool::new(false),
@@ -88,6 +96,9 @@ impl Activity {
 
     pub(super) fn set_class(&self, class: Option<Class>) {
         self.class.store(class.map_or(usize::MAX, |class| class as usize), Relaxed);
+        if class.is_some() {
+            self.is_dismissed.store(false, Relaxed);
+        }
     }
 
     /// Returns when it last made progress, in milliseconds since the listener started.
@@ -99,9 +110,13 @@ impl Activity {
         self.progress_ms.store(ms_since(self.began), Release);
     }
 
-    /// Makes it the first to be evicted.
-    pub(super) fn forget_progress(&self) {
-        self.progress_ms.store(0, Release);
+    /// Lets it be closed at any time, unless it has a class.
+    pub(super) fn dismiss(&self) {
+        self.is_dismissed.store(self.class().is_none(), Relaxed);
+    }
+
+    pub(super) fn is_dismissed(&self) -> bool {
+        self.is_dismissed.load(Relaxed) && self.class().is_none()
     }
 
     /// Counts a chunk of a response that hyper is given.
@@ -115,7 +130,7 @@ impl Activity {
         self.requests_in_progress.load(Acquire) > 0
     }
 
-    pub(super) fn has_unread_response(&self, now_ms: u64) -> bool {
+    fn has_unread_response(&self, now_ms: u64) -> bool {
         let has_unsent = self.is_blocked.load(Relaxed) || self.unsent_bytes.load(Acquire) > 0;
         has_unsent && now_ms.saturating_sub(self.progress_ms()) >= UNREAD_GRACE_MS
     }
@@ -123,16 +138,21 @@ impl Activity {
     pub(super) fn state(&self, now_ms: u64) -> State {
         let has_grace = !matches!(self.class(), Some(Class::Client | Class::Monitoring))
             && now_ms.saturating_sub(self.progress_ms()) < GRACE_MS;
-        if has_grace || self.is_queued.load(Relaxed) {
+        let open_requests = self.open_requests.load(Acquire);
+        if self.is_dismissed() {
+            State::Idle
+        } else if has_grace || self.is_queued.load(Relaxed) {
             State::Busy
         } else if self.has_unread_response(now_ms) {
             State::Unread
-        } else if self.has_request_in_progress() {
-            State::Busy
-        } else if self.open_requests.load(Acquire) > 0 {
-            State::Stalled
-        } else {
+        } else if open_requests == 0 {
             State::Idle
+        } else if !self.has_request_in_progress() {
+            State::Stalled
+        } else if self.waits.load(Acquire) == open_requests {
+            State::Watching
+        } else {
+            State::Busy
         }
     }
 

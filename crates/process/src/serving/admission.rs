@@ -105,6 +105,9 @@ impl Drop for RequestGuard {
     fn drop(&mut self) {
         if let Some(charge) = self.charge.get() {
             charge.release(&self.classes);
+            if charge.is_wait {
+                self.activity.waits.fetch_sub(1, AcqRel);
+            }
         }
         self.activity.note_progress();
         self.activity.is_queued.store(false, Relaxed);
@@ -159,23 +162,26 @@ impl Classes {
         let refuse = |resource| {
             if let Some(guard) = guard {
                 guard.is_refused.store(true, Relaxed);
-                if guard.activity.class().is_none() {
-                    guard.activity.forget_progress();
-                }
+                guard.activity.dismiss();
             }
             self.note_refusal(class, resource);
             Full { class, resource }
         };
-        let mut admitted = self.charge(work).map_err(refuse)?;
+        let mut admitted = self.charge(work, guard.map(|guard| &*guard.activity)).map_err(refuse)?;
         let Some(guard) = guard else { return Ok(admitted) };
         let activity = &guard.activity;
-        if activity.class() != Some(class) {
+        // A node may multiplex its own calls with its clients'. Those must not expose its connection to eviction.
+        let is_of_node = head.version == Version::HTTP_2 && activity.class() == Some(Class::Cluster);
+        if activity.class() != Some(class) && !is_of_node {
             activity.identity.get_or_init(identify);
             if !self.join_at_once(activity, class) && !Box::pin(self.join_later(activity, class)).await {
                 return Err(refuse(Resource::Connections));
             }
         }
         if guard.charge.set(admitted.charge).is_ok() {
+            if work.is_wait {
+                activity.waits.fetch_add(1, AcqRel);
+            }
             admitted.guard = Some(guard.clone());
             admitted.is_inline = head.version < Version::HTTP_2;
         }
@@ -183,7 +189,7 @@ impl Classes {
     }
 
     /// Takes a request's memory, and the permit of a watch or long poll.
-    fn charge(&self, work: Work) -> Result<Admitted<'_>, Resource> {
+    fn charge(&self, work: Work, requester: Option<&Activity>) -> Result<Admitted<'_>, Resource> {
         let Work { class, is_wait, body_bytes } = work;
         let account = self.account(class);
         let body_bytes = body_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
@@ -198,10 +204,12 @@ impl Classes {
             return Err(Resource::Waits);
         }
         // Evicted connections release their memory in a moment, so the request need not wait for that.
-        if used_bytes > account.share.request_bytes && !self.make_room(class, Resource::RequestMemory) {
+        if used_bytes > account.share.request_bytes
+            && !self.make_room(class, Resource::RequestMemory, requester)
+        {
             return Err(Resource::RequestMemory);
         }
-        if self.has_too_many_unread(class) && !self.make_room(class, Resource::ResponseMemory) {
+        if self.has_too_many_unread(class) && !self.make_room(class, Resource::ResponseMemory, requester) {
             return Err(Resource::ResponseMemory);
         }
         Ok(admitted)
@@ -218,7 +226,8 @@ impl Classes {
 
     fn join(&self, activity: &Activity, class: Class) -> bool {
         let has_joined = self.try_join(activity, class)
-            || (self.make_room(class, Resource::Connections) && self.try_join(activity, class));
+            || (self.make_room(class, Resource::Connections, Some(activity))
+                && self.try_join(activity, class));
         if !has_joined {
             self.account(class).contended_until_ms.store(self.now_ms() + CONTENDED_FOR_MS, Relaxed);
         }
@@ -229,6 +238,7 @@ impl Classes {
         if class < Class::Operator {
             return false;
         }
+        let Ok(_in_line) = self.account(class).line_length.try_acquire() else { return false };
         self.note_shortage(class, Resource::Connections);
         let joining = async {
             let _first = self.account(class).line.lock().await;

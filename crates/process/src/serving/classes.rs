@@ -5,8 +5,9 @@
 //!
 //! Invariants:
 //! - The classes together never hold all slots.
-//! - Only a connection that waits for its client is evicted, and never from another class's reserve.
-//! - Only the cluster's own work evicts its idle connections. Data nodes keep those between their heartbeats.
+//! - No connection is evicted from another class's reserve.
+//! - Only a connection that waits for its client is evicted, except that the cluster also takes those of clients' watches.
+//! - No lower class evicts the cluster's idle connections. Data nodes keep those between their heartbeats.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,10 +18,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ruvector_cluster_security::Class;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::activity::{Activity, State, ms_since};
-use super::shares::{Share, UNCLASSIFIED_BYTES, WAIT_BYTES, common_connections};
+use super::activity::{Activity, State, UNREAD_GRACE_MS, ms_since};
+use super::shares::{Share, UNCLASSIFIED_BYTES, WAIT_BYTES, common_connections, line_length};
 use super::shortage::{Resource, Shortage};
 use super::turns::Turns;
 
@@ -63,6 +65,8 @@ pub(super) struct Account {
     pub(super) contended_until_ms: AtomicU64,
     /// Held by the first request that waits to join the class.
     pub(super) line: tokio::sync::Mutex<()>,
+    /// The requests in that line.
+    pub(super) line_length: Semaphore,
     pub(super) shortage: Shortage,
     next_search_ms: AtomicU64,
 }
@@ -79,6 +83,7 @@ impl Classes {
             turns: (class != Class::Cluster).then(Turns::new),
             contended_until_ms: AtomicU64::new(0),
             line: tokio::sync::Mutex::default(),
+            line_length: Semaphore::new(line_length(connections)),
             shortage: Shortage::default(),
             next_search_ms: AtomicU64::new(0),
         };
@@ -162,27 +167,39 @@ impl Classes {
 
     /// Returns whether a connection of `class` may take the slot of `other`.
     fn may_displace(&self, class: Class, other: &Activity, state: State) -> bool {
+        let has_paused = || self.now_ms().saturating_sub(other.progress_ms()) >= UNREAD_GRACE_MS;
         match other.class() {
+            _ if state == State::Watching => false,
             None => false,
             Some(own) if own == class => true,
-            Some(Class::Cluster) if state == State::Idle => false,
+            Some(Class::Cluster) if state == State::Idle || !has_paused() => false,
             Some(own) => self.borrowed(own) > 0,
         }
     }
 
-    /// Evicts connections so that `class` gets more of `resource`. Returns whether it found any.
-    pub(super) fn make_room(&self, class: Class, resource: Resource) -> bool {
+    /// Evicts connections other than the `requester`'s, so that `class` gets more of `resource`. Returns whether it found any.
+    pub(super) fn make_room(&self, class: Class, resource: Resource, requester: Option<&Activity>) -> bool {
         let account = self.account(class);
         if self.now_ms() < account.next_search_ms.load(Relaxed) {
             return false;
         }
-        let evicted = self.evict(|other, state| match resource {
-            Resource::Connections => self.may_displace(class, other, state),
+        let evicted = self.evict(|other, state| match (resource, state) {
+            _ if requester.is_some_and(|requester| requester.id == other.id) => false,
+            (Resource::Connections, _) => self.may_displace(class, other, state),
             _ if other.class() != Some(class) => false,
-            Resource::RequestMemory => state != State::Idle || other.buffer_bytes.load(Relaxed) > 0,
-            Resource::ResponseMemory => state == State::Unread,
-            Resource::Waits | Resource::Permits => false,
+            (Resource::RequestMemory, State::Idle) => other.buffer_bytes.load(Relaxed) > 0,
+            (Resource::RequestMemory, State::Stalled) | (_, State::Unread) => true,
+            _ => false,
         });
+        // Otherwise leaked watches would cap the number of data nodes.
+        if evicted.is_empty() && class == Class::Cluster && resource == Resource::Connections {
+            let is_watch =
+                |other: &Activity, state| other.class() == Some(Class::Client) && state == State::Watching;
+            if !self.evict(is_watch).is_empty() {
+                self.note_shortage(Class::Client, resource);
+                return true;
+            }
+        }
         if evicted.is_empty() {
             let pause_ms = (self.max_connections / CONNECTIONS_PER_PAUSE_MS) as u64;
             account.next_search_ms.store(self.now_ms() + pause_ms, Relaxed);
@@ -209,7 +226,8 @@ impl Classes {
         for activity in open.values() {
             let state = activity.state(now_ms);
             if state != State::Busy && is_candidate(activity, state) {
-                candidates.push((activity.progress_ms(), activity, state));
+                let progress_ms = if activity.is_dismissed() { 0 } else { activity.progress_ms() };
+                candidates.push((progress_ms, activity, state));
             }
         }
         let count = candidates.len().div_ceil(EVICTION_DIVISOR);
@@ -221,6 +239,10 @@ impl Classes {
             // The earlier evictions may have brought its class down to the reserve.
             if is_candidate(activity, state) {
                 self.transfer(activity, None);
+                // These might go on forever. Any other is spared if its request arrives at the last moment.
+                if matches!(state, State::Unread | State::Watching) {
+                    activity.dismiss();
+                }
                 activity.evict.notify_one();
                 evicted.push(state);
             }
@@ -247,7 +269,7 @@ impl Classes {
         drop(open);
         match class {
             Some(class) if used > self.account(class).share.request_bytes => {
-                self.make_room(class, Resource::RequestMemory);
+                self.make_room(class, Resource::RequestMemory, Some(activity));
             }
             None if used > UNCLASSIFIED_BYTES => {
                 self.evict(|other, _| other.class().is_none() && other.buffer_bytes.load(Relaxed) > 0);
@@ -274,7 +296,7 @@ impl Classes {
         }
         drop(chunks);
         if self.has_too_many_unread(class) {
-            self.make_room(class, Resource::ResponseMemory);
+            self.make_room(class, Resource::ResponseMemory, None);
         }
         Some(id)
     }

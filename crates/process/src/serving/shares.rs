@@ -49,3 +49,8 @@ impl Share {
 pub(super) fn common_connections(connections: usize) -> usize {
     connections * COMMON_PARTS / PARTS
 }
+
+/// Returns how many requests may wait to join one class. Two classes have such a line, so half of the unclassified slots remain.
+pub(super) fn line_length(connections: usize) -> usize {
+    connections.div_ceil(2 * PARTS)
+}

@@ -136,14 +136,18 @@ async fn slow_download_is_not_evicted() {
     let builder = || reqwest::Client::builder().no_proxy();
     for client in [builder().http1_only(), builder().http2_prior_knowledge()] {
         let Rig { addr, .. } = served().await;
-        let slow = client.build().unwrap().get(format!("http://{addr}/large")).send().await.unwrap();
+        let mut slow = client.build().unwrap().get(format!("http://{addr}/large")).send().await.unwrap();
         let mut others = Vec::new();
-        for _ in 0..SLOTS * 2 {
+        let mut read_bytes = 0;
+        for n in 1..=SLOTS * 2 {
+            while read_bytes < n * (256 << 10) {
+                read_bytes += slow.chunk().await.unwrap().unwrap().len();
+            }
             let mut stream = connect(addr).await;
             assert!(ask(&mut stream, "/", "here").await.ends_with("here"));
             others.push(stream);
         }
-        assert_eq!(slow.bytes().await.unwrap().len(), LARGE_BYTES);
+        assert_eq!(read_bytes + slow.bytes().await.unwrap().len(), LARGE_BYTES);
     }
 }
 

@@ -25,6 +25,9 @@ const BUDGET_PER_CORE_US: u64 = 20_000;
 /// How many tasks a round wakes at least. The number doubles while rounds leave most of their budget unused.
 const MIN_WOKEN: usize = 64;
 
+/// Shared by all queues, since a connection may take its position from one class to another.
+static NEXT_POSITION: AtomicU64 = AtomicU64::new(0);
+
 /// The CPU time of one class.
 #[derive(Debug)]
 pub(super) struct Turns {
@@ -38,7 +41,6 @@ pub(super) struct Turns {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: BTreeMap<u64, Waker>,
-    next_position: u64,
     has_marker: bool,
 }
 
@@ -72,8 +74,7 @@ impl Turns {
             position.0 = None;
             return Poll::Ready(());
         }
-        queue.next_position += 1;
-        let own = *position.0.get_or_insert(queue.next_position);
+        let own = *position.0.get_or_insert_with(|| NEXT_POSITION.fetch_add(1, Relaxed));
         queue.waiting.insert(own, context.waker().clone());
         self.has_waiters.store(true, Relaxed);
         self.start_marker(queue);

@@ -102,3 +102,18 @@ async fn small_bodies_and_watches_fill_only_their_own_class() {
     }
     assert!(classes.usage().iter().all(|usage| usage.memory_bytes == 0));
 }
+
+#[tokio::test]
+async fn refused_http2_connections_leave_the_slots_to_the_cluster() {
+    let rig = served().await;
+    let _held = send_many(&rig, "/held", CLIENTS).await;
+    rig.entered.acquire_many(CLIENTS as u32).await.unwrap().forget();
+    let mut retrying = JoinSet::new();
+    for _ in CLIENTS..SLOTS {
+        let client = reqwest::Client::builder().no_proxy().http2_prior_knowledge().build().unwrap();
+        let url = format!("http://{}/", rig.addr);
+        assert_eq!(client.get(&url).send().await.unwrap().status(), 429);
+        retrying.spawn(async move { while client.get(&url).send().await.is_ok() {} });
+    }
+    assert!(ask(&mut connect(rig.addr).await, "/peer/v1/hello", "here").await.ends_with("here"));
+}
