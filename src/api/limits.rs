@@ -148,7 +148,7 @@ const RESPONSE_BYTES: usize = 256 << 20;
 const MAX_BACKUPS: usize = 4;
 /// Each plan walks a whole state and holds a model of it.
 const MAX_PLANS: usize = 4;
-/// Each description of a collection visits its shards, on a thread of its own.
+/// A description of collections or statuses visits each shard, on a thread of its own.
 const MAX_DESCRIPTIONS: usize = 2;
 /// A what-if plan may take seconds. One at a time leaves a core to failovers, and the other permits for plans to drains.
 const MAX_WHAT_IFS: usize = 1;
@@ -220,7 +220,7 @@ impl Limits {
         acquire(&self.permits().reads, "reads")
     }
 
-    /// Returns the permits for which descriptions of collections wait.
+    /// Returns the permits for which descriptions of collections and statuses wait.
     pub(crate) fn descriptions(&self) -> &Arc<Semaphore> {
         &self.permits().descriptions
     }

@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::ShardStatus;
 
 use crate::api::app::App;
-use crate::api::error::{ErrorCode, HttpError};
+use crate::api::error::HttpError;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult};
@@ -21,11 +21,10 @@ use crate::engine::metadata::Metadata;
 
 /// `GET /v1/statuses`, for the dashboard. Returns the ids of the shards of each status but `active`.
 pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
-    let _permit = app.limits.read_permit()?;
     let state = app.read(&params).await?;
     let lowered = lowered(&app, params.consistency()?).await;
     let encode = move || response::ok(state.revision(), &by_status(&state, &lowered));
-    run_blocking(encode).await.map_err(|error| HttpError::new(ErrorCode::Internal, error.to_string()))?
+    App::run_in_turn(app.limits.descriptions(), encode).await
 }
 
 fn by_status(state: &Metadata, lowered: &Lowered) -> BTreeMap<ShardStatus, Vec<ShardId>> {
