@@ -9,43 +9,76 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::metadata::Metadata;
+use crate::engine::metadata::{Metadata, NodeRow};
 
 /// A server's last registration or return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Arrival {
     /// On the boot clock.
     pub(crate) at_ms: u64,
-    /// How many primaries it then had.
+    /// How many of its primaries it has not taken over since. It had them then, or a plan has given them to it.
     pub(crate) primaries: u64,
 }
 
+/// A server as it was last observed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Server {
+    incarnation: Incarnation,
+    primaries: u64,
+    arrival: Option<Arrival>,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Arrivals(BTreeMap<NodeId, (Incarnation, Option<Arrival>)>);
+pub(super) struct Arrivals {
+    servers: BTreeMap<NodeId, Server>,
+    /// How many shards were unavailable at the last observation.
+    unavailable: u64,
+}
 
 impl Arrivals {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.servers.is_empty()
     }
 
     pub(super) fn get(&self, node: &NodeId) -> Option<Arrival> {
-        self.0.get(node)?.1
+        self.servers.get(node)?.arrival
     }
 
     pub(super) fn observe(&mut self, metadata: &Metadata, boot_ms: u64) {
         if metadata.attached_storage() != Some(AttachedStorage::Shared) {
-            return self.0.clear();
+            return self.servers.clear();
         }
-        let is_new_leader = self.0.is_empty();
-        self.0.retain(|node, _| metadata.node(node).is_some());
+        let is_new_leader = self.servers.is_empty();
+        self.servers.retain(|node, _| metadata.node(node).is_some());
+        let was_taken_over = |row: &NodeRow| {
+            row.is_down()
+                && self
+                    .servers
+                    .get(&row.id)
+                    .is_some_and(|last| metadata.primaries_of(&row.id) < last.primaries)
+        };
+        // A takeover either comes with its verdict, or makes a shard available again.
+        let unavailable = metadata.shard_counts().unavailable;
+        let has_takeovers = metadata.nodes().any(was_taken_over) || unavailable < self.unavailable;
+        self.unavailable = unavailable;
         for row in metadata.nodes() {
-            let is_known = self.0.get(&row.id).is_some_and(|(known, _)| *known == row.incarnation);
-            // A down server may return at any moment, so its entry is kept up to date.
-            if row.is_down() || !(is_known || is_new_leader) {
-                let arrival = Arrival { at_ms: boot_ms, primaries: metadata.primaries_of(&row.id) };
-                self.0.insert(row.id.clone(), (row.incarnation, Some(arrival)));
-            } else if is_new_leader {
-                self.0.insert(row.id.clone(), (row.incarnation, None));
+            let primaries = metadata.primaries_of(&row.id);
+            let last = self.servers.get(&row.id).filter(|last| last.incarnation == row.incarnation);
+            let arrival = match last {
+                // A down server may return at any moment, so its entry is kept up to date.
+                _ if row.is_down() => Some(Arrival { at_ms: boot_ms, primaries }),
+                None if is_new_leader => None,
+                None => Some(Arrival { at_ms: boot_ms, primaries }),
+                Some(last) if has_takeovers => last.arrival,
+                // Nothing was taken over, so any difference stems from a plan.
+                Some(last) => last.arrival.map(|arrival| Arrival {
+                    primaries: (arrival.primaries + primaries).saturating_sub(last.primaries),
+                    ..arrival
+                }),
+            };
+            let server = Server { incarnation: row.incarnation, primaries, arrival };
+            if last != Some(&server) {
+                self.servers.insert(row.id.clone(), server);
             }
         }
     }

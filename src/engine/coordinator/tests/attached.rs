@@ -172,6 +172,28 @@ fn shards_of_a_dead_server_are_taken_over_with_its_verdict_and_by_capacity() {
 }
 
 #[test]
+fn shards_from_planned_moves_do_not_use_up_what_a_new_server_takes_over() {
+    let mut world = shared(16, 1, &["a"]);
+    world.attach("b", Shared);
+    world.tick_until(|world| world.primaries() == [8, 8] && world.metadata.active_migrations().count() == 0);
+    world.kill("a");
+    assert_eq!(world.await_verdict("a"), 8);
+}
+
+#[test]
+fn new_server_takes_over_only_one_share() {
+    let mut world = shared(12, 1, &["a", "b"]);
+    world.kill("a");
+    world.kill("b");
+    world.tick_until(|world| world.metadata.shard_counts().unavailable == 12);
+    world.attach("c", Shared);
+    world.run_ms(10_000);
+    assert_eq!(world.primaries()[2], 4);
+    world.run_ms(21_000);
+    assert_eq!(world.primaries()[2], 12);
+}
+
+#[test]
 fn standby_that_is_out_of_sync_is_preferred_to_an_empty_node() {
     let mut world = shared(1, 2, &["a", "b"]);
     world.apply(Command::SetPaused { paused: true });
