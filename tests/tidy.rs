@@ -135,7 +135,7 @@ const ENGINE_ARROWS: &[(&str, &[&str])] = &[
     ("liveness", &["metadata", "node_report"]),
     ("leader_view", &["metadata", "node_report", "liveness", "load", "text"]),
     ("placement", &["metadata", "leader_view", "load", "text"]),
-    ("migration", &["metadata", "leader_view"]),
+    ("migration", &["metadata", "leader_view", "placement"]),
     (
         "coordinator",
         &["metadata", "node_report", "liveness", "load", "leader_view", "placement", "migration", "text"],

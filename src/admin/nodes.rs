@@ -50,7 +50,7 @@ pub(super) enum Verb {
     },
     /// Move all shard copies off data nodes permanently; with --wait, returns when it is safe to stop them
     Drain(Drain),
-    /// Undo a drain, so that the nodes can be assigned copies again
+    /// Undo a drain: cancel its unfinished transfers, and let the nodes take copies again
     Undrain {
         /// The data nodes
         #[arg(required = true, value_name = "ID")]

@@ -12,6 +12,7 @@
 
 pub(crate) mod batches;
 mod brought;
+mod cancellations;
 mod checkpoints;
 pub(crate) mod collections;
 mod complete_copies;

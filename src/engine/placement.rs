@@ -57,7 +57,6 @@ mod objective;
 mod pairing;
 mod parallel;
 mod plan;
-mod preemption;
 mod primaries;
 mod problem;
 mod relief;
@@ -69,6 +68,7 @@ mod solve;
 mod space;
 mod steer;
 mod steps;
+mod urgency;
 mod weights;
 mod what_if;
 
@@ -82,9 +82,9 @@ pub(crate) use loads::COOL_DOWN_MS;
 pub(crate) use objection::objection;
 pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
-pub(crate) use preemption::{blocks_repair, is_repair, may_yield, only_balances};
 pub(crate) use resources::{Excess, excesses, resources};
 pub(crate) use space::Size;
+pub(crate) use urgency::{Review, Urgency};
 pub(crate) use what_if::what_if;
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::batches::batches;
 use super::brought;
-use super::dispatch::{behind_repairs, may_start_repair};
+use super::cancellations::plan_obsolete;
 use super::maintenance::plan_grants;
 use super::moves::{Backlog, migrations};
 use super::routine::{self, Observed};
@@ -28,9 +28,7 @@ use super::waiting::PlannedTransfers;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::load::{LoadWatch, SHORT_MS};
 use crate::engine::metadata::attached::TakeOver;
-use crate::engine::metadata::{
-    Change, Command, MAX_BATCH, Metadata, NewMigration, NodeRow, SplitCommand, Step,
-};
+use crate::engine::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, NodeRow, SplitCommand};
 use crate::engine::migration;
 use crate::engine::placement::{FLOOR_BYTES, LoadMoves, PlanOptions, Planned, Purpose, planned};
 
@@ -47,7 +45,7 @@ pub enum Lane<'a> {
     Urgent,
     /// Steps of splits, and records of what the leader has observed, such as checkpoints and damage.
     Routine(&'a Observed),
-    /// Completed drains, grants of maintenance, stray copies, initial assignments, moves and automatic splits.
+    /// Completed drains, grants of maintenance, stray copies, initial assignments, moves, cancellations and automatic splits.
     /// These walk the whole state.
     Background,
 }
@@ -98,7 +96,14 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
             Lane::Background => {
                 changes.extend(intents(metadata, leader_view, now.log_ms(metadata)));
                 changes.extend(strays(metadata, leader_view));
-                changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
+                let obsolete = plan_obsolete(metadata, leader_view, now);
+                // A plan takes the results of all migrations for granted, so it would balance against the obsolete ones.
+                let moves = if obsolete.is_empty() {
+                    planned_changes(metadata, leader_view, now, &mut decision)
+                } else {
+                    obsolete
+                };
+                changes.extend(except_changed(metadata, &changes, moves));
                 decision
                     .commands
                     .extend(brought::due(metadata, leader_view).into_iter().map(Command::Brought));
@@ -148,9 +153,7 @@ fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Ve
     let handovers = Handovers::due(&after_verdicts, leader_view, now);
     let mut steps = migration::steps(&after_verdicts, leader_view, now);
     steps.retain(|step| handovers.leaves(step) && !brought::is_premature(metadata, leader_view, step, now));
-    let behind = behind_repairs(metadata, leader_view);
-    steps.retain(|step| !matches!(step, Change::Step { migration, step: Step::Start, .. } if behind.contains(migration)));
-    let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
+    let others = except_changed(metadata, &changes, steps.into_iter().chain(handovers.changes));
     changes.extend(others);
     changes
 }
@@ -170,14 +173,8 @@ fn planned_changes(
         || metadata.named_collections().any(|row| metadata.shard_counts_in(row.id).unassigned > 0);
     let may_assign = counts.unassigned > 0 && (is_settled || has_new_named());
     // While a new cluster's nodes join, there is nothing to move, and a plan would only delay the real one.
-    let may_migrate = counts.unassigned < counts.total
-        && !metadata.paused()
-        && may_start_repair(metadata, leader_view, now);
+    let may_migrate = counts.unassigned < counts.total && !metadata.paused();
     if !may_assign && !may_migrate {
-        // If all slots are taken, load balancing is still in progress, although nothing is planned.
-        if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some() {
-            decision.load_watch = Some(leader_view.load_watch.seen(true, now.boot_ms));
-        }
         return Vec::new();
     }
     let mut planned = plan(metadata, leader_view, now);
@@ -233,11 +230,11 @@ fn except_taken_over(mut changes: Vec<Change>, takeovers: &[TakeOver]) -> Vec<Ch
     changes
 }
 
-/// Returns the `others` that don't concern a shard with a failover in `changes`. The failover makes such a change stale.
-fn except_failed_over(
+/// Returns the `others` that don't concern a shard with a failover, a migration or a step in `changes`. That makes them stale.
+fn except_changed(
     metadata: &Metadata,
     changes: &[Change],
-    others: impl Iterator<Item = Change>,
+    others: impl IntoIterator<Item = Change>,
 ) -> Vec<Change> {
     let shard_of = |change: &Change| match change {
         Change::Failover { shard, .. } | Change::Migrate(NewMigration { shard, .. }) => Some(*shard),
@@ -249,8 +246,11 @@ fn except_failed_over(
         | Change::Drained { .. }
         | Change::MaintenanceOver { .. } => None,
     };
-    let failed_over: BTreeSet<ShardId> = changes.iter().filter_map(shard_of).collect();
-    others.filter(|change| shard_of(change).is_none_or(|shard| !failed_over.contains(&shard))).collect()
+    let changed: BTreeSet<ShardId> = changes.iter().filter_map(shard_of).collect();
+    others
+        .into_iter()
+        .filter(|change| shard_of(change).is_none_or(|shard| !changed.contains(&shard)))
+        .collect()
 }
 
 fn plan(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Planned {
@@ -271,11 +271,12 @@ pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: N
 
 /// Returns the load watch after this plan. Load balancing counts as unfinished while a migration is in flight.
 fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now: Now) -> Option<LoadWatch> {
-    let Some(is_uneven) = planned.is_load_uneven else {
-        return planned.is_levelling_bytes.then(|| leader_view.load_watch.with_bytes(true));
-    };
     let is_in_flight =
         leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some();
+    if planned.is_load_uneven.is_none() && !is_in_flight {
+        return planned.is_levelling_bytes.then(|| leader_view.load_watch.with_bytes(true));
+    }
+    let is_uneven = planned.is_load_uneven == Some(true);
     let seen = leader_view.load_watch.seen(is_uneven || is_in_flight, now.boot_ms);
     // The shards in flight may be the ones that the next plan needs.
     let continues = leader_view.load_watch.levels_bytes() && metadata.live_migrations().next().is_some();

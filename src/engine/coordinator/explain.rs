@@ -12,7 +12,6 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::decide::{is_settled, plan_options};
-use super::dispatch::behind_repairs;
 use super::moves::{is_swap, migrations, repairs};
 use super::splits::is_dividing;
 use crate::engine::leader_view::{LeaderView, Now, Service};
@@ -20,7 +19,7 @@ use crate::engine::metadata::brought::Start;
 use crate::engine::metadata::view::{awaited, time};
 use crate::engine::metadata::{Change, Metadata, MigrationRow, ShardRow};
 use crate::engine::migration::{self, Lacking, Parties, Slots, Turn};
-use crate::engine::placement::{self, Explained, Planned, Room};
+use crate::engine::placement::{self, Explained, Planned, Room, Urgency};
 use crate::engine::text::{bytes, bytes_needed, reword_stored, some};
 
 /// Returns what the data nodes use, now and after the plan that the coordinator would make now.
@@ -114,9 +113,6 @@ impl Case<'_> {
                 ));
             }
             let slots = Slots::taken(self.metadata, self.view, self.now);
-            if behind_repairs(self.metadata, self.view).contains(&row.id) {
-                waits.push(reason("repairs_first", "repairs are running, and they come before balancing"));
-            }
             let turn = Turn::to_start(row, self.view, self.now);
             waits.extend(
                 slots.lacking(Parties::of(row, self.row), turn).map(|lacks| lacking(self.metadata, lacks)),
@@ -194,7 +190,7 @@ impl Case<'_> {
         let until_ms = migration::retry_waits(self.metadata).get(&self.row.id).copied();
         let until_ms = until_ms.filter(|until_ms| self.log_ms < *until_ms)?;
         let failed = |row: &&MigrationRow| {
-            row.shard == self.row.id && row.phase == Phase::Aborted && !row.has_yielded()
+            row.shard == self.row.id && row.phase == Phase::Aborted && !row.is_withdrawn()
         };
         let last = self.metadata.migrations().filter(failed).max_by_key(|row| row.updated_ms);
         let error = reword_stored(last.and_then(|row| row.error.as_deref()).unwrap_or_default());
@@ -222,7 +218,7 @@ impl Case<'_> {
                 format!("the shard moved recently, so balancing does not move it again until {until}");
             waits.push(reason("cool_down", detail));
         }
-        let parties = Parties { shard: self.row, kind: first.kind, to: first.to.as_ref() };
+        let parties = Parties::of_move(first, self.row);
         let room = Room::of(self.metadata, self.view, self.metadata.policy());
         if let Some(to) = first.to.as_ref().filter(|to| !room.fits(to, first.shard, first.bytes)) {
             let detail = format!(
@@ -243,9 +239,8 @@ impl Case<'_> {
         if waits.len() > before || self.metadata.paused() {
             return;
         }
-        if !is_forced && repairs(self.metadata, self.view, planned, self.now).is_held(first) {
-            let detail = "a repair uses the node that would send or receive this copy, and repairs come before balancing";
-            waits.push(reason("repairs_first", detail));
+        if let Some(ahead) = repairs(self.metadata, self.view, planned, self.now).ahead_of(first) {
+            waits.push(lacking(self.metadata, Lacking::Precedence { ahead }));
             return;
         }
         if let Some(other) = self.exchanged_for(others) {
@@ -375,6 +370,13 @@ fn reason(code: &str, detail: impl Into<String>) -> Reason {
 
 fn lacking(metadata: &Metadata, lacking: Lacking) -> Reason {
     match lacking {
+        Lacking::Precedence { ahead } => {
+            let what = match ahead {
+                Urgency::Rebuild => "lost copies are being rebuilt, which comes before all other transfers",
+                Urgency::Repair | Urgency::Balancing => "repairs are running, which come before balancing",
+            };
+            reason("repairs_first", what)
+        }
         Lacking::Any { max } => reason(
             "no_free_slot",
             format!("the limit of {max} on running and queued migrations is reached (max_migrations)"),

@@ -3,6 +3,7 @@
 //! A plan of a large cluster takes far longer than a transfer. So its remaining repairs and drains are retained as a [`Backlog`],
 //! and start as slots become free. Balancing moves always wait for the next plan, since they depend on the latest sizes and loads.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
@@ -13,7 +14,7 @@ use super::splits::is_dividing;
 use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
 use crate::engine::metadata::{Change, Metadata};
 use crate::engine::migration::{self, Turn};
-use crate::engine::placement::Planned;
+use crate::engine::placement::{Planned, Urgency};
 
 /// A starting node finds a new leader within this time.
 const FIRST_START_REPORT_MS: u64 = 10_000;
@@ -45,6 +46,7 @@ impl Backlog {
         if moves.is_empty() {
             return Self::default();
         }
+        moves.sort_by_cached_key(most_urgent_first);
         let impaired = impaired(metadata, leader_view);
         Self {
             base: metadata.revision(),
@@ -98,20 +100,25 @@ impl Backlog {
         let mut dispatch = Dispatch::of(metadata, leader_view, now);
         let mut done = BTreeSet::new();
         for step in &self.moves {
-            if dispatch.is_exhausted() {
-                break;
+            if dispatch.is_full_for(step) {
+                continue;
             }
             let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| log_ms < *until_ms);
             let needs_plan =
                 is_waiting || awaits_start_report(metadata, leader_view, step, now) || !is_valid(step);
-            if needs_plan || dispatch.repair(step) {
+            if needs_plan || dispatch.queue(step, Turn::QueueAhead) {
                 done.insert(step.shard);
             }
         }
-        let changes = dispatch.changes;
+        let changes = dispatch.into_changes();
         self.moves.retain(|step| !done.contains(&step.shard));
         changes
     }
+}
+
+/// The key for a stable sort. Among equally urgent moves, the plan has the shards that are most at risk first.
+fn most_urgent_first(step: &Move) -> Reverse<Urgency> {
+    Reverse(Urgency::of(&step.reason))
 }
 
 fn impaired(metadata: &Metadata, leader_view: &LeaderView) -> Vec<NodeId> {
@@ -130,18 +137,18 @@ pub(super) fn repairs<'a>(
     let log_ms = now.log_ms(metadata);
     let waits = migration::retry_waits(metadata);
     let mut dispatch = Dispatch::of(metadata, leader_view, now);
-    dispatch.unblock_repairs(now);
-    dispatch.free_budget(now);
+    // A shard has one migration at a time. Its later moves wait for the next plan.
     let mut seen = BTreeSet::new();
-    for step in &planned.plan.moves[..planned.forced] {
-        if dispatch.is_exhausted() {
-            break;
-        }
-        // A shard has one migration at a time. Its later moves wait for the next plan.
-        let is_first = seen.insert(step.shard);
+    let mut firsts: Vec<&Move> =
+        planned.plan.moves[..planned.forced].iter().filter(|step| seen.insert(step.shard)).collect();
+    firsts.sort_by_cached_key(|step| most_urgent_first(step));
+    for step in firsts {
         let is_waiting = waits.get(&step.shard).is_some_and(|until_ms| log_ms < *until_ms);
-        if is_first && !is_waiting && !awaits_start_report(metadata, leader_view, step, now) {
-            dispatch.repair(step);
+        if !dispatch.is_full_for(step)
+            && !is_waiting
+            && !awaits_start_report(metadata, leader_view, step, now)
+        {
+            dispatch.queue(step, Turn::QueueAhead);
         }
     }
     dispatch
@@ -173,16 +180,13 @@ pub(super) fn migrations(
     let mut dispatch = repairs(metadata, leader_view, planned, now);
     let mut seen: BTreeSet<_> = forced.iter().map(|step| step.shard).collect();
     for step in for_counts {
-        if dispatch.is_full() {
-            break;
-        }
         let is_too_early = step.kind == MigrationKind::Promote && is_moving;
-        if seen.insert(step.shard) && !is_too_early && is_free(step) {
-            dispatch.balance(step, Turn::Queue);
+        if seen.insert(step.shard) && !is_too_early && !dispatch.is_full_for(step) && is_free(step) {
+            dispatch.queue(step, Turn::Queue);
         }
     }
     balance_load(&mut dispatch, for_load, is_free);
-    dispatch.changes
+    dispatch.into_changes()
 }
 
 /// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old
@@ -213,7 +217,7 @@ fn balance_load<'a>(dispatch: &mut Dispatch<'a>, mut moves: &'a [Move], is_free:
         // Reserved on a copy, which is discarded unless every half fits.
         let mut attempt = dispatch.clone();
         let turns = [Turn::Queue, Turn::QueueToo];
-        if exchange.iter().zip(turns).all(|(step, turn)| is_free(step) && attempt.balance(step, turn)) {
+        if exchange.iter().zip(turns).all(|(step, turn)| is_free(step) && attempt.queue(step, turn)) {
             *dispatch = attempt;
         }
     }

@@ -33,6 +33,7 @@ mod suspicion;
 mod throttle;
 mod timeout;
 mod unfit;
+mod urgency;
 mod what_if;
 pub(crate) mod world;
 

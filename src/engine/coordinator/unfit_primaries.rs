@@ -147,6 +147,7 @@ fn recently_failed(metadata: &Metadata, log_ms: u64) -> BTreeSet<ShardId> {
         row.kind == MigrationKind::Promote
             && row.phase == Phase::Aborted
             && !row.by_operator
+            && !row.is_withdrawn()
             && log_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(RETRY_MS)
     };
     metadata.migrations().filter(failed).map(|row| row.shard).collect()

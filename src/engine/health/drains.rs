@@ -27,7 +27,8 @@ const QUIET_MS: u64 = 5_000;
 /// The maximum number of shards listed per node.
 const MAX_LISTED: usize = 3;
 /// The codes of `explain` which mean that a move is only waiting for its turn.
-const QUEUED: [&str; 5] = ["no_free_slot", "giver_busy", "taker_busy", "throttled", "moves_first"];
+const QUEUED: [&str; 6] =
+    ["no_free_slot", "giver_busy", "taker_busy", "throttled", "moves_first", "repairs_first"];
 /// The codes that are about the balance of the shard's other nodes. No drain waits for that.
 const BALANCING: [&str; 9] = [
     "load_watched",

@@ -412,7 +412,7 @@ impl<'a> Conditions<'a> {
             let Some(to) = &row.to else { continue };
             if row.phase == Phase::Done {
                 failures.remove(&(row.shard, to));
-            } else if row.phase == Phase::Aborted && !row.by_operator && !row.has_yielded() {
+            } else if row.phase == Phase::Aborted && !row.by_operator && !row.is_withdrawn() {
                 let (count, last_ms) = failures.entry((row.shard, to)).or_insert((0, 0));
                 (*count, *last_ms) = (*count + 1, self.metadata.timeout_start_ms(row.updated_ms));
             }

@@ -3,8 +3,10 @@
 //!
 //! A started transfer occupies the budget for `size / max_bytes_per_s` seconds. The next transfer starts when that time is nearly
 //! over. This spacing limits only the average rate. Each transfer still runs as fast as disks and network allow. A transfer's
-//! start time depends only on the sizes of earlier transfers, not on its own size. The budget also delays the moves that the
-//! placement rules require, such as rebuilding a lost copy.
+//! start time depends only on the sizes of earlier transfers, not on its own size.
+//!
+//! A transfer waits only for the time of those that are at least as urgent. The less urgent ones wait for all. So a rebuild can
+//! exceed the average rate once, by what a drain has just copied, and the drain then makes up for it.
 //!
 //! The budget is computed from the migrations in the replicated state, the shard sizes that data nodes report, and the time. This
 //! module has no state of its own, so a new leader computes the same budget once the sizes have been reported again.
@@ -16,9 +18,10 @@
 
 use ruvector_cluster_protocol::wire::Phase;
 
-use super::{Lacking, Turn};
+use super::{Lacking, Parties, Turn};
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
+use crate::engine::placement::Urgency;
 
 /// Transfers may start this much early. The leader checks once a second, which would otherwise limit small transfers to one per
 /// second.
@@ -32,12 +35,12 @@ const SIZES_WAIT_MS: u64 = 10_000;
 pub(super) struct Budget {
     bytes_per_s: u64,
     log_ms: u64,
-    /// Until when the started transfers occupy the budget, in milliseconds since 1970.
-    taken_until_ms: u64,
+    /// By urgency: until when the started transfers that are at least as urgent occupy the budget, in milliseconds since 1970.
+    taken_until_ms: [u64; Urgency::ALL.len()],
     /// The size of a transfer that occupies the budget is still unknown.
     in_doubt: bool,
-    /// An automatic migration is waiting to start.
-    has_queued: bool,
+    /// The highest urgency of the automatic migrations that are waiting to start.
+    queued: Option<Urgency>,
 }
 
 impl Budget {
@@ -49,7 +52,8 @@ impl Budget {
         }
         // Log time may be ahead of this leader's clock.
         let log_ms = now.log_ms(metadata);
-        let mut budget = Self { bytes_per_s, log_ms, taken_until_ms: 0, in_doubt: false, has_queued: false };
+        let taken_until_ms = [0; Urgency::ALL.len()];
+        let mut budget = Self { bytes_per_s, log_ms, taken_until_ms, in_doubt: false, queued: None };
         let set_at = metadata.policy_revision();
         let counts = |row: &&MigrationRow| !row.phase.is_ended() || row.revision >= set_at;
         let mut started: Vec<(u64, &MigrationRow)> =
@@ -62,61 +66,85 @@ impl Budget {
     }
 
     fn charge(&mut self, metadata: &Metadata, leader_view: &LeaderView, row: &MigrationRow, started_ms: u64) {
-        let known = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_total);
-        // No node will report the size of a purged shard.
-        let bytes = known.or_else(|| {
-            metadata.shard(row.shard).map_or(Some(0), |shard| size_bytes(metadata, leader_view, shard))
-        });
-        let index_bytes = metadata.shard(row.shard).map_or(0, |shard| leader_view.index_bytes(shard));
+        let bytes = transfer_bytes(metadata, leader_view, row);
         self.in_doubt |= bytes.is_none();
-        let until_ms = self.taken_until_ms.max(started_ms).saturating_add(self.time_ms(bytes, index_bytes));
-        let is_aborted = row.phase == Phase::Aborted;
-        let until_ms = if is_aborted { until_ms.min(row.updated_ms) } else { until_ms };
-        self.taken_until_ms = self.taken_until_ms.max(until_ms);
+        let time_ms = time_ms(bytes.unwrap_or(0), self.bytes_per_s);
+        let end_ms = if row.phase == Phase::Aborted { row.updated_ms } else { u64::MAX };
+        for taken_until_ms in &mut self.taken_until_ms[..=Urgency::of(&row.reason) as usize] {
+            let until_ms = started_ms.max(*taken_until_ms).saturating_add(time_ms);
+            *taken_until_ms = until_ms.min(end_ms).max(*taken_until_ms);
+        }
     }
 
-    fn time_ms(&self, row_bytes: Option<u64>, index_bytes: u64) -> u64 {
-        let bytes = row_bytes.unwrap_or(0).saturating_add(index_bytes);
-        let ms = u128::from(bytes) * 1_000 / u128::from(self.bytes_per_s.max(1));
-        u64::try_from(ms).unwrap_or(u64::MAX)
-    }
-
-    /// Returns why a transfer of `shard` may not start or be queued yet, or `None` if it may.
+    /// Returns why a transfer may not start or be queued yet, or `None` if it may.
     pub(super) fn refusal(
         &self,
         metadata: &Metadata,
         leader_view: &LeaderView,
-        shard: &ShardRow,
+        parties: Parties<'_>,
         turn: Turn,
     ) -> Option<Lacking> {
-        let is_doubtful = self.in_doubt || size_bytes(metadata, leader_view, shard).is_none();
-        let from_ms = self.taken_until_ms.saturating_sub(AHEAD_MS);
+        let is_doubtful = self.in_doubt || size_bytes(metadata, leader_view, parties.shard).is_none();
+        let has_queued = self.queued >= Some(parties.urgency);
+        let from_ms = self.taken_until_ms[parties.urgency as usize].saturating_sub(AHEAD_MS);
         let is_free = from_ms <= self.log_ms;
         let is_admitted = match turn {
             Turn::Start { known_ms } => is_free && (!is_doubtful || known_ms >= SIZES_WAIT_MS),
             // Unknown sizes are resolved while the migration is queued.
-            Turn::Queue if is_doubtful => !self.has_queued,
+            Turn::Queue if is_doubtful => !has_queued,
             Turn::Queue => is_free,
             Turn::QueueToo => true,
-            Turn::QueueAhead => !self.has_queued || (is_free && !is_doubtful),
+            Turn::QueueAhead => !has_queued || (is_free && !is_doubtful),
         };
         let from_ms = (!is_free).then_some(from_ms);
         (!is_admitted).then_some(Lacking::Rate { bytes_per_s: self.bytes_per_s, from_ms })
     }
 
-    /// Charges a transfer of `shard` that starts now, or that the coordinator has queued.
+    /// Charges a transfer that starts now, or that the coordinator has queued.
     pub(super) fn take(
         &mut self,
         metadata: &Metadata,
         leader_view: &LeaderView,
-        shard: &ShardRow,
+        parties: Parties<'_>,
         turn: Turn,
     ) {
-        let from_ms = self.taken_until_ms.max(self.log_ms);
-        let time_ms = self.time_ms(size_bytes(metadata, leader_view, shard), leader_view.index_bytes(shard));
-        self.taken_until_ms = from_ms.saturating_add(time_ms);
-        self.has_queued |= turn.is_queued();
+        let row_bytes = size_bytes(metadata, leader_view, parties.shard).unwrap_or(0);
+        let bytes = row_bytes.saturating_add(leader_view.index_bytes(parties.shard));
+        let time_ms = time_ms(bytes, self.bytes_per_s);
+        for taken_until_ms in &mut self.taken_until_ms[..=parties.urgency as usize] {
+            *taken_until_ms = self.log_ms.max(*taken_until_ms).saturating_add(time_ms);
+        }
+        if turn.is_queued() {
+            self.queued = self.queued.max(Some(parties.urgency));
+        }
     }
+}
+
+/// Returns whether the rate is limited, and the time that it allows for the started transfer has not passed yet.
+pub(crate) fn occupies_budget(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    row: &MigrationRow,
+    now: Now,
+) -> bool {
+    let bytes_per_s = metadata.policy().max_bytes_per_s;
+    let Some(started_ms) = row.started_ms else { return false };
+    let time_ms = time_ms(transfer_bytes(metadata, leader_view, row).unwrap_or(0), bytes_per_s);
+    bytes_per_s > 0 && now.log_ms(metadata) < metadata.timeout_start_ms(started_ms).saturating_add(time_ms)
+}
+
+fn time_ms(bytes: u64, bytes_per_s: u64) -> u64 {
+    let ms = u128::from(bytes) * 1_000 / u128::from(bytes_per_s.max(1));
+    u64::try_from(ms).unwrap_or(u64::MAX)
+}
+
+/// Returns the bytes of a started transfer, including its index, or `None` while they are unknown.
+fn transfer_bytes(metadata: &Metadata, leader_view: &LeaderView, row: &MigrationRow) -> Option<u64> {
+    // No node will report the size of a purged shard.
+    let Some(shard) = metadata.shard(row.shard) else { return Some(0) };
+    let known = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_total);
+    let row_bytes = known.or_else(|| size_bytes(metadata, leader_view, shard))?;
+    Some(row_bytes.saturating_add(leader_view.index_bytes(shard)))
 }
 
 /// Returns the size of a copy of the shard, or `None` while a live primary has yet to report it. Returns 0 if no node will.

@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use crate::engine::metadata::Metadata;
+use crate::engine::placement::Urgency;
 
 /// The backoff after a shard's first failed migration. Each further failure doubles it.
 const FIRST_RETRY_MS: u64 = 1_000;
@@ -25,7 +26,7 @@ pub(crate) struct Cooling {
 }
 
 /// Returns the recently migrated shards, with the end of their cool-down (milliseconds since 1970) for copies and for primaries.
-/// A transfer that has yielded to a repair counts too, or it could start and yield again at once.
+/// A transfer that has yielded counts too, or it could start and yield again at once.
 /// Only 10,000 ended migrations are retained, so if more end within `COOL_DOWN_MS`, the earliest lose their cool-down.
 pub(crate) fn cooling(metadata: &Metadata) -> Cooling {
     let mut cooling = Cooling::default();
@@ -58,10 +59,23 @@ impl Cooling {
     }
 }
 
+/// Returns how often the repairs of each shard have yielded since one of its transfers was done or became obsolete.
+pub(crate) fn yields(metadata: &Metadata) -> BTreeMap<ShardId, u32> {
+    let mut yields = BTreeMap::new();
+    for row in metadata.migrations().filter(|row| row.kind != MigrationKind::Promote) {
+        if row.has_yielded() {
+            *yields.entry(row.shard).or_default() += u32::from(Urgency::of(&row.reason) == Urgency::Repair);
+        } else if row.phase == Phase::Done || row.is_withdrawn() {
+            yields.remove(&row.shard);
+        }
+    }
+    yields
+}
+
 /// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
 pub(crate) fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
     let mut failures: BTreeMap<ShardId, (u32, u64)> = BTreeMap::new();
-    for row in metadata.migrations().filter(|row| !row.by_operator && !row.has_yielded()) {
+    for row in metadata.migrations().filter(|row| !row.by_operator && !row.is_withdrawn()) {
         match row.phase {
             Phase::Aborted => {
                 let entry = failures.entry(row.shard).or_default();

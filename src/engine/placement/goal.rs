@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::objective::{Loads, NoiseMargin};
 use super::problem::{Action, NodeIndex, Step, Why};
 use super::space::Machine;
+use super::urgency::Urgency;
 
 /// How far the balancing of a resource is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +26,8 @@ pub(crate) struct Recent {
     pub(crate) arrivals: Vec<(usize, NodeIndex)>,
     /// Likewise, the shard and the source of each move off a full disk.
     pub(crate) shed: Vec<(usize, NodeIndex)>,
-    /// The target of each transfer in flight, and the bytes that it has yet to receive.
-    pub(crate) incoming: Vec<(NodeIndex, u64)>,
+    /// The target of each transfer in flight, the bytes that it has yet to receive, and the transfer's urgency.
+    pub(crate) incoming: Vec<(NodeIndex, u64, Urgency)>,
 }
 
 impl Recent {

@@ -7,6 +7,7 @@ use super::build::{Built, place_of};
 use super::goal::Recent;
 use super::objective::Loads;
 use super::problem::Why;
+use super::urgency::Urgency;
 use crate::engine::leader_view::LeaderView;
 use crate::engine::load::READ_US;
 use crate::engine::metadata::Metadata;
@@ -79,7 +80,7 @@ pub(super) fn recent(metadata: &Metadata, leader_view: &LeaderView, built: &Buil
         let Some(shard) = place_of(&built.shards, row.shard) else { continue };
         recent.resting.extend(rests.then_some(shard));
         let index = |node: &Option<NodeId>| built.nodes.binary_search(node.as_ref()?).ok();
-        let why = Why::of_balancing(&row.reason);
+        let why = Why::of_sentence(&row.reason);
         if why == Some(Why::Balance) {
             recent.arrivals.extend(index(&row.to).map(|to| (shard, to)));
         }
@@ -89,7 +90,7 @@ pub(super) fn recent(metadata: &Metadata, leader_view: &LeaderView, built: &Buil
         if !rests && row.kind != MigrationKind::Promote {
             let copied = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_done);
             let left = built.problem.shards[shard].size.stored.saturating_sub(copied.unwrap_or(0));
-            recent.incoming.extend(index(&row.to).map(|to| (to, left)));
+            recent.incoming.extend(index(&row.to).map(|to| (to, left, Urgency::of(&row.reason))));
         }
     }
     recent

@@ -5,7 +5,7 @@
 //! it ends clearly sooner there.
 //!
 //! A lost copy may go to any node that keeps its margin, although balancing may then move it again. Any other repair only goes
-//! where it can stay.
+//! where it can stay. Lost copies are spread first, and without regard to the other transfers, since those yield to them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,6 +16,7 @@ use super::goal::Goal;
 use super::layout::Layout;
 use super::objective::counts;
 use super::problem::NodeIndex;
+use super::urgency::Urgency;
 
 /// A transfer gets another target if it ends there after at most this many percent of the time. A smaller gain is not worth a worse
 /// placement.
@@ -30,46 +31,63 @@ pub(crate) fn parallelize(layout: &mut Layout<'_>, goal: &Goal<'_>, repaired: &[
     if goal.is_complete || !layout.puts_resources_first(goal) {
         return;
     }
+    let mut trials = 0;
+    for urgency in [Urgency::Rebuild, Urgency::Repair] {
+        retarget(layout, goal, repaired, urgency, &mut trials);
+    }
+}
+
+/// Retargets the new copies of one urgency. Only the transfers that are at least as urgent delay them.
+fn retarget(
+    layout: &mut Layout<'_>,
+    goal: &Goal<'_>,
+    repaired: &[usize],
+    urgency: Urgency,
+    trials: &mut usize,
+) {
     let problem = layout.problem;
     let bytes = |shard: usize| problem.shards[shard].size.stored;
     let mut transfers = Vec::new();
     for shard in repaired.iter().copied().filter(|shard| !layout.is_new(*shard)) {
+        let own = if safety(layout, shard) < COMPLETE { Urgency::Rebuild } else { Urgency::Repair };
+        if own < urgency {
+            continue;
+        }
         // A stale copy is refilled in place, since it may lack little.
         let is_new =
             |node: &NodeIndex| layout.is_fresh(shard, *node) && !problem.shards[shard].idle.contains(node);
-        transfers
-            .extend(layout.copies[shard].iter().map(|copy| copy.node).filter(is_new).map(|to| (shard, to)));
+        let targets = layout.copies[shard].iter().map(|copy| copy.node).filter(is_new);
+        transfers.extend(targets.map(|to| (shard, to, own)));
     }
-    transfers.sort_by_key(|(shard, _)| Reverse(bytes(*shard)));
+    transfers.sort_by_key(|(shard, ..)| Reverse(bytes(*shard)));
 
     let mut incoming = vec![0_u64; problem.nodes.len()];
-    let planned = transfers.iter().map(|(shard, to)| (*to, bytes(*shard)));
+    let planned = transfers.iter().map(|(shard, to, own)| (*to, bytes(*shard), *own));
     let mut longest = 0;
-    for (node, bytes) in goal.recent.incoming.iter().copied().chain(planned) {
+    let all = goal.recent.incoming.iter().copied().chain(planned);
+    for (node, bytes, _) in all.filter(|(.., own)| *own >= urgency) {
         longest = longest.max(bytes);
         incoming[node] = incoming[node].saturating_add(bytes);
     }
     let targets = (0..incoming.len()).filter(|node| counts(problem, *node) && layout.takes(*node));
     let mut targets: BTreeSet<(u64, NodeIndex)> = targets.map(|node| (incoming[node], node)).collect();
 
-    let mut trials = 0;
-    for (shard, planned) in transfers {
+    for (shard, planned, _) in transfers.into_iter().filter(|(.., own)| *own == urgency) {
         let sooner_bytes = incoming[planned] / 100 * SOONER_PERCENT;
         // The repairs can't end before their longest transfer does.
         if sooner_bytes <= longest {
             continue;
         }
-        let is_lost = safety(layout, shard) < COMPLETE;
-        let fits = |to: NodeIndex| match is_lost {
-            true => layout.keeps_margin(goal, to, problem.shards[shard].size),
-            false => has_room(layout, goal, to, shard, None),
+        let fits = |to: NodeIndex| match urgency {
+            Urgency::Rebuild => layout.keeps_margin(goal, to, problem.shards[shard].size),
+            Urgency::Repair | Urgency::Balancing => has_room(layout, goal, to, shard, None),
         };
         let sooner = targets
             .range(..(sooner_bytes - bytes(shard), 0))
             .map(|(_, node)| *node)
-            .take(MAX_TRIALS - trials);
+            .take(MAX_TRIALS - *trials);
         let found = sooner
-            .inspect(|_| trials += 1)
+            .inspect(|_| *trials += 1)
             .find(|to| layout.is_fresh(shard, *to) && may_move(layout, shard, planned, *to) && fits(*to));
         let Some(to) = found else { continue };
         layout.relocate(shard, planned, to);

@@ -4,10 +4,22 @@
 use super::problem::Why;
 
 impl Why {
-    /// Returns the value of a migration's reason, if a plan has made it to balance copies or resources.
-    pub(super) fn of_balancing(reason: &str) -> Option<Self> {
+    /// Returns the value of a migration's reason, if a plan has made it.
+    pub(super) fn of_sentence(reason: &str) -> Option<Self> {
         let all = [
+            Self::Drain,
+            Self::Excluded,
+            Self::Maintenance,
+            Self::Replace,
+            Self::CutOff,
+            Self::Stalled,
+            Self::Urgent,
+            Self::Missing,
+            Self::Readmit,
+            Self::Spread,
+            Self::Surplus,
             Self::Balance,
+            Self::BalancePrimaries,
             Self::ShedMemory,
             Self::ShedDisk,
             Self::BalanceMemory,

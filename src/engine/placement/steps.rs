@@ -17,6 +17,7 @@ use super::layout::Layout;
 use super::pairing::{Change, Nodes};
 use super::problem::{Action, Copy, NodeIndex, NodeUse, Step, Why};
 use super::shares::Shares;
+use super::urgency::Urgency;
 
 /// Gives the primary role of a moved copy to its paired target, regardless of the solver's intermediate moves.
 pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
@@ -129,14 +130,14 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
         let to = successor.or_else(|| successor_of_removed(layout, shard)).or_else(moved);
         steps.extend(hand_over(&mut primary, to, Why::Maintenance));
     }
-    let (at_once, later) = added(layout, shard, &change);
+    let (at_once, later) = added(layout, shard, &change, None);
     let add = |to: NodeIndex| {
         let why = if spec.idle.contains(&to) { Why::Readmit } else { Why::Missing };
         (Action::Add { to }, why)
     };
-    let forced = moves.partition_point(|(why, ..)| why.is_forced());
+    let before_adds = moves_before_adds(layout, shard, &change, &moves, &at_once);
     for (place, (why, from, to)) in moves.iter().copied().enumerate() {
-        if place == forced {
+        if place == before_adds {
             steps.extend(at_once.iter().copied().map(add));
         }
         // If the new primary already has a copy, the hand-over need not wait for the transfer.
@@ -148,7 +149,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
             primary = Some(to);
         }
     }
-    let at_once = at_once.into_iter().filter(|_| forced == moves.len());
+    let at_once = at_once.into_iter().filter(|_| before_adds == moves.len());
     steps.extend(at_once.chain(later).map(add));
     if is_removed(primary) {
         steps.extend(hand_over(&mut primary, leads_to, Why::Surplus));
@@ -178,11 +179,26 @@ fn removable(layout: &Layout<'_>, shard: usize, removed: &Nodes) -> Nodes {
     removable
 }
 
+/// Returns how many of the shard's `moves` precede the copies that are added `at_once`. Those are the repairs, except that missing
+/// copies overtake the last one if it moves a working copy, and the caps allow that.
+fn moves_before_adds(
+    layout: &Layout<'_>,
+    shard: usize,
+    change: &Change,
+    moves: &[(Why, NodeIndex, NodeIndex)],
+    at_once: &Nodes,
+) -> usize {
+    let forced = moves.partition_point(|(why, ..)| why.is_forced());
+    let Some(&(why, from, _)) = moves[..forced].last() else { return forced };
+    let can_wait = why.urgency() < Urgency::Rebuild && added(layout, shard, change, Some(from)).0 == *at_once;
+    forced - usize::from(can_wait)
+}
+
 /// Splits the added copies into those that fit the caps before any balancing, and the rest. The former must not wait for
-/// balancing, which has a cool-down.
-fn added(layout: &Layout<'_>, shard: usize, change: &Change) -> (Nodes, Nodes) {
+/// balancing, which has a cool-down. The copy on `unmoved` counts there, even if a repair moves it.
+fn added(layout: &Layout<'_>, shard: usize, change: &Change, unmoved: Option<NodeIndex>) -> (Nodes, Nodes) {
     let (problem, caps) = (layout.problem, layout.caps(shard));
-    let is_forced = |from: NodeIndex| why_moved(layout, shard, from).is_forced();
+    let is_forced = |from: NodeIndex| Some(from) != unmoved && why_moved(layout, shard, from).is_forced();
     let moved = |node: NodeIndex| change.target_of(node).filter(|_| is_forced(node)).unwrap_or(node);
     let before = problem.shards[shard].copies.iter().map(|copy| moved(copy.node));
     let there: Nodes = before.chain(change.added.iter().copied()).collect();

@@ -54,7 +54,7 @@ pub struct Explanation {
     /// Another move comes first:
     ///
     /// - `moves_first`: other planned moves are ahead of this one.
-    /// - `repairs_first`: the move only balances, and waits for repairs.
+    /// - `repairs_first`: more urgent transfers come first: lost copies, then other repairs, then balancing.
     /// - `copies_first`: primaries are balanced only when no transfer is running.
     /// - `exchange`: two nodes are to trade copies or primary roles, and the other move is waiting.
     /// - `room_first`: the target has space only after other copies leave.

@@ -271,6 +271,22 @@ fn queued_move_is_aborted_when_its_target_becomes_ineligible() {
 }
 
 #[test]
+fn running_moves_are_cancelled_when_a_rule_is_changed_back() {
+    let mut world = cluster(2);
+    world.set_disk(&["d1"], "ssd");
+    let docs = world.create("docs", 4, 1);
+    world.converge();
+    world.hold_transfers(true);
+    world.update("docs", SettingsChange::default(), Some(on_ssd()));
+    world.run_ms(1_000);
+    assert_eq!(world.copies_in(docs), [4, 2]);
+    world.update("docs", SettingsChange::default(), Some(Rules::default()));
+    world.run_ms(1_000);
+    assert_eq!(world.copies_in(docs), [2, 2]);
+    assert!(world.metadata.migrations().all(|row| row.is_withdrawn()));
+}
+
+#[test]
 fn drain_and_rebuild_cover_every_collection_and_respect_its_rules() {
     let mut world = cluster(6);
     world.set_disk(&["d1", "d2", "d3", "d4"], "ssd");

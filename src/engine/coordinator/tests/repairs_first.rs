@@ -10,10 +10,15 @@ use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 use super::world::{World, id};
 use crate::engine::coordinator::decide::{Lane, decide, plan_options};
 use crate::engine::coordinator::explain;
+use crate::engine::coordinator::moves::repairs;
 use crate::engine::load::SHORT_MS;
 use crate::engine::metadata::{Change, Command, MigrationRow, NewMigration, Wish};
 use crate::engine::migration::{Parties, Slots, Turn, retry_waits};
-use crate::engine::placement::{is_repair, may_yield, planned};
+use crate::engine::placement::{Review, Urgency, planned};
+
+fn is_repair(row: &MigrationRow) -> bool {
+    Urgency::of(&row.reason) > Urgency::Balancing
+}
 
 impl World {
     /// Returns a balanced cluster whose shards have 2 GiB each.
@@ -32,20 +37,20 @@ impl World {
         self.nodes.values_mut().for_each(|node| node.idles = is_held);
     }
 
-    fn transfers(&self) -> Vec<MigrationRow> {
+    pub(super) fn transfers(&self) -> Vec<MigrationRow> {
         let is_transfer = |row: &&MigrationRow| matches!(row.kind, MigrationKind::Move | MigrationKind::Add);
         self.metadata.live_migrations().filter(is_transfer).cloned().collect()
     }
 
     /// Adds a node, and starts to fill it.
-    fn begin_join(&mut self, name: &str) {
+    pub(super) fn begin_join(&mut self, name: &str) {
         self.join(name, "");
         self.hold_transfers(true);
         self.run_ms(1_000);
     }
 
     /// Returns a node that is no party of any transfer, nor holds a shard of one.
-    fn bystander(&self) -> String {
+    pub(super) fn bystander(&self) -> String {
         let transfers = self.transfers();
         let is_aside =
             |node: &&NodeId| transfers.iter().all(|row| self.metadata.role_of(row.shard, node).is_none());
@@ -55,14 +60,28 @@ impl World {
     /// Returns a repair that waits, although it could start without the transfers that only balance.
     fn needlessly_waiting(&self) -> Option<String> {
         let (state, view) = (&self.metadata, &self.leader_view);
-        let mut slots = Slots::wanted(state, view, self.now());
-        for row in state.live_migrations().filter(|row| may_yield(state, view, row)) {
+        let review = Review::new(state, view, self.now_ms);
+        let only_balances = |row: &&MigrationRow| {
+            matches!(row.phase, Phase::Preparing | Phase::Copying)
+                && review.urgency(row) == Some(Urgency::Balancing)
+        };
+        let mut running = Slots::taken(state, view, self.now());
+        for row in state.live_migrations().filter(only_balances) {
             let shard = state.shard(row.shard).unwrap();
             if shard.full_copies().any(|node| !state.is_alive(node)) {
                 return Some(format!("the rebuild of {row:?}"));
             }
-            slots.release(Parties::of(row, shard));
+            running.release(Parties::of(row, shard));
         }
+        for row in self.transfers().iter().filter(|row| row.phase == Phase::Queued && is_repair(row)) {
+            let parties = Parties::of(row, state.shard(row.shard).unwrap());
+            let turn = Turn::Start { known_ms: 0 };
+            let lacks_slot = Slots::taken(state, view, self.now()).lacking(parties, turn).is_some();
+            if lacks_slot && running.lacking(parties, turn).is_none() {
+                return Some(format!("{row:?}"));
+            }
+        }
+        let slots = Slots::wanted(state, view, self.now());
         let planned = planned(state, view, state.policy(), &plan_options(state, view, self.now()));
         let mut firsts = BTreeMap::new();
         planned.plan.moves[..planned.forced]
@@ -72,12 +91,10 @@ impl World {
             .retain(|shard, _| retry_waits(state).get(shard).is_none_or(|until_ms| *until_ms <= self.now_ms));
         firsts.into_values().find_map(|step| {
             let shard = state.shard(step.shard).unwrap();
-            let parties = Parties { shard, kind: step.kind, to: step.to.as_ref() };
-            // A handover may wait for another one.
-            let awaits_hand_over = step.kind == MigrationKind::Promote
-                && state.live_migrations().any(|row| row.kind == MigrationKind::Promote);
-            (!awaits_hand_over && slots.lacking(parties, Turn::QueueAhead).is_none())
-                .then(|| format!("{step:?}"))
+            let parties = Parties::of_move(step, shard);
+            let dispatch = repairs(state, view, &planned, self.now());
+            let is_behind = dispatch.ahead_of(step).is_some();
+            (!is_behind && slots.lacking(parties, Turn::QueueAhead).is_none()).then(|| format!("{step:?}"))
         })
     }
 }
@@ -146,7 +163,7 @@ fn repair_does_not_wait_for_the_bandwidth_of_a_transfer_that_balances() {
 }
 
 #[test]
-fn handovers_for_maintenance_cancel_only_one_transfer() {
+fn handovers_for_maintenance_cancel_no_transfer_of_another_shard() {
     let mut world = World::with_large_shards(12, 72);
     world.set_policy(|policy| (policy.max_migrations, policy.max_in_per_node) = (3, 3));
     world.begin_join("new");
@@ -154,7 +171,7 @@ fn handovers_for_maintenance_cancel_only_one_transfer() {
     world.nodes.get_mut(&id(&patched)).unwrap().idles = false;
     world.wish(&patched, Wish::Maintain { duration_ms: 600_000 });
     world.tick_until(|world| world.metadata.primaries_of(&id(&patched)) == 0);
-    assert_eq!(world.ended(Phase::Aborted).len(), 1);
+    assert_eq!(world.ended(Phase::Aborted), []);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::settled;
 use super::world::{TICK_MS, World, id};
 use crate::engine::metadata::{Change, Command, NewMigration, SplitCommand};
 use crate::engine::migration::Slots;
+use crate::engine::placement::Urgency;
 
 const SHARD: ShardId = ShardId(0);
 
@@ -146,8 +147,10 @@ fn nothing_moves_if_all_disks_are_slow_or_stalled() {
 fn transfer_to_a_stalled_node_frees_its_slot_at_once() {
     let mut world = with_spare(3);
     world.set_policy(|policy| policy.max_migrations = 1);
-    let is_slot_taken =
-        |world: &World| Slots::taken(&world.metadata, &world.leader_view, world.now()).is_full();
+    let is_slot_taken = |world: &World| {
+        Slots::taken(&world.metadata, &world.leader_view, world.now())
+            .is_full(MigrationKind::Move, Urgency::Balancing)
+    };
     world.move_primary("spare");
     world.tick_until(|world| world.metadata.active_migrations().any(|row| row.phase == Phase::Preparing));
     assert!(is_slot_taken(&world));

@@ -527,10 +527,10 @@ impl World {
             }
         }
         let policy = self.metadata.policy();
-        // Unfit primaries hand over regardless of the slot limit.
-        let is_repair = |row: &MigrationRow| row.kind == MigrationKind::Promote;
+        // Handovers have their own slots, and those of unfit primaries need none.
+        let is_hand_over = |row: &MigrationRow| row.kind == MigrationKind::Promote;
         let running = self.metadata.live_migrations();
-        let running = running.filter(|row| row.phase != Phase::Queued && !is_repair(row));
+        let running = running.filter(|row| row.phase != Phase::Queued && !is_hand_over(row));
         assert!(running.count() <= policy.max_migrations as usize);
     }
 

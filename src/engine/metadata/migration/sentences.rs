@@ -5,13 +5,27 @@ use ruvector_cluster_protocol::wire::Phase;
 
 use super::{MigrationRow, Step};
 
-/// The error of a transfer that only balanced, and was cancelled for a repair.
-const YIELDED: &str = "cancelled, so that a repair can start";
+/// The errors of transfers that were cancelled for more urgent work.
+const YIELDED_TO_REPAIR: &str = "cancelled, so that a repair can start";
+const YIELDED_TO_REBUILD: &str = "cancelled, so that a lost copy can be rebuilt";
+
+/// The error of a migration whose reason has ended.
+const OBSOLETE: &str = "cancelled, because it is no longer needed";
 
 impl Step {
-    /// Returns the step that cancels a migration for a repair.
-    pub(crate) fn yielding() -> Self {
-        Self::Abort { error: YIELDED.to_owned() }
+    /// Returns the step that cancels a transfer for a repair.
+    pub(crate) fn yielding_to_repair() -> Self {
+        Self::Abort { error: YIELDED_TO_REPAIR.to_owned() }
+    }
+
+    /// Returns the step that cancels a transfer for the rebuild of a lost copy.
+    pub(crate) fn yielding_to_rebuild() -> Self {
+        Self::Abort { error: YIELDED_TO_REBUILD.to_owned() }
+    }
+
+    /// Returns the step that cancels a migration whose reason has ended.
+    pub(crate) fn obsolete() -> Self {
+        Self::Abort { error: OBSOLETE.to_owned() }
     }
 }
 
@@ -19,13 +33,22 @@ impl MigrationRow {
     /// The error of a migration that an operator has cancelled.
     pub(in crate::engine::metadata) const CANCELLED: &str = "cancelled";
 
-    /// Returns whether it was cancelled for a repair. That is no failure of its shard or its target.
+    /// Returns whether it was cancelled for more urgent work.
     pub(crate) fn has_yielded(&self) -> bool {
-        self.phase == Phase::Aborted && self.error.as_deref() == Some(YIELDED)
+        self.was_aborted_with(YIELDED_TO_REPAIR) || self.was_aborted_with(YIELDED_TO_REBUILD)
     }
 
-    /// Returns whether it was aborted, and neither an operator nor a repair has cancelled it.
+    /// Returns whether it has yielded, or has become obsolete. That is no failure of its shard or its target.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.has_yielded() || self.was_aborted_with(OBSOLETE)
+    }
+
+    /// Returns whether it was aborted, and neither an operator nor the coordinator has cancelled it.
     pub(crate) fn has_failed(&self) -> bool {
-        self.phase == Phase::Aborted && !self.has_yielded() && self.error.as_deref() != Some(Self::CANCELLED)
+        self.phase == Phase::Aborted && !self.is_withdrawn() && !self.was_aborted_with(Self::CANCELLED)
+    }
+
+    fn was_aborted_with(&self, error: &str) -> bool {
+        self.phase == Phase::Aborted && self.error.as_deref() == Some(error)
     }
 }

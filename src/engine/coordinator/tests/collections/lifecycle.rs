@@ -10,6 +10,7 @@ use crate::engine::coordinator::routine::Observed;
 use crate::engine::load::LONG_MS;
 use crate::engine::metadata::{SplitCommand, SplitPolicyChange};
 use crate::engine::migration::{Parties, Slots, Turn};
+use crate::engine::placement::Urgency;
 use crate::engine::placement::{divisible_hot_shards, hotspots};
 
 impl World {
@@ -78,7 +79,13 @@ fn purge_during_moves_leaves_the_other_collections_balanced() {
         assert_eq!(collections.map(|id| world.copies_in(id)), [[2; 4], [0; 4], [2; 4]], "{phase:?}");
         // The purged shard's unknown size must not delay every later transfer.
         let shard = world.metadata.shard(ShardId(collections[0].0)).unwrap();
-        let parties = Parties { shard, kind: MigrationKind::Add, to: shard.replicas.first() };
+        let parties = Parties {
+            shard,
+            kind: MigrationKind::Add,
+            to: shard.replicas.first(),
+            urgency: Urgency::Rebuild,
+            by_operator: false,
+        };
         let slots = Slots::wanted(&world.metadata, &world.leader_view, world.now());
         assert_eq!(slots.lacking(parties, Turn::Start { known_ms: 0 }), None);
     }

@@ -1,0 +1,243 @@
+//! Cancels the planned migrations that are obsolete, and the transfers that hold up more urgent work (`placement/urgency.rs`).
+//!
+//! A transfer *yields* to a more urgent one that needs its shard or its slot, or that shares its bandwidth. A later plan makes it
+//! again. Three rules bound the work that this wastes:
+//!
+//! - A transfer that is nearly done is never cancelled.
+//! - A transfer doesn't start where it would have to yield again (`migration/slots.rs`).
+//! - A repair yields at most [`MAX_YIELDS`] times. So a drain ends, even if a rebuild keeps failing, or a node keeps losing copies.
+
+use std::cmp::Reverse;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Phase;
+
+use crate::engine::leader_view::{LeaderView, Now};
+use crate::engine::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
+use crate::engine::migration::{self, Lacking, Parties, Slots};
+use crate::engine::placement::{Review, Urgency};
+
+/// How often the repair of a shard yields before it runs to its end.
+pub(super) const MAX_YIELDS: u32 = 3;
+
+/// A transfer is nearly done if it has copied all but one of this many parts, and needs at most [`NEARLY_DONE_MS`] for the rest.
+const PARTS: u64 = 10;
+
+/// Twice the default `down_grace_ms`, which a lost copy has already waited.
+const NEARLY_DONE_MS: u64 = 60_000;
+
+/// Returns the cancellations of the coordinator's migrations whose reason has ended. They need no plan, and ignore a pause.
+pub(super) fn plan_obsolete(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+    let review = Review::new(metadata, leader_view, now.log_ms(metadata));
+    let is_obsolete = |row: &&MigrationRow| {
+        !row.by_operator && !is_nearly_done(leader_view, row, now) && review.is_obsolete(row)
+    };
+    metadata.live_migrations().filter(is_obsolete).map(|row| cancel(row, Step::obsolete())).collect()
+}
+
+fn is_nearly_done(leader_view: &LeaderView, row: &MigrationRow, now: Now) -> bool {
+    match row.phase {
+        Phase::Queued | Phase::Preparing => false,
+        Phase::Copying => leader_view.progress.get(&row.id).is_some_and(|progress| {
+            let (Some(done), Some(total)) = (progress.bytes_done, progress.bytes_total) else { return false };
+            // The estimate is as old as the last progress, so a transfer that stalls near its end is cancelled after all.
+            let idle_ms = progress.idle_ms(now.boot_ms);
+            let ends_soon = progress.eta_ms().is_some_and(|ms| ms.saturating_add(idle_ms) <= NEARLY_DONE_MS);
+            total.saturating_sub(done) <= total / PARTS && ends_soon
+        }),
+        Phase::Admitting | Phase::HandingOver | Phase::Done | Phase::Aborted => true,
+    }
+}
+
+fn cancel(row: &MigrationRow, step: Step) -> Change {
+    Change::Step { migration: row.id, if_epoch: row.epoch, if_phase: row.phase, step }
+}
+
+/// A transfer that yields to more urgent work.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    row: &'a MigrationRow,
+    parties: Parties<'a>,
+    sender: &'a NodeId,
+    target: &'a NodeId,
+    /// Its urgency by now, which may be higher than that of its reason.
+    urgency: Urgency,
+    /// What a cancellation wastes.
+    copied_bytes: u64,
+}
+
+/// Decides which transfers yield.
+pub(super) struct Preemption<'a> {
+    metadata: &'a Metadata,
+    leader_view: &'a LeaderView,
+    now: Now,
+    review: Review<'a>,
+    /// The slots of the running migrations that continue, and of the queued ones that have been considered.
+    slots: Slots<'a>,
+    candidates: Vec<Candidate<'a>>,
+    changes: Vec<Change>,
+}
+
+impl<'a> Preemption<'a> {
+    /// Returns the cancellations for the migrations in the state, and for those that are about to be `queued`. So a cancellation
+    /// that is rejected, because its transfer has just entered another phase, is made again by the next decision.
+    pub(super) fn plan(
+        metadata: &'a Metadata,
+        leader_view: &'a LeaderView,
+        queued: &[Parties<'a>],
+        now: Now,
+    ) -> Vec<Change> {
+        let mut preemption = Self::new(metadata, leader_view, now);
+        if preemption.candidates.is_empty() {
+            return Vec::new();
+        }
+        preemption.free_shards();
+        // The other queued transfers hold nothing, and wait for their turn.
+        preemption.candidates.retain(|candidate| candidate.row.has_begun());
+
+        let mut waiting = Vec::new();
+        for row in metadata.live_migrations().filter(|row| !row.by_operator) {
+            let Some(shard) = metadata.shard(row.shard) else { continue };
+            if preemption.is_cancelled(row) {
+                continue;
+            }
+            let parties = Parties::of(row, shard);
+            if row.phase == Phase::Queued {
+                waiting.push(parties);
+            } else if parties.has_precedence(metadata) && !is_nearly_done(leader_view, row, now) {
+                preemption.free_bandwidth(parties, copied_bytes(leader_view, row));
+            }
+        }
+        waiting.extend(queued);
+        waiting.retain(|parties| parties.has_precedence(metadata));
+        waiting.sort_by_key(|parties| Reverse(parties.urgency));
+        for parties in waiting {
+            // Nothing yields to a transfer that itself waits for more urgent ones.
+            if preemption.slots.ahead_of(parties).is_none() {
+                preemption.free_bandwidth(parties, 0);
+                preemption.free_slots(parties);
+            }
+        }
+        preemption.changes
+    }
+
+    fn new(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
+        let review = Review::new(metadata, leader_view, now.log_ms(metadata));
+        let mut yields = None;
+        let candidate = |row: &'a MigrationRow| {
+            let parties = Parties::of(row, metadata.shard(row.shard)?);
+            let (sender, target) = parties.copying()?;
+            let urgency = review.urgency(row)?;
+            let may_yield = match urgency {
+                Urgency::Balancing => true,
+                Urgency::Repair => {
+                    let yields = yields.get_or_insert_with(|| migration::yields(metadata));
+                    yields.get(&row.shard).is_none_or(|count| *count < MAX_YIELDS)
+                }
+                Urgency::Rebuild => false,
+            };
+            if !may_yield || is_nearly_done(leader_view, row, now) {
+                return None;
+            }
+            let copied_bytes = copied_bytes(leader_view, row);
+            Some(Candidate { row, parties, sender, target, urgency, copied_bytes })
+        };
+        let candidates = metadata.live_migrations().filter_map(candidate).collect();
+        let slots = Slots::taken(metadata, leader_view, now);
+        Self { metadata, leader_view, now, review, slots, candidates, changes: Vec::new() }
+    }
+
+    /// Cancels the transfers whose own shard needs something more urgent. The next plan has that step.
+    fn free_shards(&mut self) {
+        for candidate in self.candidates.clone() {
+            if let Some(ahead) = self.review.blocked_step(candidate.row, candidate.urgency) {
+                self.yield_to(candidate, ahead);
+            }
+        }
+    }
+
+    /// Cancels the less urgent transfers that share the sender, the target or the bandwidth limit with `urgent`.
+    fn free_bandwidth(&mut self, urgent: Parties<'_>, copied_bytes: u64) {
+        let Some((sender, target)) = urgent.copying() else { return };
+        let left_bytes = size_bytes(self.leader_view, urgent.shard).saturating_sub(copied_bytes);
+        let is_in_the_way = |other: &&Candidate<'a>| {
+            let shares_bandwidth = || {
+                other.sender == sender
+                    || other.target == target
+                    || migration::occupies_budget(self.metadata, self.leader_view, other.row, self.now)
+            };
+            // A short transfer loses little by sharing, so it doesn't waste a far longer one.
+            other.urgency < urgent.urgency && left_bytes > other.copied_bytes / PARTS && shares_bandwidth()
+        };
+        let in_the_way: Vec<Candidate<'a>> = self.candidates.iter().filter(is_in_the_way).copied().collect();
+        for candidate in in_the_way {
+            self.yield_to(candidate, urgent.urgency);
+        }
+    }
+
+    /// Cancels the less urgent transfers that hold the slots of `urgent`, unless it would lack one anyway.
+    fn free_slots(&mut self, urgent: Parties<'_>) {
+        let mut obstacles: Vec<Candidate<'a>> = Vec::new();
+        while let Some(lacking) = self.slots.lacking_slot(urgent, Urgency::Balancing) {
+            let is_useful = |other: &&Candidate<'a>| {
+                let holds_slot = match &lacking {
+                    Lacking::Any { .. } => true,
+                    Lacking::Out { node, .. } => node == other.sender,
+                    Lacking::Into { node, .. } => node == other.target,
+                    Lacking::Precedence { .. } | Lacking::Rate { .. } => false,
+                };
+                let is_chosen = obstacles.iter().any(|chosen| chosen.row.id == other.row.id);
+                holds_slot && other.urgency < urgent.urgency && !is_chosen
+            };
+            // The best one also frees the other slots of `urgent`, is the least urgent, and has the least work to lose.
+            let rank = |other: &&Candidate<'a>| {
+                let shared = urgent.copying().map(|(sender, target)| {
+                    u8::from(sender == other.sender) + u8::from(target == other.target)
+                });
+                (Reverse(shared), other.urgency, other.copied_bytes)
+            };
+            let Some(best) = self.candidates.iter().filter(is_useful).min_by_key(rank).copied() else {
+                obstacles.iter().for_each(|kept| self.slots.occupy(kept.parties));
+                return;
+            };
+            self.slots.release(best.parties);
+            obstacles.push(best);
+        }
+        for obstacle in obstacles {
+            self.cancel(obstacle, urgent.urgency);
+        }
+        self.slots.occupy(urgent);
+    }
+
+    fn yield_to(&mut self, candidate: Candidate<'a>, ahead: Urgency) {
+        if candidate.row.has_begun() {
+            self.slots.release(candidate.parties);
+        }
+        self.cancel(candidate, ahead);
+    }
+
+    fn cancel(&mut self, candidate: Candidate<'a>, ahead: Urgency) {
+        self.candidates.retain(|other| other.row.id != candidate.row.id);
+        let step = match ahead {
+            Urgency::Rebuild => Step::yielding_to_rebuild(),
+            Urgency::Repair | Urgency::Balancing => Step::yielding_to_repair(),
+        };
+        self.changes.push(cancel(candidate.row, step));
+    }
+
+    fn is_cancelled(&self, row: &MigrationRow) -> bool {
+        self.changes
+            .iter()
+            .any(|change| matches!(change, Change::Step { migration, .. } if *migration == row.id))
+    }
+}
+
+fn copied_bytes(leader_view: &LeaderView, row: &MigrationRow) -> u64 {
+    leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_done).unwrap_or(0)
+}
+
+/// Returns the size of the shard's primary, or 0 while that is unknown.
+fn size_bytes(leader_view: &LeaderView, shard: &ShardRow) -> u64 {
+    let held = shard.primary.as_ref().and_then(|primary| leader_view.held(primary, shard.id));
+    held.map_or(0, |held| held.size_bytes)
+}
