@@ -22,6 +22,7 @@ mod skew;
 mod solver;
 mod strategies;
 mod unequal;
+mod urgency;
 mod usage;
 mod week;
 mod what_if;
@@ -209,7 +210,7 @@ struct Options {
     /// The first seed. The planner's weights were chosen with the seeds below the default.
     #[arg(long, default_value_t = 1_000)]
     first_seed: u32,
-    /// A JSON file with real sizes and loads, for `unequal` and `repairs`.
+    /// A JSON file with real sizes and loads, for `unequal`, `repairs` and `urgency`.
     #[arg(long, value_name = "FILE", value_parser = RealData::read)]
     data: Option<RealData>,
     /// Adds a million shards on ten thousand nodes to `counts`.
@@ -231,6 +232,8 @@ enum Part {
     Unequal,
     /// The times of rebuilds and drains, and their estimates.
     Repairs,
+    /// The time of a rebuild during a drain.
+    Urgency,
     /// The primaries on a node while all machines are patched.
     Patching,
     /// The bytes that a join copies.
@@ -280,6 +283,9 @@ fn main() -> ExitCode {
     }
     if wants(Part::Repairs) {
         repairs::print(&sources, &mut goals);
+    }
+    if wants(Part::Urgency) {
+        urgency::print(&sources, &mut goals);
     }
     if wants(Part::Patching) {
         patching::print(seeds, &mut goals);

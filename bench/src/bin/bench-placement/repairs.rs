@@ -14,8 +14,8 @@ use crate::simulation::{BYTES_PER_S, Simulation, Tally};
 use crate::unequal::Source;
 use crate::workload::ZONES;
 
-/// The time of a rebuild during a join, over the time without the join.
-const REBUILD_TARGET: f64 = 1.2;
+/// The time of a rebuild during a join or a drain, over its time alone.
+pub(crate) const REBUILD_TARGET: f64 = 1.2;
 /// The time of a drain over its bound.
 const DRAIN_TARGET: f64 = 1.3;
 /// The time left in `status` may be off by this factor, in either direction.
@@ -28,11 +28,11 @@ const JOINED_SECONDS: u64 = 10;
 const MAX_SECONDS: usize = 10_000;
 
 /// The time left that `status` showed in each second of an event.
-struct Timeline(Vec<Option<u64>>);
+pub(crate) struct Timeline(Vec<Option<u64>>);
 
 impl Timeline {
     /// Runs until `is_done`.
-    fn of(simulation: &mut Simulation, is_done: impl Fn(&Simulation) -> bool) -> Self {
+    pub(crate) fn of(simulation: &mut Simulation, is_done: impl Fn(&Simulation) -> bool) -> Self {
         let mut shown = Vec::new();
         while !is_done(simulation) && shown.len() < MAX_SECONDS {
             simulation.run_second();
@@ -49,7 +49,7 @@ impl Timeline {
         self
     }
 
-    fn seconds(&self) -> f64 {
+    pub(crate) fn seconds(&self) -> f64 {
         self.0.len() as f64
     }
 
@@ -67,7 +67,7 @@ fn join(simulation: &mut Simulation) {
 }
 
 /// Loses the second node. The time starts when its copies may be rebuilt.
-fn rebuild(simulation: &mut Simulation) -> Timeline {
+pub(crate) fn rebuild(simulation: &mut Simulation) -> Timeline {
     let lost = simulation.nodes.remove(1).id;
     Timeline::of(simulation, |it| !it.metadata.is_alive(&lost));
     let due_ms = simulation.now_ms + simulation.metadata.policy().down_grace_ms;
@@ -108,7 +108,7 @@ struct Figures {
 type Estimates = BTreeMap<&'static str, Vec<f64>>;
 
 /// Returns whether the other nodes have room for all copies of the second one. A very large shard may fit nowhere.
-fn has_room(simulation: &Simulation) -> bool {
+pub(crate) fn has_room(simulation: &Simulation) -> bool {
     let policy = simulation.metadata.policy();
     let assume_draining = Some(simulation.nodes[1].id.clone());
     let options = PlanOptions { assume_draining, ..PlanOptions::for_operator(simulation.now_ms, policy) };
@@ -150,6 +150,19 @@ impl Figures {
     }
 }
 
+/// Returns the settled cluster of one seed, in one zone or in all, with an empty tally.
+pub(crate) fn settled(source: &Source<'_>, seed: u64, zones: usize, goals: &mut Goals) -> Simulation {
+    let mut workload = (source.draw)(seed);
+    if zones == 1 {
+        workload.machines.iter_mut().for_each(|machine| machine.zone = ZONES[0]);
+    }
+    let mut simulation = Simulation::new(&workload);
+    simulation.settle();
+    goals.require_settled(source.name, seed, simulation.tally);
+    simulation.tally = Tally::default();
+    simulation
+}
+
 pub(crate) fn print(sources: &[Source<'_>], goals: &mut Goals) {
     let mut rows = Vec::new();
     let mut estimates = Estimates::new();
@@ -157,14 +170,7 @@ pub(crate) fn print(sources: &[Source<'_>], goals: &mut Goals) {
         for source in sources {
             let mut figures = Figures::default();
             for seed in source.seeds.clone() {
-                let mut workload = (source.draw)(seed);
-                if zones == 1 {
-                    workload.machines.iter_mut().for_each(|machine| machine.zone = ZONES[0]);
-                }
-                let mut simulation = Simulation::new(&workload);
-                simulation.settle();
-                goals.require_settled(source.name, seed, simulation.tally);
-                simulation.tally = Tally::default();
+                let simulation = settled(source, seed, zones, goals);
                 if has_room(&simulation) {
                     figures.measure(&simulation, &mut estimates);
                 }

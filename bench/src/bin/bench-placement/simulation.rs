@@ -176,6 +176,13 @@ impl Simulation {
         self.apply(Command::SetIntent { node: node.clone(), if_match: None, wish }).unwrap();
     }
 
+    /// Sets the policy's `max_bytes_per_s`.
+    pub(crate) fn limit_bandwidth(&mut self, max_bytes_per_s: u64) {
+        let mut policy = self.metadata.policy().clone();
+        policy.max_bytes_per_s = max_bytes_per_s;
+        self.apply(Command::SetPolicy { policy, if_match: None }).unwrap();
+    }
+
     /// Discards all soft state. The new leader gets the nodes' lists of copies only after one to three partial heartbeats.
     pub(crate) fn change_leader(&mut self) {
         self.view = LeaderView::default();
