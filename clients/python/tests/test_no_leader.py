@@ -66,6 +66,24 @@ class Leaving(Scripted):
         client._router.doubt()
         self.assertEqual(client.route("k").primary.id, "d2")
 
+    def test_second_node_without_a_leader_changes_nothing(self) -> None:
+        own, cut_off = self.node(lambda _: Reply(200, map_at(5))), self.node(leaderless)
+        client = self.client_at(own, cut_off, max_map_age=600)
+        clock = VirtualClock(self)
+        client.route("k")
+        clock.advance(1)
+        client._router.doubt()
+        client.route("k")
+        self.assertIsNone(client.freshness().last_error)
+        client.map()
+        self.assertEqual(len(cut_off.asked), 1)
+
+    def test_follower_reloads_a_compacted_map_at_the_other_node(self) -> None:
+        other = self.node(lambda asked: problem(410, "compacted") if "from=5" in asked.target else current(asked))
+        client = self.client_at(self.node(leaderless), other)
+        client.follow()
+        wait_for("the other node's map", lambda: client.freshness().revision == 9)
+
     def test_map_serves_without_a_quorum_but_is_never_confirmed(self) -> None:
         nodes = self.node(leaderless), self.node(leaderless)
         client = self.client_at(*nodes, max_map_age=600)

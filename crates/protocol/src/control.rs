@@ -332,11 +332,10 @@ impl ControlClient {
             return Ok(Attempt::Answer(Raw::new(&parts, body)));
         }
         // The follower of the map chooses the next control node itself, since its map ages meanwhile.
-        if call.is_stale_read
-            && let Ok(problem) = serde_json::from_slice::<Problem>(&body)
-            && problem.code == "no_leader"
-        {
-            return Ok(Attempt::Refused(Box::new(problem)));
+        let lacks_leader =
+            parts.status == StatusCode::SERVICE_UNAVAILABLE && parts.headers.contains_key(NO_LEADER);
+        if call.is_stale_read && lacks_leader {
+            return Ok(Attempt::Answer(Raw::new(&parts, body)));
         }
         Ok(classify(parts.status, &parts.headers, &body))
     }

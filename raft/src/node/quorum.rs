@@ -14,17 +14,20 @@ use tokio::time::Instant;
 use super::core::Core;
 use super::{Node, probes};
 use crate::bootstrap::phase::Phase;
-use crate::fitness::MemberFault;
 use crate::member::{Member, MemberRole};
 use crate::outage::Outage;
 
 /// How long the leader or its quorum may be silent before the quorum is tested. The test may take as long again, plus the time
-/// until an election starts. With the default timeouts, a node that is cut off knows it within 3 s.
+/// until an election starts. With the default timeouts, a node that is cut off knows it after about 3 s.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node that hears its leader tests whether it still applies the leader's entries.
+const LAG_TEST_EVERY: Duration = Duration::from_secs(2);
+/// The pause between the tests of a node without a current leader. A failed test itself takes over a second.
+const RETEST_AFTER: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// Returns `false` if this node is cut off, removed or unable to store its log, or if the cluster has no quorum. Its state
-    /// may then be arbitrarily old. An election that succeeds doesn't change the result, so the result lags by seconds.
+    /// Returns `false` if this node is starting, cut off, removed or far behind, or if the cluster has no quorum. Its state may
+    /// then be arbitrarily old. An election that succeeds doesn't change the result, so the result lags by seconds.
     #[must_use]
     pub fn has_current_leader(&self) -> bool {
         *self.core.has_current_leader.borrow()
@@ -60,14 +63,17 @@ struct QuorumLog {
 /// Runs until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
     let (node, mut log) = (Node { core }, QuorumLog::default());
+    let mut phase = node.phase();
+    let mut tested_at = Instant::now();
     loop {
-        tokio::time::sleep(probes::INTERVAL).await;
+        tokio::time::sleep(if node.has_current_leader() { probes::INTERVAL } else { RETEST_AFTER }).await;
         // A node that is joining, or was removed, logs that itself.
-        if *node.core.phase.borrow() != Phase::Running {
-            continue;
+        if phase.wait_for(|phase| *phase == Phase::Running).await.is_err() {
+            return;
         }
         if *node.core.removed.borrow() {
             node.core.set_has_current_leader(false);
+            tokio::time::sleep(probes::INTERVAL).await;
             continue;
         }
         let (members, responding) = (node.members(), node.round_trips());
@@ -76,14 +82,22 @@ pub(super) async fn run(core: Arc<Core>) {
         let silent: Vec<&Member> = members.iter().filter(is_silent).collect();
         log.observe_members(&node, &members, &silent);
         log.observe_leader(&node);
-        let contact =
-            if is_in_doubt(&node, &members, &silent) { test(&node.core).await } else { Contact::Current };
+        let needs_proof = !node.has_current_leader() || is_in_doubt(&node, &members, &silent);
+        let mut contact = Contact::Current;
+        if needs_proof || tested_at.elapsed() >= LAG_TEST_EVERY {
+            contact = match test(&node.core).await {
+                // A leader that is in contact may be too busy to respond. If it has failed, the next sample shows that.
+                Contact::NoQuorum if !needs_proof => Contact::Current,
+                tested => tested,
+            };
+            tested_at = Instant::now();
+        }
         node.core.set_has_current_leader(contact == Contact::Current);
         log.observe_quorum(&node, contact, &silent);
     }
 }
 
-/// Returns whether Raft's messages, the probes or the disk suggest that this node has no current leader.
+/// Returns whether Raft's messages or the probes suggest that this node has no current leader.
 fn is_in_doubt(node: &Node, members: &[Member], silent: &[&Member]) -> bool {
     let core = &node.core;
     let voters = || members.iter().filter(|member| member.role == MemberRole::Voter);
@@ -99,16 +113,16 @@ fn is_in_doubt(node: &Node, members: &[Member], silent: &[&Member]) -> bool {
     };
     // A follower that reaches only a minority may share that side with a deposed leader.
     let reaches_majority = is_majority(voters().filter(|voter| !silent.contains(voter)).count());
-    let is_stalled = core.report().fault() == Some(MemberFault::DiskStalled);
-    !has_contact || !reaches_majority || is_stalled
+    !has_contact || !reaches_majority
 }
 
 /// Does what a linearizable read does. It bypasses the queue of reads, which clients fill on a node that is cut off.
 async fn test(core: &Core) -> Contact {
     let deadline = Instant::now() + TIMEOUT + core.links.timeouts.silence_before_election();
     let Ok(index) = core.find_read_index(deadline).await else { return Contact::NoQuorum };
-    // The index may have arrived just before the deadline, at the end of an election.
-    match core.wait_published(index, Instant::now() + TIMEOUT).await {
+    // A burst delays all nodes alike, and must not send their clients around. So this allows as much lag as a read does.
+    let deadline = Instant::now() + Duration::from_millis(core.config.timing.read_timeout_ms);
+    match core.wait_published(index, deadline).await {
         Ok(()) => Contact::Current,
         Err(_) => Contact::Lagging,
     }

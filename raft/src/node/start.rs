@@ -136,7 +136,7 @@ impl Node {
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),
-            has_current_leader: watch::Sender::new(true),
+            has_current_leader: watch::Sender::new(false),
             leader_stream_ended: Notify::new(),
             probed: watch::Sender::new(None),
             fitness: Mutex::new(Fitness::new(identity.raft_id)),

@@ -14,7 +14,7 @@ use crate::api::app::App;
 use crate::api::error::{HttpError, bootstrapped};
 use crate::api::local::history::check_not_of_predecessor;
 use crate::api::local::map_cache::Coding;
-use crate::api::parameters::Params;
+use crate::api::parameters::{Consistency, Params};
 use crate::api::response::{self, HandlerResult};
 
 /// `GET /v1/map`.
@@ -56,7 +56,7 @@ pub(crate) async fn changes(
             let waited = tokio::time::timeout(wait, rounds.wait_for(|state| state.revision() > from)).await;
             waited.ok().and_then(Result::ok).map(|state| state.clone())
         };
-        round = app.long_poll(params.consistency()?, next).await?;
+        round = app.long_poll(Consistency::Linearizable, next).await?;
     }
     let mut encoded = app.map_feed.difference(from, round.unwrap_or_else(|| app.published())).await?;
     if accepted(&headers) == Coding::Identity {

@@ -16,7 +16,7 @@ from enum import Enum, auto
 from typing import Optional
 
 from ._map_changes import MapChanges
-from .caller import Backoff, Call, Caller, Success
+from .caller import Backoff, Call, Caller
 from .cancellation import Cancellation, Cancelled
 from .errors import BadAnswer, ClientClosed, ClusterError, Compacted, Refused
 from .held import HeldMap
@@ -36,6 +36,9 @@ _POLL_EVERY_S = 1.0
 
 #: The statuses with which proxies refuse a path. Most use 403 or 404.
 _BLOCKING_STATUSES = frozenset({400, 403, 404, 405, 406, 415})
+
+#: What `Freshness.last_error` says after `Outcome.NO_LEADER`.
+NO_LEADER_ERROR = "the control node has no current leader"
 
 
 class Outcome(Enum):
@@ -77,7 +80,7 @@ class MapReader:
             self._tag = ((whole.generation, whole.revision), response.etag) if response.etag else None
         elif response.has_leader:
             self._held.note_current()
-        return Outcome.APPLIED if response.has_leader else self._note_no_leader(response)
+        return Outcome.APPLIED if response.has_leader else Outcome.NO_LEADER
 
     def read_difference(self, wait_ms: int, deadline_s: Optional[float] = None, *, elsewhere: bool = False) -> Outcome:
         """Waits up to `wait_ms` for a difference, and applies it. Raises as `Caller.call` does."""
@@ -102,12 +105,8 @@ class MapReader:
             return Outcome.NEEDS_MAP
         self._held.take_difference(changes, confirms=response.has_leader)
         if not response.has_leader:
-            return self._note_no_leader(response)
+            return Outcome.NO_LEADER
         return Outcome.BEHIND if (changes.generation, changes.revision) < held else Outcome.APPLIED
-
-    def _note_no_leader(self, response: Success) -> Outcome:
-        self._held.note_error(f"{response.url} has no current leader")
-        return Outcome.NO_LEADER
 
 
 class Follower(threading.Thread):
@@ -120,7 +119,7 @@ class Follower(threading.Thread):
         self._reader = reader
         self._cancellation = Cancellation()
         self._backoff = Backoff(caller.chance)
-        # Whether the last control node that responded had no current leader.
+        # Whether the next request avoids the preferred control node, which has no current leader.
         self._is_leaving = False
         #: Whether a control node has confirmed the map to this thread. Until then, the cached map may be stale.
         self.has_heard = False
@@ -155,11 +154,12 @@ class Follower(threading.Thread):
         outcome = self._reader.read_difference(wait_ms, elsewhere=self._is_leaving)
         map_outcome = None
         if outcome in (Outcome.BLOCKED, Outcome.NEEDS_MAP):
-            # After NEEDS_MAP, the preferred node is the one that has asked for the reload.
-            elsewhere = self._is_leaving and outcome is Outcome.BLOCKED
-            map_outcome = self._reader.read_map("stale", notes_revision=False, elsewhere=elsewhere)
-        self._is_leaving = Outcome.NO_LEADER in (outcome, map_outcome)
-        if self._is_leaving:
+            map_outcome = self._reader.read_map("stale", notes_revision=False, elsewhere=self._is_leaving)
+        lacks_leader = Outcome.NO_LEADER in (outcome, map_outcome)
+        # While no node has a leader, the requests alternate between the preferred node and the others.
+        self._is_leaving = lacks_leader and not self._is_leaving
+        if lacks_leader:
+            self._held.note_error(NO_LEADER_ERROR)
             return False
         if outcome is Outcome.BLOCKED:
             self.has_heard = True

@@ -204,7 +204,9 @@ class Caller:
                 if isinstance(met, Refused):
                     raise met
                 if not isinstance(met, Elsewhere):
-                    self.known.answered(origin)
+                    # A client that looks for a better control node doesn't move to one without a leader.
+                    if not (elsewhere and isinstance(met, Success) and not met.has_leader):
+                        self.known.answered(origin)
                     self.refresh_members(origin, until)
                     return met
                 cancellation.check()

@@ -24,7 +24,7 @@ from contextlib import contextmanager, suppress
 from typing import Callable, Iterator, Optional
 
 from . import cancellation
-from ._following import Follower, MapReader, Outcome
+from ._following import NO_LEADER_ERROR, Follower, MapReader, Outcome
 from .caller import Caller
 from .errors import ClientClosed, ClusterError, NoCollection, NotControlNode, Refused, Unavailable
 from .forks import notice_fork, register
@@ -41,6 +41,9 @@ _LAG_MS = 100
 
 #: Minimum interval between reloads that `doubt` triggers, in seconds. A dead data node would trigger one per request.
 _EARLY_RELOAD_EVERY_S = 0.25
+
+#: How long a reload waits for a second control node although the first has a leader, in seconds. The second may hang.
+_SECOND_NODE_S = 0.5
 
 #: How long requests to data nodes wait for a background reload, in seconds from its start. A healthy control node needs less.
 _RELOAD_WAIT_S = 0.05
@@ -239,10 +242,13 @@ class Router:
         lacks_change = self._may_be_outdated and self.held.version() == before
         if (outcome is Outcome.NO_LEADER or lacks_change) and self._caller.known.has_several():
             # The first response stands if no other node responds.
+            if outcome is not Outcome.NO_LEADER:
+                until = min(until, time.monotonic() + _SECOND_NODE_S)
             with suppress(ClusterError):
-                second = self._overtake_poll(time.monotonic() + _half_of_rest(until), elsewhere=True)
+                second = self._overtake_poll(until, elsewhere=True)
                 outcome = second if outcome is Outcome.NO_LEADER else outcome
         if outcome is Outcome.NO_LEADER:
+            self.held.note_error(NO_LEADER_ERROR)
             self._delay_reloads(is_unavailable=True)
             return
         # Delay the next reload even if a lagging control node responded, or every lookup would send a request.
@@ -258,8 +264,6 @@ class Router:
             outcome = self._reader.read_difference(0, _half_of_rest(until), elsewhere=elsewhere)
             if outcome not in (Outcome.BLOCKED, Outcome.NEEDS_MAP):
                 return outcome
-            # The node that lacks the difference has responded, so it is the preferred one now.
-            elsewhere = elsewhere and outcome is Outcome.BLOCKED
         return self._reader.read_map("stale", until - time.monotonic(), elsewhere=elsewhere)
 
     def _is_followed(self) -> bool:

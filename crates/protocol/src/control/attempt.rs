@@ -20,7 +20,7 @@ pub const NO_LEADER: HeaderName = HeaderName::from_static("x-no-leader");
 /// The longest wait that a `Retry-After` can cause.
 const MAX_RETRY_AFTER_MS: u64 = 5_000;
 
-/// A successful response, or a 304.
+/// A successful response, a 304, or the 503 of a node without a leader to a [stale read](super::Call::is_stale_read).
 pub(super) struct Raw {
     pub(super) status: StatusCode,
     pub(super) tag: Option<String>,

@@ -26,8 +26,8 @@ pub struct Call {
     pub(super) urgent: bool,
     pub(super) is_long: bool,
     pub(super) is_hedged: bool,
-    /// A response doesn't prove that the control node has a quorum, so other calls don't come to prefer that node. The error
-    /// `no_leader` ends the call.
+    /// A response doesn't prove that the control node has a quorum, so other calls don't come to prefer that node. A 503
+    /// from a node without a leader ends the call.
     pub(super) is_stale_read: bool,
     /// The caller has an alternative if a proxy refuses the path. Such a refusal then ends the call, instead of being retried.
     pub(super) may_be_blocked: bool,

@@ -230,20 +230,22 @@ impl ControlClient {
         Ok(self.send(&call).await?.body)
     }
 
-    /// Long-polls `GET /v1/map/changes`. `at` is the index of the control node to try first.
+    /// Long-polls `GET /v1/map/changes`. `at` is the index of the control node to try first. There is no body if that node has
+    /// ended the poll for lack of a leader.
     pub(crate) async fn map_changes(
         &self,
         from: Revision,
         wait_ms: u64,
         at: usize,
-    ) -> Result<LocalRead<MapChanges>, ControlError> {
+    ) -> Result<LocalRead<Option<MapChanges>>, ControlError> {
         let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
         let deadline_ms = timeout_ms.saturating_add(self.inner.options.deadline_ms);
         let mut call = Call::get("/v1/map/changes").query("from", from).query("wait_ms", wait_ms);
         call.is_stale_read = true;
         call.may_be_blocked = true;
         let (raw, by) = self.send_raw(&call.at(at).long().within(timeout_ms, deadline_ms)).await?;
-        Ok(LocalRead { body: self.parse(&raw.body, by)?, by, has_leader: raw.has_leader })
+        let body = if raw.status.is_success() { Some(self.parse(&raw.body, by)?) } else { None };
+        Ok(LocalRead { body, by, has_leader: raw.has_leader })
     }
 
     /// Long-polls `GET /v1/watch`. Returns the changes after `from` as soon as there are any, or when `wait_ms` has passed.

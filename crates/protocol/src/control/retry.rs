@@ -102,6 +102,10 @@ impl ControlClient {
     }
 
     fn answered(&self, call: &Call, raw: Raw, by: usize) -> (Raw, usize) {
+        if !raw.has_leader {
+            // The other members may be unknown so far.
+            self.inner.endpoints.note_failure(by);
+        }
         if !call.is_stale_read {
             self.inner.endpoints.note_response(by);
         }

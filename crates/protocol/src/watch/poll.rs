@@ -67,11 +67,11 @@ impl Reader {
         let LocalRead { body: changes, by, has_leader } =
             match self.control.map_changes(held.revision, wait_ms, at).await {
                 Ok(read) => read,
-                Err(error) if error.code() == Some("no_leader") => return Ok(Difference::NoLeader(at)),
                 Err(error) if is_compacted(&error) => return self.reload(at).await,
                 Err(error) if is_blocked(&error) => return Ok(Difference::Blocked),
                 Err(error) => return Err(error),
             };
+        let Some(changes) = changes else { return Ok(Difference::NoLeader(by)) };
         if changes.generation > held.generation {
             return self.reload(by).await;
         }

@@ -242,7 +242,7 @@ pub(crate) async fn leaderless_node() -> Scripted {
         "/v1/map/changes" if request.target.ends_with("wait_ms=0") => {
             Response::Leaderless(200, r#"{"generation":1,"revision":10}"#.to_owned())
         }
-        "/v1/map/changes" => problem(503, "no_leader"),
+        "/v1/map/changes" => Response::Leaderless(503, r#"{"code":"no_leader"}"#.to_owned()),
         _ => problem(404, "not_found"),
     })
     .await

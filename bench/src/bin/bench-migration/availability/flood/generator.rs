@@ -21,10 +21,11 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The connections to each control node, which exceed its descriptors.
-const CONNECTIONS: usize = 1_100;
+pub(super) const CONNECTIONS: usize = 1_100;
 /// One in this many connections speaks HTTP/2. Their 8 times 200 requests exceed the permits that HTTP/1.1 alone can't exhaust.
 const HTTP2_ONE_IN: usize = 138;
 /// The concurrent requests of such a connection, which is the nodes' limit.
@@ -40,6 +41,8 @@ static PADDING: [u8; LARGE_STALLED_BYTES] = [b' '; LARGE_STALLED_BYTES];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many of the first connections are opened at once.
 const OPENING: usize = 32;
+/// How long that may take. The remaining clients connect while the others send.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause before a client reconnects. With 600 refused clients, a node gets over 2,000 connections per second.
 const MAX_RECONNECT_MS: u64 = 500;
 
@@ -93,8 +96,10 @@ pub(super) struct Flood {
 pub(super) struct Tally {
     pub(super) connections: usize,
     pub(super) successes: usize,
-    /// Responses with 429 or 503.
+    /// Responses with 408, 429 or 503.
     pub(super) overloaded: usize,
+    /// Responses with 401 or 403.
+    pub(super) denied: usize,
     pub(super) other_errors: usize,
 }
 
@@ -133,14 +138,16 @@ struct Counters {
     connections: AtomicUsize,
     successes: AtomicUsize,
     overloaded: AtomicUsize,
+    denied: AtomicUsize,
     other_errors: AtomicUsize,
 }
 
 impl Counters {
     fn count_response(&self, status: u16) {
         let counter = match status {
-            ..400 => &self.successes,
-            429 | 503 => &self.overloaded,
+            200..=304 => &self.successes,
+            408 | 429 | 503 => &self.overloaded,
+            401 | 403 => &self.denied,
             _ => &self.other_errors,
         };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -151,6 +158,7 @@ impl Counters {
             connections: self.connections.load(Ordering::Relaxed),
             successes: self.successes.load(Ordering::Relaxed),
             overloaded: self.overloaded.load(Ordering::Relaxed),
+            denied: self.denied.load(Ordering::Relaxed),
             other_errors: self.other_errors.load(Ordering::Relaxed),
         }
     }
@@ -165,9 +173,10 @@ struct Clients {
 impl Clients {
     async fn run(self: &Arc<Self>, addrs: &[String], opened: oneshot::Sender<()>) {
         // No client sends before all have connected, since this thread would then hardly get to the later ones.
+        let deadline = Instant::now() + OPENING_TIMEOUT;
         let clients = (0..CONNECTIONS).flat_map(|number| addrs.iter().map(move |addr| (number, addr)));
         let connected: Vec<_> = futures::stream::iter(clients)
-            .map(async |(number, addr)| (number, addr, self.connect(addr).await))
+            .map(async |(number, addr)| (number, addr, self.connect(addr, deadline).await))
             .buffer_unordered(OPENING)
             .collect()
             .await;
@@ -192,11 +201,11 @@ impl Clients {
             }
             let pause_ms = rand::rng().random_range(0..MAX_RECONNECT_MS);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            connection = self.connect(&addr).await;
+            connection = self.connect(&addr, Instant::now() + CONNECT_TIMEOUT).await;
         }
     }
 
-    async fn connect(&self, addr: &str) -> Result<Stream> {
+    async fn connect(&self, addr: &str, deadline: Instant) -> Result<Stream> {
         let connecting = async {
             if let Some(tls) = &self.flood.tls {
                 return anyhow::Ok(tls.connect(format!("https://{addr}").parse()?).await?);
@@ -209,7 +218,7 @@ impl Clients {
             SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
             Ok(Stream::Left(socket.connect(addr.parse()?).await?))
         };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await??;
+        let stream = tokio::time::timeout_at(deadline, connecting).await??;
         self.counters.connections.fetch_add(1, Ordering::Relaxed);
         Ok(stream)
     }

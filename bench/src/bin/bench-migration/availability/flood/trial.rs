@@ -19,7 +19,7 @@ use ruvector_cluster_witness::requests::RequestLog;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::generator::{Flood, Generator, Tally};
+use super::generator::{CONNECTIONS, Flood, Generator, Kind, Tally};
 use crate::availability::{VECTORS, failover};
 use crate::client::{DataClient, SERVED_BY};
 use crate::cluster::Cluster;
@@ -120,7 +120,9 @@ impl<'a> Subject<'a> {
 
     /// Runs `flood`, and checks all requirements under it.
     pub(super) async fn withstand(&mut self, flood: Flood, max_failover_ms: f64) -> Result<Outcome> {
+        let kind = flood.kind;
         let is_forbidden = flood.is_forbidden;
+        let earlier_peak = self.peak_resident_bytes()?;
         self.wait_until_whole().await?;
         let observer = self.observer.clone();
         let victim = Cell::default();
@@ -156,8 +158,12 @@ impl<'a> Subject<'a> {
             (failover_ms <= max_failover_ms, format!("failover over {max_failover_ms:.0} ms")),
             (restart_ms.is_finite(), "the restarted node does not serve".to_owned()),
             (operator_ms.is_finite(), "an operator's request failed".to_owned()),
-            (peak <= MAX_RESIDENT_BYTES, "too much memory".to_owned()),
-            (!is_forbidden || tally.successes == 0, "a forbidden request succeeded".to_owned()),
+            (peak <= MAX_RESIDENT_BYTES.max(earlier_peak), "too much memory".to_owned()),
+            (
+                !is_forbidden || tally.successes + tally.other_errors == 0,
+                "a forbidden request was admitted".to_owned(),
+            ),
+            (has_arrived(kind, &tally), "the flood did not arrive".to_owned()),
         ];
         misses.extend(checks.into_iter().filter(|(holds, _)| !holds).map(|(_, miss)| miss));
         let figures = format!(
@@ -279,7 +285,7 @@ struct Observer {
 }
 
 impl Observer {
-    /// Returns the indices of the data nodes that lacked a lease, apart from the `victim`. It asks the data nodes, because an
+    /// Returns the indices of the data nodes that reported no lease, apart from the `victim`. It asks the data nodes, because an
     /// overloaded leader delays its verdicts.
     async fn expired_leases(&self, victim: &Cell<Option<usize>>, is_over: &Cell<bool>) -> BTreeSet<usize> {
         let mut expired = BTreeSet::new();
@@ -287,7 +293,7 @@ impl Observer {
             sleep(OBSERVE_EVERY).await;
             for (index, node) in self.data_nodes.iter().enumerate() {
                 let is_victim = || victim.get() == Some(index);
-                if !is_victim() && has_lease(node).await == Some(false) && !is_victim() {
+                if !is_victim() && has_lease(node).await != Some(true) && !is_victim() {
                     expired.insert(index);
                 }
             }
@@ -334,15 +340,23 @@ impl Observer {
 async fn has_lease(node: &NodeClient) -> Option<bool> {
     let metrics: String = node.get_as("/metrics").await.ok()?;
     let gauge = metrics.lines().find(|line| line.starts_with("ruvector_cluster_node_has_lease"))?;
-    Some(gauge.ends_with(" 1"))
+    let value: f64 = gauge.rsplit(' ').next()?.parse().ok()?;
+    Some(value > 0.0)
+}
+
+/// Returns whether the clients could connect, and got responses if they expect any. Otherwise the checks prove nothing.
+fn has_arrived(kind: Kind, tally: &Tally) -> bool {
+    let responses = tally.successes + tally.overloaded + tally.denied + tally.other_errors;
+    tally.connections >= CONNECTIONS && (kind != Kind::Quick || responses > 0)
 }
 
 fn describe(tally: &Tally) -> String {
     format!(
-        "{} connections got {} successes, {} times 429 or 503, and {} other errors",
+        "{} connections got {} successes, {} refusals for overload, {} denials and {} other errors",
         format_count(tally.connections),
         format_count(tally.successes),
         format_count(tally.overloaded),
+        format_count(tally.denied),
         format_count(tally.other_errors)
     )
 }
