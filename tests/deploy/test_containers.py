@@ -80,6 +80,17 @@ class Kubernetes(Case):
         self.assertEqual(container["image"], f"ruvector-cluster:{run(CLI, '--version').split()[1]}")
         self.assertEqual(pods.of_kind("Job"), [])
 
+    def test_the_manuals_drain_evicts_the_pods_and_deletes_only_temporary_files(self):
+        (command,) = re.findall(r"`(kubectl drain [^`]*)`", (ROOT / "docs/operating/kubernetes.md").read_text())
+        self.assertIn("--ignore-daemonsets", command)
+        for workload in [*pods.of_kind("StatefulSet"), pods.RESTORE_JOB]:
+            spec = workload["spec"]["template"]["spec"]
+            local = {volume["name"] for volume in spec["volumes"] if "emptyDir" in volume}
+            mounts = [mount for container in spec["containers"] for mount in container["volumeMounts"]]
+            for mount in (mount for mount in mounts if mount["name"] in local):
+                self.assertIn("--delete-emptydir-data", command)
+                self.assertEqual(mount["mountPath"], "/tmp")
+
     def test_control_pods_are_spread_over_zones(self):
         (spec,) = (one["spec"] for one in pods.of_kind("StatefulSet") if one["metadata"]["name"] == "ruvector-cluster")
         (spread,) = spec["template"]["spec"]["topologySpreadConstraints"]
