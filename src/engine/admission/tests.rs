@@ -11,7 +11,7 @@ use crate::engine::coordinator::ResumePlan;
 use crate::engine::metadata::members::MemberChange;
 use crate::engine::metadata::{
     COMMAND_VERSION, Command, LogEntry, MAX_BATCH, Metadata, RejectionCode, Settings, SettingsCommand, Wish,
-    apply_log_entry,
+    apply_log_entry, view,
 };
 
 fn id(name: &str) -> NodeId {
@@ -110,6 +110,29 @@ fn change_of_settings_needs_a_valid_setting() {
     ));
     assert!(matches!(plan(json!({"split_bytes": null})), Ok(SettingsCommand::Set { .. })));
     assert!(plan(json!({})).is_err() && plan(json!({"split_bytes": 0})).is_err());
+}
+
+#[test]
+fn first_change_of_a_setting_is_logged_from_its_default() {
+    let before = cluster();
+    let defaults = json!(before.shown_settings());
+    for (name, value) in [
+        ("stop_grace_ms", json!(420_000)),
+        ("start_limit_ms", json!(60_000)),
+        ("start_stall_ms", json!(60_000)),
+        ("start_stall_ms", defaults["start_stall_ms"].clone()),
+        ("failure_timeout_ms", json!(60_000)),
+        ("split_interval_ms", json!(123_000)),
+        ("replication_factor", json!(2)),
+    ] {
+        let mut state = before.clone();
+        commit(
+            &mut state,
+            Command::Settings(settings::plan_change(&parse(json!({name: value})), None).unwrap()),
+        );
+        let event = view::event_details(&state, state.stored_events(before.revision()).next().unwrap());
+        assert!(event.detail.ends_with(&format!("{name} {} -> {value}", defaults[name])), "{}", event.detail);
+    }
 }
 
 #[test]

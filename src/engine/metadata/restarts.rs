@@ -18,6 +18,8 @@ use super::shard::ShardRow;
 use super::state::Metadata;
 use super::wall_clock::time;
 
+// Events store these defaults, so another value needs a new command version.
+
 /// Enough to reboot a machine.
 const DEFAULT_STOP_GRACE_MS: u64 = 300_000;
 /// Four times the quarter of an hour that a large node may need.

@@ -12,7 +12,7 @@ use crate::engine::metadata::outcome::Rejection;
 use crate::engine::metadata::restarts::{
     MIN_START_STALL_MS, RecordStart, RestartRow, RestartSettings, STABLE_MS, Start,
 };
-use crate::engine::metadata::versions::KNOWS_RESTARTS;
+use crate::engine::metadata::versions::{KNOWS_RESTARTS, RECORDS_DEFAULTS};
 
 /// 30 days, like the longest maintenance.
 const MAX_SETTING_MS: u64 = 30 * 24 * 3_600_000;
@@ -131,13 +131,18 @@ impl Tx<'_> {
         self.edit_settings(|settings| settings.restarts = Some((new, revision)));
         self.is_decisive = true;
         self.emit(About::default(), Message::SettingsChanged);
-        // The event has no defaults, since a later build may have others.
-        let edits = [
-            Edit::of("stop_grace_ms", old.stop_grace_ms, new.stop_grace_ms),
-            Edit::of("start_limit_ms", old.start_limit_ms, new.start_limit_ms),
-            Edit::of("start_stall_ms", old.start_stall_ms, new.start_stall_ms),
+        let settings = [
+            ("stop_grace_ms", old.stop_grace_ms, new.stop_grace_ms, old.stop_grace_ms(self.state.policy())),
+            ("start_limit_ms", old.start_limit_ms, new.start_limit_ms, old.start_limit_ms()),
+            ("start_stall_ms", old.start_stall_ms, new.start_stall_ms, old.start_stall_ms()),
         ];
-        self.with_changes(edits.into_iter().flatten());
+        let records_defaults = self.state.command_version() >= RECORDS_DEFAULTS;
+        for (name, old_ms, new_ms, in_effect_ms) in settings {
+            // An edit counts even if it only fixes the setting at its default.
+            let Some(Edit(field, stored, set)) = Edit::of(name, old_ms, new_ms) else { continue };
+            let before = if records_defaults { in_effect_ms.to_string() } else { stored };
+            self.with_changes([Edit(field, before, set)]);
+        }
     }
 }
 
