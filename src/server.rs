@@ -107,7 +107,7 @@ pub(crate) async fn start_queued(
     let (state_machine, state, changes) = Machine::new(parts.observer.clone());
     let log_clock = Arc::new(LogClock::new(parts.clock.clone(), state.clone()));
     let clock: Arc<dyn Clock> = log_clock.clone();
-    let node_config = node_config(config, client_addr, &parts, clock.clone(), state.clone())?;
+    let node_config = node_config(config, client_addr, &parts, log_clock.clone(), state.clone())?;
     let storage = Storage::open(parts.disk, parts.rows, parts.open).await?;
     let marker = open_marker(&storage, security.as_deref()).await?;
     let metrics = metrics_of(&storage);
@@ -396,7 +396,7 @@ fn node_config(
     config: &Config,
     bound: SocketAddr,
     parts: &Parts,
-    clock: Arc<dyn Clock>,
+    clock: Arc<LogClock>,
     state: watch::Receiver<Arc<Metadata>>,
 ) -> Result<NodeConfig, ServerError> {
     let settings = state_machine::encode(&config.settings).map_err(|e| ServerError::Setup(e.into()))?;
@@ -417,7 +417,7 @@ fn node_config(
         replace_voter_after_ms: config.replace_voter_after_ms,
         timing: config.timing,
         compaction: parts.compaction,
-        wall_clock: Arc::new(move || clock.wall_ms()),
+        wall_clock: Arc::new(move || clock.stamp()),
         seed: parts.seed,
     })
 }

@@ -48,7 +48,7 @@ pub struct NodeConfig {
     pub timing: Timing,
     /// When to take snapshots, and how much log to retain.
     pub compaction: Compaction,
-    /// The clock for command timestamps.
+    /// The clock for command timestamps. Each proposal reads it, even one that fails because this node doesn't lead.
     pub wall_clock: WallClock,
     /// The RNG seed for everything random in Raft. `None` uses system entropy. A simulation must set a different seed for each
     /// run of a node, so that the node doesn't repeat the proposals of an earlier run.

@@ -36,7 +36,7 @@ struct Course {
     /// Log time at boot clock reading `boot_ms`. 0 before the first timestamp.
     log_ms: u64,
     boot_ms: u64,
-    /// The log time since which it has advanced without a jump.
+    /// The log time since which this process has seen it advance without a jump. A new offset applies from there on.
     even_since_ms: u64,
     /// Whether log time is up to date. If not, it is based on a timestamp that may predate an outage of all control nodes.
     is_current: bool,
@@ -56,16 +56,37 @@ impl Course {
     fn see_stamp(&mut self, state: &Metadata, boot_ms: u64, day_ms: u64) {
         let last_ms = state.log_time_ms();
         let gone_on_ms = self.at(boot_ms);
-        if last_ms <= gone_on_ms {
-            return;
+        if last_ms > gone_on_ms {
+            let is_first = self.log_ms == 0;
+            if is_first || last_ms - gone_on_ms > TOLERANCE_MS {
+                self.even_since_ms = last_ms;
+            }
+            let is_of_now = state.day_ms(last_ms).abs_diff(day_ms) <= TOLERANCE_MS;
+            self.is_current |= is_of_now || (self.has_caught_up && !is_first);
+            (self.log_ms, self.boot_ms) = (last_ms, boot_ms);
         }
-        let is_first = self.log_ms == 0;
-        if is_first || last_ms - gone_on_ms > TOLERANCE_MS {
-            self.even_since_ms = last_ms;
+        // The timestamp may predate an outage. So new timestamps and offsets begin after it, and its entry keeps its time.
+        if !self.has_caught_up && last_ms > 0 {
+            let next_ms = last_ms.saturating_add(1);
+            self.even_since_ms = self.even_since_ms.max(next_ms);
+            self.log_ms = self.at(boot_ms).max(next_ms);
+            self.boot_ms = boot_ms;
         }
-        let is_of_now = state.day_ms(last_ms).abs_diff(day_ms) <= TOLERANCE_MS;
-        self.is_current |= is_of_now || (self.has_caught_up && !is_first);
-        (self.log_ms, self.boot_ms) = (last_ms, boot_ms);
+    }
+
+    /// Advances log time by the duration of an outage of all control nodes, which only the wall clock shows.
+    fn count_outage(&mut self, state: &Metadata, boot_ms: u64, day_ms: u64) {
+        let counted_ms = day_ms.saturating_add_signed(state.day_ahead_ms());
+        let jump_ms = counted_ms.saturating_sub(self.at(boot_ms));
+        // If the outage is counted already, the offset must still cover the entries since then.
+        if jump_ms > TOLERANCE_MS {
+            self.even_since_ms = counted_ms;
+        }
+        if jump_ms > 0 {
+            self.log_ms = counted_ms;
+            self.boot_ms = boot_ms;
+        }
+        self.is_current = true;
     }
 
     fn is_steady(&self, boot_ms: u64) -> bool {
@@ -115,6 +136,23 @@ impl LogClock {
         self.course.lock().unwrap_or_else(PoisonError::into_inner).has_caught_up
     }
 
+    /// Returns the timestamp of a new entry. The API and the driver propose only while this node leads, and so after it has applied
+    /// the entries of all earlier terms.
+    pub(crate) fn stamp(&self) -> u64 {
+        let state = self.state.borrow().clone();
+        let (mut course, boot_ms, day_ms) = self.look(&state);
+        course.has_caught_up = true;
+        // There is no log time before the first command.
+        if course.log_ms == 0 {
+            return day_ms;
+        }
+        // Otherwise `judge` would count the outage after this entry, and no offset would correct its time.
+        if !course.is_current && course.is_steady(boot_ms) {
+            course.count_outage(&state, boot_ms, day_ms);
+        }
+        course.at(boot_ms)
+    }
+
     /// Returns the wall-clock offset that the leader should commit, if the stored one is wrong. Also advances log time by the
     /// duration of an outage of all control nodes.
     pub(crate) fn judge(&self) -> Option<DayOffset> {
@@ -124,11 +162,7 @@ impl LogClock {
         let held = state.day_offset();
         let is_behind = !course.is_current || held.is_some_and(|held| held.uncounted);
         if is_behind && is_steady {
-            let counted_ms = day_ms.saturating_add_signed(state.day_ahead_ms());
-            if counted_ms > course.at(boot_ms) {
-                (course.log_ms, course.boot_ms, course.even_since_ms) = (counted_ms, boot_ms, counted_ms);
-            }
-            course.is_current = true;
+            course.count_outage(&state, boot_ms, day_ms);
         }
         let log_ms = course.at(boot_ms);
         let uncounted = is_behind && !is_steady;

@@ -128,7 +128,7 @@ impl Filter {
                 || event.change("primary").is_some_and(|(old, _)| old == node.as_str())
                 || row.migration.and_then(|id| state.migration(id)?.from.as_ref()) == Some(node)
         };
-        let at = || view::time(state.day_ms(row.at_ms));
+        let at = || view::time(state.event_day_ms(row));
         (self.wanted.is_empty() || self.wanted.iter().any(|word| has(word)))
             && !self.unwanted.iter().any(|word| has(&word[1..]))
             && self.node.as_ref().is_none_or(is_about)

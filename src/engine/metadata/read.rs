@@ -31,6 +31,12 @@ impl Metadata {
         held.map_or(log_ms, |offset| log_ms.saturating_add_signed(offset.ahead_ms.saturating_neg()))
     }
 
+    /// Returns the wall-clock time of an event.
+    pub(crate) fn event_day_ms(&self, event: &EventRow) -> u64 {
+        // A restore has the timestamp of the backup's last entry, but belongs to the time after the outage.
+        self.day_ms(event.at_ms.saturating_add(u64::from(event.kind == "restored")))
+    }
+
     /// Returns the log time from which a timeout counts if it began at `log_ms`. After an outage of all control nodes, log time is
     /// behind for a few seconds, and then jumps by the length of the outage. That jump must not age a timeout that began after the
     /// outage.
@@ -51,7 +57,7 @@ impl Metadata {
         let events = self.events(Revision(0), usize::MAX);
         let starts_window = |event: &&EventRow| matches!(&*event.kind, "node_intent" | "maintenance_granted");
         let began = events.filter(starts_window).filter(|event| event.node.as_ref() == Some(&node.id));
-        // The offset starts at the last entry before the outage.
+        // An offset that an earlier release has stored starts at the last entry before the outage.
         began.map(|event| event.at_ms).max().filter(|at_ms| *at_ms > outage.from_ms)
     }
 

@@ -159,7 +159,7 @@ pub(crate) fn maintenance_end(state: &Metadata, node: &NodeId) -> String {
 
 /// Converts an event's row, with its timestamp corrected to wall-clock time.
 pub fn event_in(state: &Metadata, row: &EventRow) -> Event {
-    Event { at: time(state.day_ms(row.at_ms)), ..event(row) }
+    Event { at: time(state.event_day_ms(row)), ..event(row) }
 }
 
 /// Like `event_in`, with the actor's address and the field changes. Appends the changes to `detail` unless it already has them.

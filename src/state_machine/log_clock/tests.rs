@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ruvector_cluster_protocol::ids::Revision;
+
 use super::*;
 use crate::engine::metadata::{Command, LogEntry, Settings, apply_log_entry};
 
@@ -57,7 +59,7 @@ impl Cluster {
         let mut state = self.state().as_ref().clone();
         self.index += 1;
         let entry = LogEntry::upgrading("client", command);
-        apply_log_entry(&mut state, self.index, leader.clock.wall_ms(), &entry).outcome.result.unwrap();
+        apply_log_entry(&mut state, self.index, leader.clock.stamp(), &entry).outcome.result.unwrap();
         self.publish.send_replace(Arc::new(state));
     }
 
@@ -87,6 +89,13 @@ impl Cluster {
         if let Some(offset) = leader.clock.judge() {
             self.commit(leader, Command::SetDay(offset));
         }
+    }
+
+    /// Returns the displayed time of the latest event of `kind`.
+    fn shown_ms(&self, kind: &str) -> u64 {
+        let state = self.state();
+        let event = state.events(Revision(0), usize::MAX).filter(|event| event.kind == kind).last();
+        state.event_day_ms(event.unwrap())
     }
 
     /// Returns how far the displayed current time is from `day_ms`.
@@ -196,4 +205,73 @@ fn new_leader_continues_log_time_regardless_of_wall_clock() {
     set_day(&first, DAY_MS + 65_000);
     cluster.pass(&first, 12);
     assert!(cluster.shown_off_ms(&first, DAY_MS + 77_000) <= TOLERANCE_MS);
+}
+
+#[test]
+fn events_keep_their_times_across_outages() {
+    // The new process loads a state that lacks the last entries or not, and then waits for a quorum.
+    for (replays, waits_s) in [(false, 0), (true, 0), (true, 5), (false, 30), (true, 30)] {
+        let mut cluster = Cluster::new();
+        let leader = cluster.start(0, DAY_MS);
+        cluster.found(&leader);
+        let stored = cluster.state();
+        cluster.pass(&leader, 1);
+        cluster.commit(&leader, Command::SetPaused { paused: true });
+        let latest = cluster.state();
+
+        if replays {
+            cluster.publish.send_replace(stored);
+        }
+        let leader = cluster.start(0, DAY_MS + HOUR_MS);
+        leader.hands.boot_ms.fetch_add(waits_s * 1_000, Ordering::Relaxed);
+        let elected_ms = DAY_MS + HOUR_MS + waits_s * 1_000;
+        set_day(&leader, elected_ms);
+        cluster.publish.send_replace(latest);
+        cluster.commit(&leader, Command::SetPaused { paused: false });
+        let assert_times = |cluster: &Cluster| {
+            let shown = ["paused", "resumed"].map(|kind| cluster.shown_ms(kind));
+            assert_eq!(shown, [DAY_MS + 1_000, elected_ms], "replays: {replays}, waits {waits_s} s");
+        };
+        cluster.pass(&leader, 1);
+        assert_times(&cluster);
+
+        // The second outage may begin before the first is counted.
+        let leader = cluster.start(0, DAY_MS + 2 * HOUR_MS);
+        leader.clock.note_caught_up();
+        for _ in 0..15 {
+            cluster.pass(&leader, 1);
+            assert_times(&cluster);
+        }
+    }
+}
+
+#[test]
+fn event_keeps_its_time_if_the_wall_clock_gains_before_the_offset_is_committed() {
+    let mut cluster = Cluster::new();
+    cluster.found(&cluster.start(0, DAY_MS));
+    // This leader stops before it has counted the outage.
+    cluster.judge(&cluster.start(0, DAY_MS + HOUR_MS));
+    let leader = cluster.start(0, DAY_MS + 2 * HOUR_MS);
+    let elected_ms = DAY_MS + 2 * HOUR_MS + STEADY_MS;
+    leader.hands.boot_ms.store(STEADY_MS, Ordering::Relaxed);
+    set_day(&leader, elected_ms);
+    cluster.commit(&leader, Command::SetPaused { paused: true });
+    set_day(&leader, elected_ms + 1);
+    cluster.pass(&leader, 2);
+    assert_eq!(cluster.shown_ms("paused"), elected_ms);
+}
+
+#[test]
+fn restore_is_shown_after_the_outage_and_the_backups_events_before_it() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.start(0, DAY_MS);
+    cluster.found(&leader);
+    cluster.commit(&leader, Command::SetPaused { paused: true });
+    let restored = cluster.state().restored_as("c2").unwrap().unwrap();
+    cluster.index = restored.revision().0;
+    cluster.publish.send_replace(Arc::new(restored));
+    let leader = cluster.start(0, DAY_MS + HOUR_MS);
+    leader.clock.note_caught_up();
+    cluster.pass(&leader, 15);
+    assert_eq!(["paused", "restored"].map(|kind| cluster.shown_ms(kind)), [DAY_MS, DAY_MS + HOUR_MS]);
 }
