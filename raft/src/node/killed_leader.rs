@@ -1,7 +1,11 @@
 //! Starts an election as soon as the leader's process is gone, instead of after the election timeout.
 //!
 //! The system closes a dead process's connections, and refuses new ones. So when a stream from the leader ends, a follower tests the
-//! leader's port. After two refusals in a row, it ends the leader's lease, and campaigns in its turn.
+//! leader's port. After two refusals in a row, it ends the leader's lease, and campaigns in its turns.
+//!
+//! Each follower counts the turns from its own detection, so two turns may coincide and split the vote. Or the only follower with
+//! the longest log may have its turn before the others have noticed. So the rounds go on until there is a leader, and each is twice
+//! as long as the last. No two followers then wait equally long for their next turns, so the same two don't collide twice in a row.
 //!
 //! Invariants:
 //! - The campaign begins with a pre-vote, which only voters without a lease grant. So a majority must have seen the refusals, and
@@ -31,8 +35,6 @@ const TEST_PAUSE: Duration = Duration::from_millis(1);
 const TEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Lets the other followers end their leases before the first pre-vote arrives.
 const FIRST_TURN_AFTER: Duration = Duration::from_millis(2);
-/// A voter with the longest log may need further turns, since the others may have noticed later.
-const ROUNDS: u32 = 3;
 
 /// Runs until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
@@ -83,7 +85,7 @@ async fn refuses_connections(core: &Core, leader: u64) -> bool {
     false
 }
 
-/// Ends the leader's lease, and campaigns in each of this node's turns until the vote changes or the leader is heard again.
+/// Ends the leader's lease, and campaigns in each of this node's turns while that is needed.
 async fn campaign(core: &Core, following: &Following) {
     let term = following.vote.leader_id.term;
     tracing::debug!(term, "the leader refuses connections");
@@ -94,23 +96,42 @@ async fn campaign(core: &Core, following: &Following) {
         return;
     }
 
-    let turn = core.links.timeouts.election_turn();
-    let mut turn_begins = Instant::now() + FIRST_TURN_AFTER;
-    for follower in (0..ROUNDS).flat_map(|_| &following.followers) {
-        if *follower == core.raft_id {
-            sleep_until(turn_begins).await;
-            // The metrics show a vote only once it is saved.
-            let vote = core.raft.with_raft_state(|state| *state.vote_ref()).await;
-            let is_heard = core.links.ended_lease().is_renewed(term, Duration::MAX, Instant::now());
-            if is_heard || vote.ok() != Some(following.vote) {
-                return;
+    let began = Instant::now();
+    let mut turn = core.links.timeouts.election_turn();
+    let mut turn_begins = began + FIRST_TURN_AFTER;
+    loop {
+        for follower in &following.followers {
+            let turn_ends = turn_begins + turn;
+            if *follower == core.raft_id {
+                // By then, openraft's timer starts the elections.
+                if turn_begins - began > core.links.timeouts.silence_before_election() {
+                    return;
+                }
+                sleep_until(turn_begins).await;
+                if !needs_leader(core, following).await {
+                    return;
+                }
+                // Candidates that have waited for their disks would otherwise all use their overdue turns at once.
+                let is_on_time = Instant::now() < turn_ends;
+                // The trigger ignores the switch that keeps unfit voters from campaigning.
+                let is_fit = core.raft.runtime_config().is_elect_enabled();
+                if is_on_time && is_fit && core.raft.trigger().elect(true).await.is_err() {
+                    return;
+                }
             }
-            // The trigger ignores the switch that keeps unfit voters from campaigning.
-            if core.raft.runtime_config().is_elect_enabled() && core.raft.trigger().elect(true).await.is_err()
-            {
-                return;
-            }
+            turn_begins = turn_ends;
         }
-        turn_begins += turn;
+        turn *= 2;
     }
+}
+
+/// Returns whether the old leader is still silent, or this node is a candidate that has not won.
+async fn needs_leader(core: &Core, following: &Following) -> bool {
+    // The metrics show a vote only once it is saved.
+    let Ok(vote) = core.raft.with_raft_state(|state| *state.vote_ref()).await else { return false };
+    if vote == following.vote {
+        return !core.links.ended_lease().is_renewed(vote.leader_id.term, Duration::MAX, Instant::now());
+    }
+    // A node that has voted for another leaves the turns to that one. Its own campaign could depose a winner that it has yet to hear.
+    !vote.committed && vote.leader_id.voted_for == core.raft_id
 }

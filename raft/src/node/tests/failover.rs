@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::config::Timing;
+use crate::memory::Blocked;
 
 /// Kills the leader seven times. Returns the times until the next committed write, ascending.
 async fn kill_leaders(mut cluster: Cluster) -> Vec<Duration> {
@@ -30,6 +31,69 @@ async fn a_killed_leader_is_replaced_soon() {
     cluster.adjust = |_, config| config.timing = Timing::default();
     let times = kill_leaders(cluster).await;
     assert!(times[3] < Duration::from_millis(50), "{times:?}");
+}
+
+/// Starts three nodes whose timer takes over 3 s to replace a leader. Returns the leader, and the followers in the order of their
+/// turns. The leader's port ignores test connections, so its death goes unnoticed.
+async fn cluster_with_slow_timer() -> (Cluster, usize, Vec<usize>) {
+    let mut cluster = Cluster::in_memory(3);
+    cluster.adjust = |_, config| {
+        config.timing = Timing { election_min_ms: 1_500, election_max_ms: 2_000, ..Timing::default() };
+    };
+    cluster.start_all(&[0, 1, 2]).await;
+    cluster.put("a", "1").await;
+    cluster.converge("a", "1").await;
+    let leader = cluster.leader().await;
+    let mut followers: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
+    followers.sort_by_key(|at| cluster.node(*at).raft_id());
+    cluster.set_blocked(&cluster.peer(leader), Blocked::NewConnections);
+    (cluster, leader, followers)
+}
+
+/// Kills the leader. `early` notices at once, and `late` after `delay`. Returns the number of terms until there is a new leader.
+async fn kill_noticed_by(
+    cluster: &mut Cluster,
+    leader: usize,
+    early: usize,
+    late: usize,
+    delay: Duration,
+) -> u64 {
+    let before = cluster.node(leader).leadership().borrow().term;
+    cluster.crash(leader, 1);
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    cluster.set_blocked(&cluster.peer(leader), Blocked::Nothing);
+    cluster.node(early).core.leader_stream_ended.notify_one();
+    tokio::time::sleep(delay).await;
+    cluster.node(late).core.leader_stream_ended.notify_one();
+    let elected = tokio::time::timeout(Duration::from_secs(1), cluster.leader()).await;
+    let elected =
+        elected.unwrap_or_else(|_| panic!("with a delay of {delay:?}, the election waits for the timer"));
+    cluster.node(elected).leadership().borrow().term - before
+}
+
+#[tokio::test(start_paused = true)]
+async fn split_vote_after_a_kill_does_not_wait_for_the_timer() {
+    let mut splits = 0;
+    for delay_ms in [0, 5, 9, 10, 11, 20, 30, 40] {
+        for late in [0, 1] {
+            let (mut cluster, leader, followers) = cluster_with_slow_timer().await;
+            let delay = Duration::from_millis(delay_ms);
+            let terms =
+                kill_noticed_by(&mut cluster, leader, followers[1 - late], followers[late], delay).await;
+            assert!(terms <= 2, "{terms} terms with a delay of {delay:?}");
+            splits += terms - 1;
+        }
+    }
+    assert!(splits > 0, "no turns coincided");
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_with_the_longest_log_campaigns_until_the_other_has_noticed() {
+    let (mut cluster, leader, followers) = cluster_with_slow_timer().await;
+    cluster.cut(leader, followers[1]);
+    cluster.put("a", "2").await;
+    kill_noticed_by(&mut cluster, leader, followers[0], followers[1], Duration::from_millis(200)).await;
+    assert_eq!(cluster.leader().await, followers[0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
