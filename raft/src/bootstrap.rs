@@ -64,7 +64,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Retries bootstrap until this node is a member of its cluster.
 pub(crate) async fn run(core: Arc<Core>) {
-    let mut last = String::new();
     loop {
         match attempt(&core).await {
             Ok(()) => break,
@@ -73,11 +72,10 @@ pub(crate) async fn run(core: Arc<Core>) {
                 return;
             }
             Err(BootstrapError::Waiting(why)) => {
-                if why != last {
-                    tracing::warn!(node = core.config.name, "{why}");
-                    last.clone_from(&why);
-                }
-                core.phase.send_replace(Phase::Waiting { why });
+                report(&core, Phase::Waiting { why, is_outside_cluster: false })
+            }
+            Err(BootstrapError::OutsideCluster(why)) => {
+                report(&core, Phase::Waiting { why, is_outside_cluster: true })
             }
             Err(BootstrapError::Listening) => {}
         }
@@ -86,6 +84,16 @@ pub(crate) async fn run(core: Arc<Core>) {
     core.phase.send_replace(Phase::Running);
     tracing::info!(node = core.config.name, cluster_id = core.links.cluster_id(), "joined the cluster");
     address_change::stay_learner(&core).await;
+}
+
+/// Publishes what this node waits for, and logs it if it is new.
+fn report(core: &Core, phase: Phase) {
+    let last = core.phase.send_replace(phase.clone());
+    if let Phase::Waiting { why, .. } = &phase
+        && last != phase
+    {
+        tracing::warn!(node = core.config.name, "{why}");
+    }
 }
 
 /// Makes one bootstrap attempt. Returns `Ok` once this node is a member.

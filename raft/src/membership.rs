@@ -342,6 +342,10 @@ impl Core {
             Err(MembershipError::NotLeader { leader }) => {
                 JoinResponse::Elsewhere { leader: leader.filter(|leader| leader.raft_id != self.raft_id) }
             }
+            // The refusal advises a removal, which needs a quorum. The sender may be one of a majority that has lost its disks.
+            Err(MembershipError::NameTaken { .. }) if !self.has_quorum().await => {
+                JoinResponse::Elsewhere { leader: None }
+            }
             Err(error @ (MembershipError::NameTaken { .. } | MembershipError::Outdated { .. })) => {
                 JoinResponse::Refused { why: error.to_string() }
             }

@@ -286,7 +286,7 @@ pub(crate) fn bootstrapped(state: &Metadata) -> Result<&Founded, HttpError> {
 pub(crate) fn not_bootstrapped() -> HttpError {
     HttpError::new(
         ErrorCode::Rejected(RejectionCode::Founding),
-        "the cluster is not bootstrapped yet: too few of its control nodes have found each other",
+        "this control node has not bootstrapped or joined a cluster yet: its health says what it waits for",
     )
 }
 

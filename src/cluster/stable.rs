@@ -59,7 +59,7 @@ pub(super) async fn wait(live: &Live, timeout: Duration) -> Result<()> {
 
 /// Returns the unmet conditions, one phrase each.
 async fn missing(live: &Live) -> Vec<String> {
-    if let Phase::Waiting { why } = &*live.phase.borrow() {
+    if let Phase::Waiting { why, .. } = &*live.phase.borrow() {
         return vec![format!("this control node to find its cluster (seeds): {why}")];
     }
     if live.leadership.borrow().leader.is_none() {

@@ -31,8 +31,16 @@ pub(super) async fn join(core: &Arc<Core>, seeds: &Seeds, cluster_id: &str) -> R
     for seed in seeds.found.values().filter(|hello| hello.cluster_id.as_deref() == Some(cluster_id)) {
         match join_through(core, &seed.member).await? {
             None => return wait("waiting for the leader's first entries"),
-            Some(why) => last_reason = why,
+            Some(why) => {
+                last_reason = format!(
+                    "cluster {cluster_id} exists at {}, but this control node is not in it: {why}",
+                    seed.member.client_url
+                )
+            }
         }
+    }
+    if core.bootstrap.cluster_id().is_none() {
+        return Err(BootstrapError::OutsideCluster(last_reason));
     }
     wait(last_reason)
 }
@@ -50,18 +58,16 @@ pub(super) async fn join_through(core: &Core, member: &MemberInfo) -> Result<Opt
             }
             Ok(JoinResponse::Elsewhere { leader: Some(leader) }) => target = leader,
             Ok(JoinResponse::Elsewhere { leader: None }) => {
-                return Ok(Some("cannot join yet: the cluster has no leader".to_owned()));
+                return Ok(Some("the cluster has no leader".to_owned()));
             }
             Ok(JoinResponse::Refused { why }) => {
                 return Err(BootstrapError::Fatal(FatalError::Refused(why)));
             }
-            Ok(JoinResponse::Later { why }) => {
-                return Ok(Some(format!("cannot join yet: {why}")));
-            }
+            Ok(JoinResponse::Later { why }) => return Ok(Some(why)),
             Err(error) => return Ok(Some(format!("the join request failed: {error}"))),
         }
     }
-    Ok(Some("cannot join yet: the cluster is electing a leader".to_owned()))
+    Ok(Some("the cluster is electing a leader".to_owned()))
 }
 
 pub(super) fn request(core: &Core) -> JoinRequest {

@@ -31,7 +31,14 @@ impl Core {
             return None;
         }
         // No need to wait until the read index is applied: a removal in flight is not rolled back.
-        let _confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+        if !self.has_quorum().await {
+            return None;
+        }
         Some(self.members().iter().any(|member| member.info.raft_id == sender.from))
+    }
+
+    /// Returns whether a quorum confirms now that this node leads.
+    pub(crate) async fn has_quorum(&self) -> bool {
+        self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.is_ok()
     }
 }

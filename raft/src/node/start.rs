@@ -131,7 +131,7 @@ impl Node {
             bootstrap: bootstrap.map_err(storage_failed("read the bootstrap promise"))?,
             snapshots: storage.snapshots.clone(),
             app,
-            phase: watch::Sender::new(Phase::Waiting { why: "starting".to_owned() }),
+            phase: watch::Sender::new(Phase::starting()),
             changing: tokio::sync::Mutex::new(()),
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),

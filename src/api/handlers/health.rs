@@ -179,6 +179,10 @@ fn assess(
         cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms());
     let is_spare = |one: &Member| in_raft.iter().any(|it| it.info.raft_id == one.raft_id && !it.learner_only);
     control_nodes::offer_spare(&mut health.issues, members, is_spare, replacement);
+    // This node's state is empty, but the cluster's is not.
+    if matches!(*app.node.phase().borrow(), Phase::Waiting { is_outside_cluster: true, .. }) {
+        health.issues.retain(|issue| issue.code != Code::NotFounded);
+    }
     health
 }
 
@@ -186,8 +190,12 @@ fn assess(
 pub(crate) fn leaderless(app: &App, why: &str, links: &ControlLinks) -> Issue {
     if app.is_removed() {
         control_nodes::removed(REMOVED.to_owned())
-    } else if let Phase::Waiting { why } = &*app.node.phase().borrow() {
-        control_nodes::bootstrapping(Code::NoLeader, why.clone())
+    } else if let Phase::Waiting { why, is_outside_cluster } = &*app.node.phase().borrow() {
+        if *is_outside_cluster {
+            control_nodes::outside_cluster(why.clone())
+        } else {
+            control_nodes::bootstrapping(Code::NoLeader, why.clone())
+        }
     } else {
         control_nodes::no_leader(&app.published(), why, &members::members(app), links)
     }

@@ -32,11 +32,11 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> HandlerResult {
         return Err(HttpError::removed());
     }
     if app.published().founded().is_none() {
-        let why = match &*app.node.phase().borrow() {
-            Phase::Waiting { why } => format!(": {why}"),
-            Phase::Running => String::new(),
-        };
-        return unready(format!("the cluster is not bootstrapped yet{why}"));
+        return unready(match &*app.node.phase().borrow() {
+            Phase::Waiting { why, is_outside_cluster: true } => why.clone(),
+            Phase::Waiting { why, .. } => format!("the cluster is not bootstrapped yet: {why}"),
+            Phase::Running => "the cluster is not bootstrapped yet".to_owned(),
+        });
     }
     // A blocked port doesn't count: a load balancer may keep it closed until the node is ready.
     if app.node.member_faults().get(&app.node.raft_id()) == Some(&MemberFault::DiskStalled) {

@@ -204,6 +204,16 @@ pub(crate) fn bootstrapping(code: Code, detail: String) -> Issue {
     )
 }
 
+/// Returns the finding of a control node with an empty directory that has found a cluster, but can't join it.
+pub(crate) fn outside_cluster(detail: String) -> Issue {
+    Issue::new(Code::NoLeader, Unavailable, detail).remedy(
+        "Only that cluster's leader can admit this node, so run `health` against one of its members. If it has a leader, remove any \
+         old member at this address. If its voters are only down, start them with their data directories. Only if a majority has \
+         lost its disks, run `snapshot save FILE --stale` against a survivor, and restore that file. For the steps",
+        Remedy::ExplainRestore,
+    )
+}
+
 pub(crate) fn removed(detail: String) -> Issue {
     Issue::new(Code::Removed, Unavailable, detail).remedy(
         "Stop this control node, and remove it from --url and the access file. To list the remaining members",

@@ -98,6 +98,27 @@ async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn wiped_majority_points_to_the_recovery() {
+    let mut world = World { cluster: ControlCluster::start(3).await, nodes: Vec::new() };
+    // A surviving leader still has its role, and knows the names of the empty nodes.
+    let survivor = world.cluster.wait_for_leader().await;
+    let wiped = [(survivor + 1) % 3, (survivor + 2) % 3];
+    for node in wiped {
+        world.cluster.kill(node);
+        std::fs::remove_dir_all(world.cluster.data_dir(node)).unwrap();
+    }
+    for node in wiped {
+        world.cluster.spawn(node);
+    }
+    for node in wiped {
+        let health = format!("health --url {}", world.cluster.addr(node));
+        let printed = world.until(&health, 4, &[&world.cluster.addr(survivor), "snapshot restore"]).await;
+        assert!(!printed.contains("not bootstrapped") && !printed.contains("--seeds"), "{printed}");
+    }
+    world.run("snapshot save survivor.snapshot --stale", 0, &["Saved and verified"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn write_without_a_response_prints_the_command_that_retries_it() {
     let world = World { cluster: ControlCluster::prepare(Options::default()), nodes: Vec::new() };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

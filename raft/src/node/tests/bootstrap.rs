@@ -45,7 +45,7 @@ async fn bootstrap_waits_for_all_expected_nodes() {
     cluster.start_all(&[0, 1]).await;
     eventually(
         "it says which nodes it waits for",
-        async || matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why } if why.contains("7002")),
+        async || matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why, is_outside_cluster: false } if why.contains("7002")),
     )
     .await;
     assert!(cluster.running().all(|(_, node)| node.cluster_id().is_none()));
@@ -63,7 +63,7 @@ async fn conflicting_flags_block_bootstrap_and_are_named() {
     };
     cluster.start_all(&[0, 1]).await;
     eventually("the flag is named", async || {
-        matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why }
+        matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why, is_outside_cluster: false }
             if why == "flags disagree with n1: num-shards is 64 here, 65 there")
     })
     .await;
@@ -80,7 +80,7 @@ async fn single_seed_nodes_bootstrap_with_additional_addresses() {
     };
     cluster.start_all(&[0, 1, 2]).await;
     eventually("the first says how many it found", async || {
-        matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why } if why.starts_with("1 of 3"))
+        matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why, is_outside_cluster: false } if why.starts_with("1 of 3"))
     })
     .await;
     let all: Vec<String> = (0..3).map(|at| cluster.client(at)).collect();
@@ -183,7 +183,7 @@ async fn seeds_of_two_clusters_are_refused_and_named() {
     .await;
     cluster.start(2).await;
     eventually("the phase reports it", async || {
-        matches!(&*cluster.node(2).phase().borrow(), Phase::Waiting { why }
+        matches!(&*cluster.node(2).phase().borrow(), Phase::Waiting { why, is_outside_cluster: false }
             if why.starts_with("the seeds belong to different clusters"))
     })
     .await;
@@ -320,6 +320,29 @@ async fn wiped_node_cannot_reuse_name_until_old_member_is_removed() {
     cluster.converge("a", "1").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn wiped_majority_waits_outside_the_survivors_cluster() {
+    for after_leader in [0, 1] {
+        let (mut cluster, leader) = Cluster::with_default_timing(3).await;
+        let survivor = (leader + after_leader) % 3;
+        let cluster_id = cluster.node(survivor).cluster_id().unwrap();
+        let wiped: Vec<usize> = (0..3).filter(|at| *at != survivor).collect();
+        for at in &wiped {
+            cluster.crash(*at, 1);
+            cluster.members.remove(at);
+        }
+        cluster.start_all(&wiped).await;
+        for at in wiped {
+            eventually("the phase names the cluster and its survivor", async || {
+                matches!(&*cluster.node(at).phase().borrow(), Phase::Waiting { why, is_outside_cluster: true }
+                    if why.contains(&cluster_id) && why.contains(&cluster.client(survivor)))
+            })
+            .await;
+            assert!(cluster.node(at).core.fatal.borrow().is_none());
+        }
+    }
+}
+
 /// Returns three nodes whose only seed is the first, which has lost its disk. No gossip gives it the others' addresses.
 async fn cluster_with_wiped_seed(expect: Option<usize>) -> (Cluster, String) {
     let mut cluster = Cluster::in_memory(3);
@@ -372,7 +395,7 @@ async fn wiped_seed_still_in_membership_reports_remedy_and_waits() {
         let (mut cluster, cluster_id) = cluster_with_wiped_seed(expect).await;
         cluster.start(0).await;
         eventually("the phase reports it", async || {
-            matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why }
+            matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why, is_outside_cluster: true }
                 if why.contains(&cluster_id) && why.contains("DELETE /v1/members/") && why.contains("--seeds"))
         })
         .await;
