@@ -82,6 +82,8 @@ struct Progress {
     collections: Vec<String>,
     #[serde(default)]
     unheld_collections: Vec<CollectionRecord>,
+    #[serde(default)]
+    doubtful_rules: Vec<String>,
 }
 
 impl Progress {
@@ -92,6 +94,21 @@ impl Progress {
             .first()
             .map(|_| format!("{heading}\n{}", lines.collect::<String>()))
             .unwrap_or_default()
+    }
+
+    /// Warns of the rules for which the resume pauses rebalancing, if there are any.
+    fn warn_of_rules(&self, target: &Target) {
+        if self.doubtful_rules.is_empty() {
+            return;
+        }
+        let rules = self.doubtful_rules.join("\n  ");
+        let list = target.aimed("ruvector-cluster nodes list -o wide");
+        let resume = target.aimed("ruvector-cluster rebalance resume");
+        note(&format!(
+            "Warning: these rules may need a label, zone or rack that was set after the backup, and is lost:\n  {rules}\n\
+             So the resume pauses rebalancing, and no copy is moved or rebuilt. Check the nodes, and correct them with `nodes set`:\n  \
+             {list}\nOnce they are right, and the cluster is serving:\n  {resume}"
+        ));
     }
 }
 
@@ -194,6 +211,7 @@ impl Resume {
             if let Some(count) = before.surplus_copies {
                 note(&surplus_warning(target, count));
             }
+            before.warn_of_rules(target);
             return target.output.print(&json, &self.view(target, &json, &before)?);
         }
         if self.dry_run {
@@ -206,6 +224,10 @@ impl Resume {
             note("Warning: the cluster is not suspended, so there is nothing to resume.");
         }
         let json = self.send(target, cluster, &before).await?;
+        let after: Progress = typed(&json)?;
+        // The response to a retry has no lists.
+        let surveyed = if after.resumed.heard.is_empty() { &before } else { &after };
+        surveyed.warn_of_rules(target);
         let health = target.aimed("ruvector-cluster health");
         let unfinished =
             format!("the cluster has resumed, but some shards are not serving (`{health}` shows why)");
@@ -217,7 +239,7 @@ impl Resume {
             Ok((not_serving == 0).then_some(()))
         })
         .await?;
-        let changes = typed::<Progress>(&json)?.collection_lines("Taken from the data nodes:");
+        let changes = after.collection_lines("Taken from the data nodes:");
         let text = format!(
             "{changes}The cluster is serving. Replicas are catching up. To wait for them:\n  {health} --wait"
         );

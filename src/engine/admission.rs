@@ -9,6 +9,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod collections;
+mod doubtful_rules;
 pub(crate) mod members;
 pub(crate) mod migrations;
 pub(crate) mod nodes;

@@ -83,8 +83,9 @@ class Fields(Scripted):
         self.assertEqual(self.told({**shard(0, "d1", 1), "must_stop": ["d1"]}).shard(0).must_stop, ("d1",))
         self.assertEqual(self.told(shard(0, "d1", 1)).shard(0).must_stop, ())
         report = dict(suspended=True, generation=1, revision=1, heard=[], missing=["d1"], led=0, unheld=[], unheld_total=0)
-        control = self.node(lambda _: Reply(200, {**report, "must_stop": ["d1"]}), tells_members=True)
+        control = self.node(lambda _: Reply(200, {**report, "must_stop": ["d1"], "doubtful_rules": ["eu"]}), tells_members=True)
         self.assertEqual(self.client(control.addr).resume_cluster(dry_run=True).must_stop, ("d1",))
+        self.assertEqual(self.client(control.addr).resume_cluster(dry_run=True).doubtful_rules, ("eu",))
 
     def test_lost_ids_stay_text(self) -> None:
         rows = dict(damaged_rows=0, lost_rows=1, differing_rows=0)

@@ -57,6 +57,10 @@ pub(crate) struct Resumed {
     /// What the resume takes from the data nodes' records of collections: a sentence for each collection that differs from the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     collections: Vec<String>,
+    /// The first 100 collections whose placement rules may need a label, zone or rack that the restore has lost, a sentence each. If
+    /// there are any, the resume pauses rebalancing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    doubtful_rules: Vec<String>,
 }
 
 /// Chooses each shard's primary from the data nodes' reports, and ends the suspension. Does nothing if the cluster is not
@@ -76,14 +80,17 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
     }
     // If the cluster is not suspended, the command is a no-op that only records the idempotency key.
     let (mut fence, mut plan, mut collections) = (None, ResumePlan::default(), Vec::new());
+    let mut doubtful_rules = Vec::new();
     if state.is_suspended() {
         let (leadership, survey) = survey(&app, &state, &options).await?;
         collections = survey.collection_changes(state.revision());
+        doubtful_rules.clone_from(&survey.doubtful_rules);
         if options.dry_run {
             return ok(Resumed {
                 unheld_collections: survey.unheld_collections(),
                 surplus_copies: Some(survey.count_surplus()).filter(|count| *count > 0),
                 collections,
+                doubtful_rules,
                 refusals: survey.refusals.iter().map(Issue::render).collect(),
                 ..response(&state, state.revision(), &survey.plan)?
             });
@@ -104,7 +111,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
         let key = if batch.last { key.take() } else { None };
         (revision, _) = app.propose_fenced(&write.caller, key, fence, Command::Resume(batch)).await?;
     }
-    ok(Resumed { collections, ..response(&app.published(), revision, &plan)? })
+    ok(Resumed { collections, doubtful_rules, ..response(&app.published(), revision, &plan)? })
 }
 
 /// Returns what a resume would do now, and the leadership under which that holds.
@@ -155,6 +162,7 @@ fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<R
         surplus_copies: None,
         unheld_collections: Vec::new(),
         collections: Vec::new(),
+        doubtful_rules: Vec::new(),
         must_stop: nodes_to_stop(plan),
     })
 }

@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
+use super::doubtful_rules;
 use super::recovery::bounded_epoch;
 use crate::engine::coordinator::collections::CollectionReports;
 use crate::engine::coordinator::{ResumePlan, cuts_to_restore, plan_resume};
@@ -59,6 +60,8 @@ pub(crate) struct Survey {
     pub(crate) plan: ResumePlan,
     /// Why data nodes are rejected, or why their reports don't count.
     pub(crate) refusals: Vec<Issue>,
+    /// The placement rules whose labels may be lost. If there are any, the resume pauses rebalancing.
+    pub(crate) doubtful_rules: Vec<String>,
 }
 
 impl Survey {
@@ -108,7 +111,8 @@ impl Survey {
         }
         plan.missing.sort();
         refusals.extend(wrong_disks);
-        Self { leader_view, purges, leftovers, records, cuts, prepared, plan, refusals }
+        let doubtful_rules = doubtful_rules::find(&prepared, &leader_view);
+        Self { leader_view, purges, leftovers, records, cuts, prepared, plan, refusals, doubtful_rules }
     }
 
     /// Returns the command that a resume commits even though it is refused, because shards have no copies. The operator can then
@@ -161,17 +165,19 @@ impl Survey {
     }
 
     /// Returns the commands that precede the resume. They record the highest reported epoch, and the collections and cuts that
-    /// the backup lacks.
+    /// the backup lacks. They also keep copies from moving by a doubtful rule.
     pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Command> {
         let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
         let epoch = held.map(|held| held.epoch).chain(self.cuts.iter().map(|cut| cut.epoch)).max();
         let epoch = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering());
         let seen =
             epoch.map(|epoch| Command::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
+        let pause = (!self.doubtful_rules.is_empty()).then_some(Command::SetPaused { paused: true });
         seen.into_iter()
             .chain(self.purges.clone())
             .chain(self.records.clone())
             .chain(restoring(&self.cuts))
+            .chain(pause)
             .collect()
     }
 }

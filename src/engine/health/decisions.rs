@@ -212,9 +212,22 @@ fn paused(state: &Metadata) -> Option<Issue> {
             "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
             by.unwrap_or_default()
         );
-        Issue::new(Code::RebalancingPaused, Healthy, detail)
-            .remedy("Unless the pause is still needed", Remedy::ResumeRebalancing)
+        let advice = if was_paused_during_recovery(state) {
+            "The resume after a restore pauses if a placement rule may have lost its labels. Compare the rules in `collections \
+             show` with the nodes' labels, zones and racks, and correct those with `nodes set`. Then"
+        } else {
+            "Unless the pause is still needed"
+        };
+        Issue::new(Code::RebalancingPaused, Healthy, detail).remedy(advice, Remedy::ResumeRebalancing)
     })
+}
+
+/// Returns whether the current pause began between a restore and its resume.
+fn was_paused_during_recovery(state: &Metadata) -> bool {
+    let kinds = state.events(Revision(0), usize::MAX).map(|row| row.kind.as_str());
+    let kinds: Vec<&str> = kinds.filter(|kind| matches!(*kind, "restored" | "paused" | "resumed")).collect();
+    // Rebalancing is still paused, so it is the cluster that has resumed.
+    kinds.ends_with(&["paused", "resumed"])
 }
 
 fn maintenance(state: &Metadata) -> Option<Issue> {

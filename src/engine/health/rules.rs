@@ -24,6 +24,20 @@ pub(crate) fn rule_warnings(state: &Metadata, row: &CollectionRow) -> Vec<String
     warnings
 }
 
+/// Returns a sentence for each of the collection's rules that has a value which no data node has.
+pub(crate) fn unmatched_rules(state: &Metadata, row: &CollectionRow) -> Vec<String> {
+    let require =
+        row.placement.require.iter().filter_map(|(label, values)| unmatched(state, "require", label, values));
+    let exclude =
+        row.placement.exclude.iter().filter_map(|(label, values)| unmatched(state, "exclude", label, values));
+    require.chain(exclude).collect()
+}
+
+/// Returns whether the operator lets the node have copies, whatever the rules and its liveness.
+pub(crate) fn takes_copies(node: &NodeRow) -> bool {
+    node.capacity.0 > 0 && matches!(node.intent, Intent::Schedulable | Intent::Maintenance)
+}
+
 fn unmatched(state: &Metadata, kind: &str, label: &str, values: &BTreeSet<String>) -> Option<String> {
     let present: BTreeSet<&String> =
         state.nodes().filter_map(|node| state.value_for_rules(node, label)).collect();
@@ -45,10 +59,8 @@ fn hidden_locations(state: &Metadata, kind: &str, label: &str, values: &BTreeSet
 }
 
 fn too_few_nodes(state: &Metadata, row: &CollectionRow) -> Option<String> {
-    let stays = |node: &&NodeRow| {
-        node.capacity.0 > 0 && matches!(node.intent, Intent::Schedulable | Intent::Maintenance)
-    };
-    let exclusions = || state.nodes().filter(stays).map(|node| state.exclusion(row.id, node));
+    let exclusions =
+        || state.nodes().filter(|node| takes_copies(node)).map(|node| state.exclusion(row.id, node));
     let factor = row.settings.replication_factor as usize;
     let eligible = exclusions().filter(Option::is_none).take(factor).count();
     (eligible < factor && exclusions().flatten().any(|exclusion| exclusion.is_by_rule())).then(|| {

@@ -198,3 +198,37 @@ async fn restarted_data_nodes_find_the_cluster_after_all_control_nodes_were_repl
     world.nodes.iter_mut().for_each(DataNode::spawn);
     world.write_and_read(0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_copy_moves_by_a_rule_whose_edit_was_lost() {
+    let mut world = World::start(1, 3).await;
+    let create = "collections create --dimensions 4 --shards 4 --replication-factor 2";
+    world.run("nodes set d3 --zone us", 0, &[]).await;
+    world.run(&format!("{create} fitting --exclude zone=us"), 0, &[]).await;
+    world.run("snapshot save old", 0, &[]).await;
+    // A restore always reverts the edit of a rack.
+    world.run("nodes set d2 --rack lost", 0, &[]).await;
+    world.run(&format!("{create} excluding --exclude rack=lost"), 0, &[]).await;
+    world.run(&format!("{create} requiring --require rack=r1,lost"), 0, &[]).await;
+    let small = "collections create small --dimensions 4 --shards 1 --replication-factor 1 --exclude zone=us";
+    world.run(small, 0, &[]).await;
+    world.until("health", 0, &[]).await;
+
+    world.lose_and_restore("old").await;
+    let doubts = ["`exclude rack=lost` matches no data node", "could move to d2,", "would leave d2"];
+    world.until("cluster resume --dry-run", 0, &["Missing data nodes: none"]).await;
+    world.until("cluster resume --dry-run", 0, &doubts).await;
+    let printed = world.run("cluster resume 2>&1", 0, &doubts).await;
+    assert!(printed.contains("rebalance resume"), "{printed}");
+    assert!(!printed.contains("fitting has") && !printed.contains("small has"), "{printed}");
+    let notice = world.reason("rebalancing_paused", true).await.unwrap();
+    assert!(notice["advice"].as_str().unwrap().contains("placement rule"), "{notice}");
+
+    // With the edit repeated in time, the rules fit the copies.
+    world.lose_and_restore("old").await;
+    world.until("cluster resume --dry-run", 0, &["Missing data nodes: none"]).await;
+    world.run("nodes set d2 --rack lost", 0, &[]).await;
+    let printed = world.run("cluster resume 2>&1", 0, &["The cluster is serving"]).await;
+    assert!(!printed.contains("has the rules"), "{printed}");
+    world.reason("rebalancing_paused", false).await;
+}

@@ -157,6 +157,11 @@ class ResumeReport:
         """What the resume takes from the data nodes' records: a sentence for each collection that differs from the backup."""
         return tuple(self.extra.get("collections", ()))
 
+    @property
+    def doubtful_rules(self) -> tuple[str, ...]:
+        """The placement rules that may have lost their labels. If there are any, the resume pauses rebalancing."""
+        return tuple(self.extra.get("doubtful_rules", ()))
+
 
 @open_dataclass
 class Settings:
