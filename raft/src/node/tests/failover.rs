@@ -33,36 +33,32 @@ async fn a_killed_leader_is_replaced_soon() {
     assert!(times[3] < Duration::from_millis(50), "{times:?}");
 }
 
-/// Starts three nodes whose timer takes over 3 s to replace a leader. Returns the leader, and the followers in the order of their
+/// Starts nodes whose timer takes over 3 s to replace a leader. Returns the leader, and the followers in the order of their
 /// turns. The leader's port ignores test connections, so its death goes unnoticed.
-async fn cluster_with_slow_timer() -> (Cluster, usize, Vec<usize>) {
-    let mut cluster = Cluster::in_memory(3);
+async fn cluster_with_slow_timer(size: usize) -> (Cluster, usize, Vec<usize>) {
+    let mut cluster = Cluster::in_memory(size);
     cluster.adjust = |_, config| {
         config.timing = Timing { election_min_ms: 1_500, election_max_ms: 2_000, ..Timing::default() };
     };
-    cluster.start_all(&[0, 1, 2]).await;
+    cluster.start_all(&Vec::from_iter(0..size)).await;
     cluster.put("a", "1").await;
     cluster.converge("a", "1").await;
     let leader = cluster.leader().await;
-    let mut followers: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
+    let mut followers: Vec<usize> = (0..size).filter(|at| *at != leader).collect();
     followers.sort_by_key(|at| cluster.node(*at).raft_id());
     cluster.set_blocked(&cluster.peer(leader), Blocked::NewConnections);
     (cluster, leader, followers)
 }
 
-/// Kills the leader. `early` notices at once, and `late` after `delay`. Returns the number of terms until there is a new leader.
-async fn kill_noticed_by(
-    cluster: &mut Cluster,
-    leader: usize,
-    early: usize,
-    late: usize,
-    delay: Duration,
-) -> u64 {
+/// Kills the leader. `late` notices after `delay`, and the others at once. Returns the number of terms until there is a new leader.
+async fn kill_leader(cluster: &mut Cluster, leader: usize, late: usize, delay: Duration) -> u64 {
     let before = cluster.node(leader).leadership().borrow().term;
     cluster.crash(leader, 1);
     tokio::time::sleep(Duration::from_millis(5)).await;
     cluster.set_blocked(&cluster.peer(leader), Blocked::Nothing);
-    cluster.node(early).core.leader_stream_ended.notify_one();
+    for (_, node) in cluster.running().filter(|(at, _)| *at != late) {
+        node.core.leader_stream_ended.notify_one();
+    }
     tokio::time::sleep(delay).await;
     cluster.node(late).core.leader_stream_ended.notify_one();
     let elected = tokio::time::timeout(Duration::from_secs(1), cluster.leader()).await;
@@ -76,10 +72,9 @@ async fn split_vote_after_a_kill_does_not_wait_for_the_timer() {
     let mut splits = 0;
     for delay_ms in [0, 5, 9, 10, 11, 20, 30, 40] {
         for late in [0, 1] {
-            let (mut cluster, leader, followers) = cluster_with_slow_timer().await;
+            let (mut cluster, leader, followers) = cluster_with_slow_timer(3).await;
             let delay = Duration::from_millis(delay_ms);
-            let terms =
-                kill_noticed_by(&mut cluster, leader, followers[1 - late], followers[late], delay).await;
+            let terms = kill_leader(&mut cluster, leader, followers[late], delay).await;
             assert!(terms <= 2, "{terms} terms with a delay of {delay:?}");
             splits += terms - 1;
         }
@@ -87,12 +82,26 @@ async fn split_vote_after_a_kill_does_not_wait_for_the_timer() {
     assert!(splits > 0, "no turns coincided");
 }
 
+/// The disks turn slow at the kill, so the turns are too short for a campaign.
+#[tokio::test(start_paused = true)]
+async fn five_voters_with_slow_disks_replace_a_killed_leader_before_the_timer() {
+    for sync_ms in [0, 5, 15] {
+        for delay_ms in [0, 10, 20, 30] {
+            let (mut cluster, leader, followers) = cluster_with_slow_timer(5).await;
+            for at in &followers {
+                cluster.members[at].disk.set_sync_time(Some(Duration::from_millis(sync_ms)));
+            }
+            kill_leader(&mut cluster, leader, followers[0], Duration::from_millis(delay_ms)).await;
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn follower_with_the_longest_log_campaigns_until_the_other_has_noticed() {
-    let (mut cluster, leader, followers) = cluster_with_slow_timer().await;
+    let (mut cluster, leader, followers) = cluster_with_slow_timer(3).await;
     cluster.cut(leader, followers[1]);
     cluster.put("a", "2").await;
-    kill_noticed_by(&mut cluster, leader, followers[0], followers[1], Duration::from_millis(200)).await;
+    kill_leader(&mut cluster, leader, followers[1], Duration::from_millis(200)).await;
     assert_eq!(cluster.leader().await, followers[0]);
 }
 
