@@ -40,6 +40,30 @@ tests:
               remedy: ruvector-cluster nodes show d2
               runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
+  # In `good`, the nodes restart one after the other. In `bad`, a maintenance is forgotten.
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_health_reason{cluster="bad",instance="n1",code="in_maintenance",status="healthy",remedy="ruvector-cluster nodes maintenance d1 end"}
+        values: 1x40
+      - series: ruvector_cluster_data_node_in_maintenance{cluster="bad",instance="n1",node="d1"}
+        values: 1x40
+      - series: ruvector_cluster_health_reason{cluster="good",instance="n1",code="in_maintenance",status="healthy",remedy="ruvector-cluster nodes maintenance d1 end"}
+        values: 1x40
+      - series: ruvector_cluster_data_node_in_maintenance{cluster="good",instance="n1",node="d1"}
+        values: 1x19 0x20
+      - series: ruvector_cluster_data_node_in_maintenance{cluster="good",instance="n1",node="d2"}
+        values: 0x19 1x20
+    alert_rule_test:
+      - {alertname: RuvectorNeedsAttention, eval_time: 29m, exp_alerts: []}
+      - alertname: RuvectorNeedsAttention
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, code: in_maintenance, node: d1}
+            exp_annotations:
+              summary: "Cluster bad needs attention: in_maintenance"
+              remedy: ruvector-cluster nodes maintenance d1 end
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#needs-attention
+
   # A node reboots in its maintenance. In `bad`, a second node fails meanwhile.
   - interval: 1m
     input_series:

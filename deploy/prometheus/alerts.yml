@@ -28,8 +28,16 @@ groups:
           remedy: *remedy_of_health
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
+      # Maintenance counts for each node, so that a long rolling restart raises no alert.
       - alert: RuvectorNeedsAttention
-        expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="healthy",code!~"shards_splitting|damage_repaired"}[1m])) == 1
+        expr: |
+          max by (cluster, code) (max_over_time(
+            ruvector_cluster_health_reason{status="healthy",code!~"shards_splitting|damage_repaired|in_maintenance"}[1m]
+          )) == 1
+            or label_replace(
+              max by (cluster, node) (max_over_time(ruvector_cluster_data_node_in_maintenance[1m])) == 1,
+              "code", "in_maintenance", "", ""
+            )
         for: 30m
         labels: {severity: warning}
         annotations:

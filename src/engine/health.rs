@@ -27,7 +27,7 @@ pub(crate) mod control_links;
 pub(crate) mod control_nodes;
 pub(crate) mod damage;
 pub(crate) mod data_nodes;
-mod decisions;
+pub(crate) mod decisions;
 mod disks;
 mod displaced;
 pub(crate) mod drain_plan;

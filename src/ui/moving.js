@@ -29,12 +29,8 @@ export function drainProgress({ id, drain }) {
       drain.bytes_left > 0 && `${bytes(drain.bytes_left)} to go · `, drain.stalled ? "stalled" : timeLeft(drain.eta_ms)));
 }
 
-/** While shards lack copies, a running node may be their fix, so the page doesn't offer its removal.
- * @param {Model} model @param {DataNode} node */
-export function mayBeNeeded(model, node) {
-  const shards = model.status?.health.shards;
-  return node.status !== "down" && ["unavailable", "unassigned", "degraded"].some((state) => (shards?.[state] ?? 0) > 0);
-}
+/** Whether health advises the node's undrain. The page then doesn't offer its removal. @param {Model} model @param {DataNode} node */
+export const isNeeded = (model, { id }) => model.status?.health.reasons.some(({ remedy }) => remedy === nodeCommand("undrain", id));
 
 /** @param {Model} model @param {DataNode} node */
 function drainRow(model, node) {
@@ -42,8 +38,8 @@ function drainRow(model, node) {
     const text = model.live && node.status !== "down" ? "drained, safe to stop" : "drained";
     return h("div", { key: `node ${node.id}`, class: "row" },
       h("div", "line", nodeLink(node.id), badge("good", text)),
-      mayBeNeeded(model, node)
-        ? [h("p", "muted", "Shards lack copies. To assign copies to it again:"), command(nodeCommand("undrain", node.id))]
+      isNeeded(model, node)
+        ? [h("p", "muted", "To assign copies to it again:"), command(nodeCommand("undrain", node.id))]
         : [h("p", "muted", "After you have stopped it permanently:"), command(nodeCommand("remove", node.id))]);
   }
   return h("div", { key: `node ${node.id}`, class: "row" },

@@ -6,7 +6,7 @@ import { cellsView, legend } from "./cells.js";
 import { h } from "./dom.js";
 import { ago, bytes, count, nodeCommand, number, option, time } from "./format.js";
 import { finding } from "./health.js";
-import { drainProgress, mayBeNeeded, startProgress } from "./moving.js";
+import { drainProgress, isNeeded, startProgress } from "./moving.js";
 import { nodeState } from "./nodes.js";
 import { badge, command, facts } from "./parts.js";
 import { nodeResources } from "./resources.js";
@@ -17,7 +17,7 @@ const MAX_CELLS = 1_000;
 function commands(model, node) {
   const { id, intent } = node;
   const undrain = ["To assign copies to it again:", nodeCommand("undrain", id)];
-  if (intent === "drained" && mayBeNeeded(model, node)) return [undrain];
+  if (intent === "drained" && isNeeded(model, node)) return [undrain];
   if (intent === "drained") return [["After you have stopped it permanently:", nodeCommand("remove", id)], undrain];
   if (intent === "maintenance") return [["To end the maintenance now:", `${nodeCommand("maintenance", id)} end`]];
   const drain = nodeCommand("drain --wait", id);

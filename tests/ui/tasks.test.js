@@ -162,9 +162,9 @@ test("a drain from begin to end", async (t) => {
   await page.locator(card("d4")).waitFor({ state: "detached" });
 });
 
-test("a drained node is not offered for removal while shards lack copies", async (t) => {
+test("a drained node is not offered for removal while health advises its undrain", async (t) => {
   const status = await cluster.ask("GET", "status");
-  status.health.shards.degraded = 1;
+  status.health.reasons = [{ code: "shards_degraded", status: "degraded", detail: "", advice: "", remedy: "ruvector-cluster nodes undrain d1" }];
   const listed = await cluster.ask("GET", "nodes");
   listed.nodes.find(({ id }) => id === "d1").intent = "drained";
   const page = await openPage(t, home(), async (page) => {

@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{CollectionState, HealthStatus, Intent};
+use ruvector_cluster_protocol::wire::{CollectionState, HealthStatus};
 use ruvector_cluster_raft::ReadError;
 
 use crate::api::app::App;
@@ -26,7 +26,7 @@ use crate::api::parameters::Consistency;
 use crate::api::response::HandlerResult;
 use crate::engine::health::collections::assessment::Assessor;
 use crate::engine::health::issue::Issue;
-use crate::engine::health::{backups, collections, damage};
+use crate::engine::health::{backups, collections, damage, decisions};
 use crate::engine::leader_view::{Cause, LeaderView, Lowered};
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, NodeRow};
@@ -231,8 +231,8 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     });
     each(
         "data_node_in_maintenance",
-        "Whether a data node is in maintenance, or waits for its turn",
-        &|row| Some(f64::from(u8::from(row.intent == Intent::Maintenance))),
+        "Whether a data node is in maintenance, and doesn't wait behind others",
+        &|row| Some(f64::from(u8::from(decisions::may_be_away(&state, &row.id)))),
     );
     each("data_node_copies", "Copies that are assigned to a data node", &|row| {
         Some(state.copies_of(&row.id) as f64)

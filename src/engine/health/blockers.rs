@@ -6,11 +6,12 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Intent, ShardStatus};
 
-use super::Remedy;
 use super::code::Code;
 use super::decisions::Decision;
 use super::issue::Issue;
 use super::targets::Targets;
+use super::{Remedy, collections};
+use crate::engine::leader_view::LeaderView;
 use crate::engine::metadata::collections::CollectionRow;
 use crate::engine::metadata::{Metadata, NodeRow, ShardRow};
 use crate::engine::text::MAX_NAMED;
@@ -139,6 +140,19 @@ impl<'a> Blockers<'a> {
 }
 
 impl Issue {
+    /// For a finding that advises more nodes: first names a drain or maintenance that keeps a node from taking copies.
+    pub(super) fn or_closed_node(mut self, state: &Metadata, view: &LeaderView) -> Self {
+        let targets = Targets::count(state, view);
+        let blockers = Blockers::new(state, &targets, &[]);
+        let is_closed = |node: &NodeRow| node.intent != Intent::Schedulable;
+        if let Some(decision) =
+            collections::in_use(state).find_map(|row| blockers.closed_node(&row, is_closed))
+        {
+            self.mention(state, &decision);
+        }
+        self
+    }
+
     /// Sets a drain of the finding's nodes as the remedy, or else the fix for their blocker. `first` is what to try before that.
     pub(super) fn drain(self, first: &str, blockers: &Blockers<'_>) -> Self {
         let state = blockers.state;
@@ -159,7 +173,7 @@ impl Issue {
                 )
             }
             Some(Blocker::Decided(decision)) => {
-                let first = format!("{first}. If that is not possible, their copies must move. ");
+                let first = format!("{first}. If that is not possible, their copies must move.");
                 self.held_by(state, &first, Some(decision))
             }
             Some(Blocker::Watermark) => self.remedy(

@@ -42,7 +42,7 @@ pub(crate) struct LeaderReport {
     /// The same for each named collection.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) collection_targets: BTreeMap<CollectionId, usize>,
-    /// The draining and drained nodes that could receive no copies anyway.
+    /// The live nodes that are full or have a fault.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unfit: BTreeSet<NodeId>,
     /// Names the newest copies of unavailable shards.

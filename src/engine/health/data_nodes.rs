@@ -283,6 +283,6 @@ fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets)
     } else {
         let advice =
             "Free disk space on them, or add data nodes. If the free space suffices, raise the watermark";
-        finding.remedy(advice, Remedy::RaiseWatermark).or_closed_node(state)
+        finding.remedy(advice, Remedy::RaiseWatermark).or_closed_node(state, leader_view)
     })
 }

@@ -33,6 +33,9 @@ const OF_A_REBOOT: [Code; 7] = [
     Code::NodesUnheard,
 ];
 
+/// If a maintenance ends just before its node stops, the leader may let another node stop too.
+const WHEN_TO_END_MAINTENANCE: &str = "Once it has restarted, or if you won't stop it after all";
+
 /// A decision of an operator that is in force.
 pub(super) enum Decision<'a> {
     Pause,
@@ -49,10 +52,12 @@ impl<'a> Decision<'a> {
 
     /// Returns the maintenance or drain without which the node could take copies, now or after its planned return.
     fn closing(state: &Metadata, node: &'a NodeRow) -> Option<Self> {
+        if node.capacity.0 == 0 {
+            return None;
+        }
         // The machine of a removed node may be about to be deleted.
         let was_removed = || state.nodes_with_notice(DrainNotice::Removed).any(|other| *other == node.id);
         match node.intent {
-            _ if node.capacity.0 == 0 => None,
             Intent::Schedulable => None,
             // A node that waits behind others takes the copies that no other node can.
             Intent::Maintenance if state.is_standby(&node.id) && !node.is_down() => None,
@@ -73,6 +78,9 @@ impl<'a> Decision<'a> {
     fn describe(&self, state: &Metadata) -> String {
         match self {
             Self::Pause => "Rebalancing is paused, so nothing moves or splits until you resume it".to_owned(),
+            Self::Maintenance(node) if state.is_standby(&node.id) => {
+                format!("{} waits for its turn in maintenance. Meanwhile its copies are not rebuilt", node.id)
+            }
             Self::Maintenance(node) => format!(
                 "{} is in maintenance{}. Meanwhile it takes no copies, and its own are not rebuilt",
                 node.id,
@@ -105,18 +113,17 @@ impl<'a> Decision<'a> {
 
 impl Issue {
     /// Replaces the remedy, since it can't work while the decision lasts. `first` is what the operator can do regardless, as
-    /// whole sentences that end in a space.
+    /// whole sentences. It may be empty.
     pub(super) fn held_by(mut self, state: &Metadata, first: &str, decision: Option<Decision<'_>>) -> Self {
         let Some(decision) = decision else { return self };
-        let undo_unless =
-            |condition| (format!("{}. Unless {condition}", decision.describe(state)), decision.undo());
+        let undo_if = |condition| (format!("{}. {condition}", decision.describe(state)), decision.undo());
         let keep_and = |advice, remedy| (format!("{}. {advice}", decision.with_undo(state)), remedy);
         let (advice, remedy) = match &decision {
-            Decision::Pause => undo_unless("the pause is still needed"),
-            Decision::Drain(_) => undo_unless("it must stay empty"),
+            Decision::Pause => undo_if(when_to_resume(state)),
+            Decision::Drain(_) => undo_if("Unless it must stay empty"),
             // Only the node's return helps.
             Decision::Maintenance(node) if node.is_down() => keep_and("To wait", Remedy::WaitUntilHealthy),
-            Decision::Maintenance(_) => undo_unless("it has yet to stop"),
+            Decision::Maintenance(_) => undo_if(WHEN_TO_END_MAINTENANCE),
             // A rule may be a legal requirement, so no script should remove it by following the remedy.
             Decision::Rules(row, _) => keep_and(
                 "If the rules are right, label or add data nodes that match them. To see the rules",
@@ -126,7 +133,7 @@ impl Issue {
         if let Decision::Maintenance(node) = decision {
             self.named_maintenance = Some(node.id.clone());
         }
-        self.remedy(&format!("{first}{advice}"), remedy)
+        self.remedy(format!("{first} {advice}").trim_start(), remedy)
     }
 
     /// Names the decision before the advice, and keeps the remedy.
@@ -136,15 +143,6 @@ impl Issue {
             return;
         }
         self.advice = format!("{}. {}", decision.with_undo(state), self.advice);
-    }
-
-    /// For a finding that advises more nodes: first names a node that the operator keeps from taking copies.
-    pub(super) fn or_closed_node(mut self, state: &Metadata) -> Self {
-        let mut others = state.nodes().filter(|node| !self.nodes.contains(&node.id));
-        if let Some(decision) = others.find_map(|node| Decision::closing(state, node)) {
-            self.mention(state, &decision);
-        }
-        self
     }
 }
 
@@ -173,27 +171,57 @@ pub(super) fn mention_maintenance(state: &Metadata, finding: &mut Issue) {
     }
 }
 
+/// Returns whether the node is in maintenance, and doesn't wait behind other nodes. The operator may then have stopped it.
+pub(crate) fn may_be_away(state: &Metadata, node: &NodeId) -> bool {
+    in_maintenance(state, node).is_some() && !state.is_standby(node)
+}
+
+/// Returns whether the shard lacks only the one copy that a turn in maintenance may take. A node that crashes in the queue soon
+/// gets its turn too, so a second absent copy is a failure even then.
+fn is_absence_planned(state: &Metadata, shard: &ShardRow) -> bool {
+    let absent: Vec<&NodeRow> = absent(state, shard).collect();
+    matches!(absent[..], [node] if may_be_away(state, &node.id)) && awaits_maintenance(state, shard)
+}
+
+/// Returns whether the operator has planned the absence of `nodes`, and their shards lack nothing else.
+fn is_reboot(state: &Metadata, nodes: &[NodeId]) -> bool {
+    // Nobody expects a drained node back, so it doesn't make a reboot unplanned.
+    let is_drained = |node: &&NodeId| state.node(node).is_some_and(|row| row.intent == Intent::Drained);
+    let nodes: Vec<&NodeId> = nodes.iter().filter(|node| !is_drained(node)).collect();
+    if nodes.is_empty() || !nodes.iter().all(|node| may_be_away(state, node)) {
+        return false;
+    }
+    let mut shards =
+        nodes.iter().flat_map(|node| state.shards_of(node)).filter_map(|shard| state.shard(shard));
+    shards.all(|row| absent(state, row).next().is_none() || is_absence_planned(state, row))
+}
+
 /// Names the maintenance behind a finding about data nodes or shards. Marks the finding as planned if it has no other cause.
 pub(super) fn attribute(state: &Metadata, finding: &mut Issue) {
-    let status = match finding.code.known() {
-        Some(Code::ShardsDegraded | Code::BelowMinInSync) => ShardStatus::Degraded,
-        Some(Code::ShardsUnavailable) => ShardStatus::Unavailable,
+    let shards = |status: ShardStatus| {
+        state
+            .incomplete_shards()
+            .filter(move |row| is_active(state, row.id) && state.shard_status(row) == status)
+    };
+    let cause = match finding.code.known() {
+        Some(Code::ShardsDegraded) => {
+            finding.is_planned = shards(ShardStatus::Degraded).all(|row| is_absence_planned(state, row));
+            shards(ShardStatus::Degraded).find_map(|row| absent(state, row).next())
+        }
+        Some(Code::BelowMinInSync) => {
+            let mut short = shards(ShardStatus::Degraded).filter(|row| state.is_below_minimum(row));
+            short.find_map(|row| absent(state, row).next())
+        }
+        // Only the return of an in-sync copy makes such a shard serve.
+        Some(Code::ShardsUnavailable) => shards(ShardStatus::Unavailable)
+            .find_map(|row| absent(state, row).find(|node| row.in_sync.contains(&node.id))),
         _ => {
-            // Nobody expects a drained node back, so it doesn't make a reboot unplanned.
-            let intents = finding.nodes.iter().filter_map(|node| state.node(node)).map(|row| row.intent);
-            let mut intents = intents.filter(|intent| *intent != Intent::Drained).peekable();
-            let is_planned = intents.peek().is_some() && intents.all(|intent| intent == Intent::Maintenance);
-            finding.is_planned = is_planned && finding.code.is_in(&OF_A_REBOOT);
+            finding.is_planned = finding.code.is_in(&OF_A_REBOOT) && is_reboot(state, &finding.nodes);
             mention_maintenance(state, finding);
             return;
         }
     };
-    let is_affected = |row: &&ShardRow| is_active(state, row.id) && state.shard_status(row) == status;
-    let shards = || state.incomplete_shards().filter(is_affected);
-    if let Some(node) = shards().find_map(|row| absent(state, row).next()) {
-        // An outage is never planned.
-        finding.is_planned =
-            finding.code == Code::ShardsDegraded && shards().all(|row| awaits_maintenance(state, row));
+    if let Some(node) = cause {
         finding.mention(state, &Decision::Maintenance(node));
     }
 }
@@ -212,14 +240,18 @@ fn paused(state: &Metadata) -> Option<Issue> {
             "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
             by.unwrap_or_default()
         );
-        let advice = if was_paused_during_recovery(state) {
-            "The resume after a restore pauses if a placement rule may have lost its labels. Compare the rules in `collections \
-             show` with the nodes' labels, zones and racks, and correct those with `nodes set`. Then"
-        } else {
-            "Unless the pause is still needed"
-        };
-        Issue::new(Code::RebalancingPaused, Healthy, detail).remedy(advice, Remedy::ResumeRebalancing)
+        Issue::new(Code::RebalancingPaused, Healthy, detail).remedy(when_to_resume(state), Remedy::ResumeRebalancing)
     })
+}
+
+/// Returns the advice that introduces `rebalance resume`.
+fn when_to_resume(state: &Metadata) -> &'static str {
+    if was_paused_during_recovery(state) {
+        "The resume after a restore pauses if a placement rule may have lost its labels. Compare the rules in `collections \
+         show` with the nodes' labels, zones and racks, and correct those with `nodes set`. Then"
+    } else {
+        "Unless the pause is still needed"
+    }
 }
 
 /// Returns whether the current pause began between a restore and its resume.
@@ -231,8 +263,7 @@ fn was_paused_during_recovery(state: &Metadata) -> bool {
 }
 
 fn maintenance(state: &Metadata) -> Option<Issue> {
-    let mut rows: Vec<&NodeRow> =
-        state.nodes().filter(|row| row.intent == Intent::Maintenance && !state.is_standby(&row.id)).collect();
+    let mut rows: Vec<&NodeRow> = state.nodes().filter(|row| may_be_away(state, &row.id)).collect();
     // The maintenance of a running node is the most likely to be forgotten.
     rows.sort_by_key(|row| row.is_down());
     let first = rows.first()?;
@@ -240,7 +271,8 @@ fn maintenance(state: &Metadata) -> Option<Issue> {
         "data nodes in maintenance: {}; they give up their primary roles and take no copies, and their own are not rebuilt",
         some(rows.iter().map(|row| format!("{}{}", row.id, view::maintenance_end(state, &row.id))))
     );
-    let advice = format!("Once the work on {} is finished, or if it won't return", first.id);
+    let condition = if first.is_down() { "If it won't return" } else { WHEN_TO_END_MAINTENANCE };
+    let advice = format!("You can end the maintenance of {} early. {condition}", first.id);
     let finding = Issue::new(Code::InMaintenance, Healthy, detail).about(rows.iter().map(|row| &row.id));
     let mut finding = finding.remedy(&advice, Decision::Maintenance(first).undo());
     // A pause holds up the handovers, so such a node doesn't become safe to stop.

@@ -12,6 +12,7 @@ use super::Remedy;
 use super::blockers::{Blocker, Blockers};
 use super::code::Code;
 use super::collections::shard_label;
+use super::decisions::Decision;
 use super::issue::Issue;
 use super::message::Message;
 use super::time_left::{Outlook, copied_by, size_of};
@@ -235,6 +236,11 @@ pub(super) fn stalled(
         return Some(finding);
     }
     let decision = blockers.of_nodes(std::slice::from_ref(node)).and_then(Blocker::decision);
+    // If two drains hold each other up, only one has to be cancelled.
+    if matches!(decision, Some(Decision::Drain(other)) if other.intent == Intent::Draining && other.id > *node)
+    {
+        return Some(finding);
+    }
     Some(finding.held_by(state, "", decision))
 }
 

@@ -30,7 +30,7 @@ pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Issu
     let advice = "Give them more memory, or add data nodes. If the available memory suffices, raise the \
                   setting memory_watermark. To see what the nodes hold";
     let finding = Issue::new(Code::MemoryWatermark, Healthy, detail).about(nodes);
-    Some(finding.remedy(advice, Remedy::ListNodes).or_closed_node(state))
+    Some(finding.remedy(advice, Remedy::ListNodes).or_closed_node(state, view))
 }
 
 /// `waiting` are the shards that should split.
@@ -46,5 +46,5 @@ pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&Sh
     );
     let advice = "Give these nodes more memory, or add data nodes. For details";
     let finding = Issue::new(Code::SplitsLackMemory, Healthy, detail).about(nodes);
-    Some(finding.remedy(advice, explain).or_closed_node(state))
+    Some(finding.remedy(advice, explain).or_closed_node(state, view))
 }

@@ -49,15 +49,20 @@ pub(super) fn below(blockers: &Blockers<'_>) -> Option<Issue> {
     );
     let unplanned: Vec<&ShardRow> =
         short.iter().copied().filter(|row| !awaits_maintenance(state, row)).collect();
-    let decision = blockers.of_shards(unplanned.iter().copied(), &[]).and_then(Blocker::decision);
+    // No decision holds up a copy that only has to catch up.
+    let needs_new_copy = |row: &&ShardRow| {
+        row.full_copies().filter(|node| state.is_alive(node)).count() < state.min_in_sync_of(row.id) as usize
+    };
+    let decision =
+        blockers.of_shards(unplanned.iter().copied().filter(needs_new_copy), &[]).and_then(Blocker::decision);
     let or_add = if unplanned.is_empty() || decision.is_some() { "" } else { ", or add data nodes" };
     let advice = format!(
         "Bring their other nodes back{or_add}. Writes resume once the copies have caught up. \
-         `{lower}` accepts writes now, on fewer disks, at the risk of losing them: restore the setting afterwards.{} ",
+         `{lower}` accepts writes now, on fewer disks, at the risk of losing them: restore the setting afterwards.{}",
         awaited_comparisons(&unplanned)
     );
     let finding = Issue::new(Code::BelowMinInSync, Unavailable, detail);
-    let finding = finding.remedy(&format!("{advice}To see the first shard"), Remedy::ExplainShard(first));
+    let finding = finding.remedy(&format!("{advice} To see the first shard"), Remedy::ExplainShard(first));
     Some(finding.held_by(state, &advice, decision))
 }
 

@@ -151,7 +151,7 @@ fn degraded(blockers: &Blockers<'_>, affected: &Affected<'_>) -> Option<Issue> {
     };
     Some(match blockers.of_shards(unplanned(), &[]) {
         Some(Blocker::Decided(decision)) => {
-            finding.held_by(state, "The missing copies can't be rebuilt now. ", Some(decision))
+            finding.held_by(state, "The missing copies can't be rebuilt now.", Some(decision))
         }
         Some(Blocker::Watermark) => {
             let advice =

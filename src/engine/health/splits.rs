@@ -111,7 +111,7 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
         let amounts = some(short.iter().map(|(node, amounts)| format!("{node} ({amounts})")));
         let why = format!("data nodes without the disk space: {amounts}");
         finding(&others, short.into_keys().collect(), &why, "Free that space, or add data nodes. For details")
-            .map(|finding| finding.or_closed_node(state))
+            .map(|finding| finding.or_closed_node(state, view))
     };
     first.into_iter().chain(second).collect()
 }

@@ -15,7 +15,7 @@ use crate::engine::placement::Room;
 pub(crate) struct Targets {
     pub(super) of_default: usize,
     pub(super) of_named: BTreeMap<CollectionId, usize>,
-    /// The draining and drained nodes that have a fault, so that an undrain would not make them targets.
+    /// The live nodes that are full or have a fault, so that undoing a decision would not make them targets.
     pub(super) unfit: BTreeSet<NodeId>,
 }
 
@@ -27,7 +27,7 @@ impl Targets {
         let is_open = |row: &NodeRow| row.intent == Intent::Schedulable || state.is_standby(&row.id);
         let is_fit = |row: &NodeRow| conditions.allows(&row.id, Scope::Node, Need::Receive);
         let fit = state.nodes().filter(|row| is_open(row) && row.capacity.0 > 0 && is_fit(row));
-        let unfit = state.nodes().filter(|row| row.is_leaving() && !row.is_down() && !is_fit(row));
+        let unfit = state.nodes().filter(|row| !row.is_down() && (!is_fit(row) || room.is_full(row)));
         let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
         // A failing copy keeps its node only from the copies of the same collection.
         let failing: BTreeSet<_> =

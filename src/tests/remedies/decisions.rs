@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{HealthStatus, Intent};
 use serde_json::json;
 
+use super::faults::with_full_disk;
 use super::scene::{Kind, Scene};
 use super::{Case, LASTS_MS, prove_all};
 use crate::engine::coordinator::tests::world::id;
@@ -225,6 +226,48 @@ fn failure_during_a_reboot_is_not_planned_and_has_its_own_remedy() {
 }
 
 #[test]
+fn crash_in_the_queue_during_a_reboot_is_not_planned() {
+    let mut scene = Scene::with_copies(Kind::Replicating, 3);
+    scene.maintain();
+    scene.maintain_all();
+    scene.kill();
+    scene.run_ms(LASTS_MS);
+    assert_eq!(scene.planned_codes(), ["nodes_down", "shards_degraded"]);
+
+    let queued = scene.others().swap_remove(0);
+    scene.world.kill(queued.as_str());
+    scene.until("the verdict", |scene| !scene.world.metadata.is_alive(&queued));
+    assert_eq!(scene.planned_codes(), Vec::<String>::new());
+    scene.until("its turn", |scene| scene.world.metadata.is_granted(&queued));
+    assert_eq!(scene.planned_codes(), Vec::<String>::new());
+}
+
+#[test]
+fn outage_is_not_blamed_on_a_copy_that_is_out_of_sync() {
+    let mut scene = Scene::new(Kind::Replicating);
+    scene.maintain();
+    scene.kill();
+    scene.run_ms(LASTS_MS);
+    scene.kill_all();
+    scene.run_ms(LASTS_MS);
+    let advice = scene.finding(Code::ShardsUnavailable).unwrap().advice;
+    assert!(!advice.contains("maintenance"), "{advice}");
+}
+
+#[test]
+fn drains_that_hold_each_other_up_cancel_only_one() {
+    let mut scene = Scene::new(Kind::Basic);
+    scene.world.wish("d1", Wish::Drain);
+    scene.world.wish("d2", Wish::Drain);
+    scene.await_remedy(Code::DrainStalled, "nodes undrain");
+    scene.run_ms(LASTS_MS);
+    let mut remedies: Vec<String> =
+        scene.health().reasons.into_iter().map(|finding| finding.remedy).collect();
+    remedies.retain(|remedy| remedy.contains("undrain"));
+    assert_eq!(remedies, ["ruvector-cluster nodes undrain d1"]);
+}
+
+#[test]
 fn decision_that_blocks_a_rebuild_is_undone_first() {
     for decision in [Decision::Maintenance, Decision::Drain, Decision::Pause] {
         let mut scene = Scene::with_copies(Kind::Replicating, 3);
@@ -241,7 +284,11 @@ fn decision_that_blocks_a_rebuild_is_undone_first() {
 
 #[test]
 fn drained_node_that_could_take_no_copies_is_not_offered() {
-    let faults: [fn(&mut Scene); 2] = [|scene| scene.world.kill(SPARE), |scene| scene.world.stall(SPARE)];
+    let faults: [fn(&mut Scene); 3] = [
+        |scene| scene.world.kill(SPARE),
+        |scene| scene.world.stall(SPARE),
+        |scene| scene.world.nodes.get_mut(&id(SPARE)).unwrap().edit = with_full_disk,
+    ];
     for fault in faults {
         let mut scene = Scene::with_copies(Kind::Replicating, 3);
         scene.decide(Decision::Drain);

@@ -24,7 +24,7 @@ fn suspected(node: &NodeId) -> SuspectedNode {
     SuspectedNode::new(NodeAddr { node: node.clone(), addr: format!("{node}:1") }, Symptom::Silent)
 }
 
-fn with_full_disk(beat: &mut HeartbeatRequest) {
+pub(super) fn with_full_disk(beat: &mut HeartbeatRequest) {
     beat.disk_total_bytes = Some(100 * GIB);
     beat.disk_free_bytes = Some(5 * GIB);
 }
@@ -235,7 +235,9 @@ impl Scene {
     }
 
     pub(super) fn fill_disks(&mut self) {
-        self.world.nodes.values_mut().for_each(|data| data.edit = with_full_disk);
+        for name in NODES {
+            self.world.nodes.get_mut(&id(name)).unwrap().edit = with_full_disk;
+        }
     }
 
     pub(super) fn fill_memory(&mut self) {
