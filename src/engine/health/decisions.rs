@@ -33,6 +33,9 @@ const OF_A_REBOOT: [Code; 7] = [
     Code::NodesUnheard,
 ];
 
+/// The notices whose copies a maintenance may keep from moving. It neither causes nor prolongs the other notices.
+const ABOUT_MOVES: [Code; 3] = [Code::CopiesFailing, Code::DiskWatermark, Code::MigrationsStalled];
+
 /// If a maintenance ends just before its node stops, the leader may let another node stop too.
 const WHEN_TO_END_MAINTENANCE: &str = "Once it has restarted, or if you won't stop it after all";
 
@@ -215,6 +218,7 @@ pub(super) fn attribute(state: &Metadata, finding: &mut Issue) {
         // Only the return of an in-sync copy makes such a shard serve.
         Some(Code::ShardsUnavailable) => shards(ShardStatus::Unavailable)
             .find_map(|row| absent(state, row).find(|node| row.in_sync.contains(&node.id))),
+        _ if finding.status == Healthy && !finding.code.is_in(&ABOUT_MOVES) => None,
         _ => {
             finding.is_planned = finding.code.is_in(&OF_A_REBOOT) && is_reboot(state, &finding.nodes);
             mention_maintenance(state, finding);

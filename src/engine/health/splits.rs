@@ -127,7 +127,8 @@ fn futile(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sha
         some(shards.iter().map(|row| shard_label(state, row.id)))
     );
     let advice = "No partition is large enough to be spread, and their hashes have kept them together. To try once more";
-    Some(Issue::new(Code::SplitsBlocked, Healthy, detail).remedy(advice, remedy))
+    let finding = Issue::new(Code::SplitsBlocked, Healthy, detail).remedy(advice, remedy);
+    Some(finding.held_by(state, "", Decision::pause(state)))
 }
 
 /// Says why `shards` should split. It has the size limit only if they all have the same.

@@ -134,7 +134,9 @@ impl Case {
         scene.world.wish(node.as_str(), MAINTAIN);
         let problems = scene.health().reasons.into_iter().filter(|finding| finding.nodes.contains(&node));
         for finding in problems.filter(|finding| code.is_of(finding)) {
-            assert!(text(&finding).contains(&format!("nodes maintenance {node} end")), "{finding:?}");
+            if finding.status > HealthStatus::Healthy || code == Code::DiskWatermark {
+                assert!(text(&finding).contains(&format!("nodes maintenance {node} end")), "{finding:?}");
+            }
             let is_given_up =
                 finding.remedy.contains("nodes drain") || finding.remedy.contains("nodes remove");
             assert!(!(is_given_up && finding.remedy.contains(node.as_str())), "{finding:?}");

@@ -61,7 +61,7 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_and_maintenance_name_the_collections_and_their_commands_work() {
-    let world = start("1").await;
+    let mut world = start("1").await;
     world.create("docs").await;
     world.create("scratch").await;
     world.run("nodes set d2 --label gpu=yes", 0, &[]).await;
@@ -108,11 +108,11 @@ async fn settings_and_maintenance_name_the_collections_and_their_commands_work()
     world.run_quoted("shards_degraded", "").await;
     world.run("health --wait", 0, &[]).await;
 
-    // No decision keeps this collection from its third copy.
-    world.create("wide --replication-factor 3 --min-in-sync 1").await;
-    world.run_remedies(3, &["[shards_degraded]", "lower the factor"]).await;
+    // No decision is behind this shortage, so the advice is a lower factor.
+    world.nodes[1].kill();
+    world.until("health", 3, &["[shards_degraded]", "lower the factor"]).await;
     world.run_quoted("shards_degraded", "--yes").await;
-    world.run("health --wait", 0, &[]).await;
+    assert_eq!(world.json("collections show docs").await["replication_factor"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
