@@ -125,6 +125,7 @@ impl<'a> Subject<'a> {
         let earlier_peak = self.peak_resident_bytes()?;
         self.wait_until_whole().await?;
         let observer = self.observer.clone();
+        let earlier_refusals = observer.refusals_in_higher_classes().await?;
         let victim = Cell::default();
         let is_over = Cell::new(false);
         let flooding = async {
@@ -146,6 +147,7 @@ impl<'a> Subject<'a> {
         let (generator, rounds) = flooded?;
         let tally = generator.stop().await?;
         self.testbed.processes.check()?;
+        let refusals = observer.refusals_in_higher_classes().await?;
 
         let failover_ms = median(&Vec::from_iter(rounds.iter().map(|round| round.failover_ms)));
         let restart_ms = rounds.iter().map(|round| round.restart_ms).fold(0.0, f64::max);
@@ -163,6 +165,7 @@ impl<'a> Subject<'a> {
                 !is_forbidden || tally.successes + tally.other_errors == 0,
                 "a forbidden request was admitted".to_owned(),
             ),
+            (refusals <= earlier_refusals, "a higher class was full".to_owned()),
             (has_arrived(kind, &tally), "the flood did not arrive".to_owned()),
         ];
         misses.extend(checks.into_iter().filter(|(holds, _)| !holds).map(|(_, miss)| miss));
@@ -301,6 +304,25 @@ impl Observer {
         expired
     }
 
+    /// Returns how many requests the operators' and the cluster's classes have refused on all control nodes. A flood that entered
+    /// one would fill it. Returns 0 in an open cluster, where any caller may do so.
+    async fn refusals_in_higher_classes(&self) -> Result<f64> {
+        if !self.is_secure {
+            return Ok(0.0);
+        }
+        let mut refusals = 0.0;
+        for node in &self.control_nodes {
+            let scrape = async || node.get_as::<String>("/metrics").await;
+            let metrics =
+                until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, scrape).await.map_err(anyhow::Error::msg)?;
+            for class in ["operator", "cluster"] {
+                let series = format!(r#"class_refused_requests_total{{class="{class}"}}"#);
+                refusals += value_of(&metrics, &series).with_context(|| format!("{node} has no {series}"))?;
+            }
+        }
+        Ok(refusals)
+    }
+
     /// Repeats an operator's requests at all control nodes. Returns the longest time, which is infinite if one failed.
     async fn slowest_operator_ms(&self, is_over: &Cell<bool>) -> f64 {
         let mut slowest_ms = 0.0;
@@ -339,9 +361,13 @@ impl Observer {
 /// Returns whether a data node has a lease, or `None` if it doesn't say.
 async fn has_lease(node: &NodeClient) -> Option<bool> {
     let metrics: String = node.get_as("/metrics").await.ok()?;
-    let gauge = metrics.lines().find(|line| line.starts_with("ruvector_cluster_node_has_lease"))?;
-    let value: f64 = gauge.rsplit(' ').next()?.parse().ok()?;
-    Some(value > 0.0)
+    Some(value_of(&metrics, "node_has_lease")? > 0.0)
+}
+
+/// Returns the value of a series, whose name is given without the common prefix.
+fn value_of(metrics: &str, series: &str) -> Option<f64> {
+    let start = format!("ruvector_cluster_{series} ");
+    metrics.lines().find_map(|line| line.strip_prefix(&start))?.parse().ok()
 }
 
 /// Returns whether the clients could connect, and got responses if they expect any. Otherwise the checks prove nothing.
