@@ -4,6 +4,7 @@
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::ClusterView;
 use ruvector_cluster_protocol::wire::Event;
 use ruvector_cluster_protocol::wire::Time;
 use ruvector_cluster_security::now_ms;
@@ -130,22 +131,36 @@ pub(super) fn print_lines(
     Ok(None)
 }
 
+/// The timeouts of a poll for new events. A control node that is cut off would hold the read for 5 s, so the poll moves on sooner.
+const POLL_ATTEMPT_MS: u64 = 2_000;
+const POLL_DEADLINE_MS: u64 = 15_000;
+
 /// Follows new events.
 pub(super) struct Tail<'a> {
     cluster: &'a Connected,
     call: &'a Call,
     /// The revision of the newest event seen, whether or not it matched the filter.
     seen: u64,
+    /// Whether the client has the list of control nodes, without which it can't leave the one that it was given.
+    knows_members: bool,
 }
 
 impl<'a> Tail<'a> {
     pub(super) async fn begin(cluster: &'a Connected, call: &'a Call) -> Result<Self, Failure> {
-        let newest = cluster.first_of("events", &Call::get("/v1/events").query("order", "newest"), 1).await?;
-        Ok(Self { cluster, call, seen: newest.first().map_or(0, revision) })
+        let seen = newest_revision(cluster, Call::get("/v1/events")).await?;
+        Ok(Self { cluster, call, seen, knows_members: false })
     }
 
     pub(super) async fn next(&mut self, progress: &mut Progress) -> Result<Vec<Value>, Failure> {
-        let newest = Self::begin(self.cluster, self.call).await?.seen;
+        if !self.knows_members {
+            let call = Call::get("/v1/cluster").query("consistency", "stale");
+            let (_, view) = self.cluster.read::<ClusterView>(&call).await?;
+            let urls: Vec<String> = view.members.into_iter().map(|member| member.client_url).collect();
+            self.cluster.control.set_members(&urls);
+            self.knows_members = true;
+        }
+        let poll = Call::get("/v1/events").within(POLL_ATTEMPT_MS, POLL_DEADLINE_MS);
+        let newest = newest_revision(self.cluster, poll).await?;
         if newest == self.seen {
             return Ok(Vec::new());
         }
@@ -167,4 +182,10 @@ impl<'a> Tail<'a> {
         self.seen = newest;
         Ok(events)
     }
+}
+
+/// Returns the revision of the newest event that `events` lists, or 0.
+async fn newest_revision(cluster: &Connected, events: Call) -> Result<u64, Failure> {
+    let newest = cluster.first_of("events", &events.query("order", "newest"), 1).await?;
+    Ok(newest.first().map_or(0, revision))
 }

@@ -113,7 +113,7 @@ class RealCluster(unittest.TestCase):
         return client
 
     def test_follower_and_watch_leave_a_removed_control_node_that_is_their_only_seed(self) -> None:
-        cluster = Cluster(data=0, num_shards=1)
+        cluster = Cluster(data=2, num_shards=1)
         self.addCleanup(cluster.close)
         cluster.start()
         admin = self.client(*cluster.seeds)
