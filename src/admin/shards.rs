@@ -5,6 +5,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
     AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, Shard,
+    ShardStatus,
 };
 
 use super::collections::catalog::{Catalog, all_shards};
@@ -160,6 +161,7 @@ fn consequences(shard: &Shard, catalog: &Catalog, node: &NodeId) -> String {
     let of = shard.collection.map(|_| format!(" of {}", catalog.name_of(shard))).unwrap_or_default();
     let mut lines =
         vec![format!("Shard {id}{of} is {status}. {node} will become its primary. {loss}.{stop}")];
+    lines.extend(not_serving_line(shard));
     lines.extend(newest_copy::comparison(shard));
     lines.extend(newest_copy::newer_than(shard, node).map(|newest| {
         format!("WARNING: the newer copy on {newest} will be overwritten. To keep it, use --node={newest}.")
@@ -169,8 +171,11 @@ fn consequences(shard: &Shard, catalog: &Catalog, node: &NodeId) -> String {
 
 fn not_serving_line(shard: &Shard) -> Option<String> {
     shard.not_serving.first()?;
+    let id = shard.id;
     let nodes = list(&shard.not_serving);
-    Some(format!("Copies that don't serve: {nodes}. `shards explain {}` says why.", shard.id))
+    Some(format!(
+        "Shard {id} has live in-sync copies that don't serve: {nodes}. Force no primary, and see `shards explain {id}`."
+    ))
 }
 
 /// Describes a shard that has too few in-sync copies for a write.
@@ -184,7 +189,11 @@ fn minimum_line(shard: &Shard) -> Option<String> {
     Some(line)
 }
 
+/// Says whether an unavailable shard has a copy to force.
 fn newest_line(shard: &Shard) -> Option<String> {
+    if shard.status == ShardStatus::Unavailable && !shard.not_serving.is_empty() {
+        return not_serving_line(shard);
+    }
     Some(format!(
         "Shard {}: the newest copy on a live node is on {}.",
         shard.id,

@@ -100,9 +100,13 @@ impl<'a> Peers<'a> {
         serde_json::from_slice(self.call_member(leader, "/v1/vector-count").await?.body()).ok()
     }
 
-    /// `POST /v1/lowered` on the leader. Returns `None` for any failure.
+    /// `POST /v1/lowered` on the leader. Returns `None` for any failure. A leader of 0.1.17 lacks the path, and lowers nothing.
     pub(crate) async fn lowered(self, leader: u64) -> Option<Lowered> {
-        serde_json::from_slice(self.call_member(leader, "/v1/lowered").await?.body()).ok()
+        let response = self.call_member(leader, "/v1/lowered").await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Some(Lowered::default());
+        }
+        serde_json::from_slice(response.body()).ok()
     }
 
     /// `POST /v1/security/report`.

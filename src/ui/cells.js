@@ -65,7 +65,8 @@ export function legend() {
   const entry = (classes, text) => h("span", "", h("span", { class: `cell ${classes}`, "aria-hidden": "true" }, "7"), text);
   return h("div", "legend",
     Object.entries(ROLES).map(([role, text]) => entry(role, text)),
-    ["migrating", "degraded", "unavailable"].map((state) => entry(`replica ${state}`, `shard ${state}`)));
+    ["migrating", "degraded", "unavailable"].map((state) => entry(`replica ${state}`, `shard ${state}`)),
+    entry("unknown", "status unknown"));
 }
 
 /** Moves the focus within a grid of cells or nodes. @param {KeyboardEvent} event */

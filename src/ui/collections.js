@@ -34,7 +34,7 @@ function polledHealth(model, record) {
 }
 
 /**
- * A collection's condition in one word, and its cause in one phrase. The watch shows a down node before the next poll does.
+ * A collection's condition in one word, and its cause in one phrase. The shards' statuses are polled more often than its health.
  * @param {Model} model @param {CollectionRecord} record @param {number[]} shards
  */
 function condition(model, record, shards) {

@@ -128,9 +128,8 @@ export class Follower {
 
   async #statuses() {
     const { revision, statusAt } = this.model;
-    /** @type {Record<string, number[]>} */
-    const byStatus = await this.#get("statuses");
-    this.model.statuses = new Map(Object.entries(byStatus).flatMap(([status, ids]) => ids.map((id) => [id, status])));
+    const { consistency } = this.model.consistency;
+    this.model.setStatuses(await this.#get("statuses"), consistency);
     this.#statusesRead = { revision, statusAt };
   }
 
@@ -141,11 +140,11 @@ export class Follower {
     return mayHaveChanged && ageMs >= shardCount / SHARDS_PER_MS;
   }
 
-  /** Each request runs the planner. */
+  /** Each request runs the planner, so a failed one is not retried early. The page then gives no cause. */
   async #nextTransfer() {
     const shard = this.model.status?.moving.next_shard;
     const began = performance.now();
-    this.model.nextTransfer = shard === undefined ? null : await this.#get(`shards/${shard}/explain`);
+    this.model.nextTransfer = shard === undefined ? null : await this.#get(`shards/${shard}/explain`).catch(() => null);
     this.#explainMs = performance.now() - began;
   }
 

@@ -13,7 +13,7 @@ export const byName = (a, b) => collator.compare(a, b);
 export const collectionName = ({ name, state }) => (state === "dropped" ? `${name} (dropped)` : name);
 
 /** The statuses of shards. */
-export const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "active"];
+export const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "unknown", "active"];
 
 /** @param {Shard} shard */
 const holders = (shard) => [...(shard.primary ? [shard.primary] : []), ...shard.replicas, ...(shard.learners ?? [])];
@@ -151,13 +151,26 @@ export class Model {
     }
   }
 
+  /**
+   * Takes the polled statuses. Those of a stale read can't tell that a shard serves again.
+   * @param {Record<string, number[]>} byStatus @param {string} consistency
+   */
+  setStatuses(byStatus, consistency) {
+    if (consistency !== "stale" || !this.statuses) this.statuses = new Map();
+    for (const [status, ids] of Object.entries(byStatus)) for (const id of ids) this.#worsen(id, status);
+  }
+
+  /** A replicated status, as in a watch, may be better than the shard's. @param {number} id @param {string} status */
+  #worsen(id, status) {
+    if (WORST_FIRST.indexOf(status) < WORST_FIRST.indexOf(this.shardState(id))) this.statuses?.set(id, status);
+  }
+
   /** @param {number} id @param {Shard} shard */
   #setShard(id, shard) {
     if (this.shards[id]) for (const node of holders(this.shards[id])) this.held.get(node)?.delete(id);
     else this.shardCount += 1;
     this.shards[id] = shard;
-    // A watch has only the replicated status, so it can't tell that a shard serves again. The next poll does.
-    if (shard.status && shard.status !== "active" && !this.statuses?.has(id)) this.statuses?.set(id, shard.status);
+    if (shard.status) this.#worsen(id, shard.status);
     for (const node of holders(shard)) this.held.set(node, (this.held.get(node) ?? new Set()).add(id));
   }
 
@@ -219,9 +232,14 @@ export class Model {
     return record ? ` of ${collectionName(record)}` : "";
   }
 
+  /** Whether the last poll of the statuses has succeeded. */
+  get knowsStatuses() {
+    return this.statuses !== null && !this.failures.has("shards");
+  }
+
   /** A shard's status, as the control node has decided it. @param {number} id */
   shardState(id) {
-    return this.statuses ? (this.statuses.get(id) ?? "active") : "unknown";
+    return this.statuses?.get(id) ?? (this.knowsStatuses ? "active" : "unknown");
   }
 
   /** The health reasons that name a node. @param {string} id */

@@ -94,7 +94,7 @@ function resultText(model, found) {
   const { status, withStatus, nodes, collections } = found;
   if (!status) return namesText(model, found);
   const ofNames = nodes.length + collections.length > 0 ? namesText(model, found) : [];
-  if (withStatus.length === 0) return [`No shard is ${status}. `, ofNames].flat();
+  if (withStatus.length === 0) return [model.knowsStatuses ? `No shard is ${status}. ` : "The shards' statuses are not known. ", ofNames].flat();
   return [`${count(withStatus.length, "shard is", "shards are")} ${status}: `, links(withStatus, shardLink), ". ", ofNames].flat();
 }
 

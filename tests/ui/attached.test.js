@@ -101,3 +101,13 @@ test("the page says that it may be outdated as soon as its watch has no leader",
   await page.unroute(/v1\/watch/);
   await shows(page, "#source", /live$/);
 });
+
+test("no shard looks active while the statuses can't be read", async (t) => {
+  const page = await openOnFollower(t);
+  await until(async () => (await cells(page, ".active")).length === 24);
+  await page.route(/v1\/statuses/, (route) => route.fulfill({ status: 503, json: { code: "no_leader", detail: "no response" } }));
+  await shows(page, "#banner", /could not update the shards/);
+  assert.equal((await cells(page, ".unknown")).length, 24);
+  await page.locator("#search").fill("unavailable");
+  await shows(page, ".result", /statuses are not known/);
+});

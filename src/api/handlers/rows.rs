@@ -137,13 +137,11 @@ pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft
 /// Extracts a shard's soft fields from the leader view.
 pub(crate) fn of_shard<'a>(service: &Service<'a>, row: &'a ShardRow) -> ShardSoft {
     let held = row.primary.as_ref().and_then(|primary| service.view.held(primary, row.id));
-    // The node of a lost copy stays in the in-sync set, but has no copy that could serve again.
-    let not_serving = if row.lost { Vec::new() } else { service.not_serving(row).cloned().collect() };
     ShardSoft {
         size_bytes: held.map(|held| held.size_bytes),
         vectors: held.map(|held| held.vectors),
         lowered: service.lowered_status(row),
-        not_serving,
+        not_serving: service.not_serving(row).cloned().collect(),
     }
 }
 

@@ -37,12 +37,17 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let status = params.given("status").map(status_of).transpose()?;
     let only_splitting = params.switch("splitting")?;
     let state = app.read(&params).await?;
-    // The filter may pass over all shards, and judging each would take too long on this thread.
-    let lowered = match status {
-        Some(_) => statuses::compute(&app, Arc::clone(&state)).await.unwrap_or_default(),
-        None => Lowered::default(),
-    };
     let leader_view = app.leader_view();
+    // The filter may pass over all shards, and judging each would take too long on this thread.
+    let lowered = match &leader_view {
+        Some(leader_view) if status.is_some() => {
+            let state = Arc::clone(&state);
+            let leader_view = Arc::clone(leader_view);
+            let lower = move || Service::new(&state, &leader_view).lowered();
+            App::run_in_turn(app.limits.descriptions(), lower).await
+        }
+        Some(_) | None => Lowered::default(),
+    };
     let service = leader_view.as_deref().map(|leader_view| Service::new(&state, leader_view));
     let after = after.map(ShardId);
     // Released tools decide from a node's list whether it is safe to stop, so that list covers all collections.
@@ -74,8 +79,6 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
         Some(service) => rows::shard_on_leader(service, row),
         None => rows::shard(&state, row, view::ShardSoft::default()),
     });
-    // A heartbeat may have changed a status since the filter was computed.
-    let shards = shards.filter(|shard| status.is_none_or(|status| shard.status == status));
     page.list(state.revision(), "shards", shards, |last| last.id.to_string())
 }
 

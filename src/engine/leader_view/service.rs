@@ -132,7 +132,8 @@ impl<'a> Service<'a> {
     /// Returns the shard's in-sync copies on live nodes that don't serve, or have yet to report that they do.
     pub(crate) fn not_serving(&self, row: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
         let is_behind = move |node| row.primary.as_ref() == Some(node) && self.is_epoch_behind(row);
-        let live = row.in_sync.iter().filter(move |node| self.state.is_alive(node));
+        // The node of a lost copy stays in the in-sync set, but has no copy that could serve again.
+        let live = row.in_sync.iter().filter(move |node| !row.lost && self.state.is_alive(node));
         live.filter(move |&node| {
             self.has_stopped(node) || is_behind(node) || self.refusal(node, row.id).is_some()
         })

@@ -97,6 +97,11 @@ class Shard:
         return tuple(self.extra.get("must_stop", ()))
 
     @property
+    def not_serving(self) -> tuple[str, ...]:
+        """The live nodes whose in-sync copies don't serve. Such a shard needs no `force_primary`. Empty in watches."""
+        return tuple(self.extra.get("not_serving", ()))
+
+    @property
     def complete(self) -> tuple[str, ...]:
         """While it is below `min_in_sync`: the nodes outside `in_sync` that have every acknowledged write. Empty in watches."""
         return tuple(self.extra.get("complete", {}).get("nodes", ()))
