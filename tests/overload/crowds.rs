@@ -153,3 +153,29 @@ async fn a_watch_beyond_the_limit_is_refused_and_data_nodes_and_health_are_not()
     let later = poll(from).await.unwrap();
     assert_eq!(later.status().as_u16(), 200);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_nodes_beyond_their_reserve_take_the_connections_of_leaked_watches() {
+    let _alone = crate::ALONE.lock().await;
+    allow_many_files();
+    let (cluster, _process) = start_with_few_descriptors(1);
+    let api = cluster.api(0);
+    let map: Value = wait_for("the map", DEADLINE, async || api.get_as("/v1/map").await).await;
+    let poll = format!("GET /v1/map/changes?from={}&wait_ms=60000 HTTP/1.1\r\nhost: x\r\n", map["revision"]);
+    let mut open = Vec::new();
+    // The cluster has 128 reserved connections, and the watches leave 128 common ones.
+    for (class, count, header) in [("client", WATCHES, ""), ("cluster", 300, "x-node-id: d1\r\n")] {
+        for _ in 0..count {
+            let mut connection = Connection::open(&cluster.addr(0)).await.unwrap();
+            connection.send(format!("{poll}{header}\r\n").as_bytes()).await.unwrap();
+            open.push(connection);
+        }
+        let series = format!(r#"ruvector_cluster_class_connections{{class="{class}"}} "#);
+        wait_for(&series, DEADLINE, async || {
+            let metrics: String = api.get_as("/metrics").await?;
+            let held = metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok());
+            if held >= Some(count as f64) { Ok(()) } else { Err(format!("{held:?}")) }
+        })
+        .await;
+    }
+}

@@ -30,7 +30,7 @@ struct Rig {
 /// Larger than the socket buffers of both sides.
 const LARGE_BYTES: usize = 64 << 20;
 
-/// Starts a listener with `SLOTS` slots. It answers `/held` once released, `/body` once the whole body has arrived, `/large`
+/// Starts a listener with `SLOTS` slots. It answers `/held` and `/v1/debug` once released, `/body` once the whole body has arrived, `/large`
 /// with a large body, and any other path immediately. Paths have the classes that they have on a data node.
 async fn served() -> Rig {
     served_with(None).await
@@ -47,7 +47,8 @@ async fn served_with(tls: Option<Tls>) -> Rig {
     let router = Router::new()
         .fallback(async || "here")
         .route("/large", get(move || std::future::ready(large.clone())))
-        .route("/held", get(hold))
+        .route("/held", get(hold.clone()))
+        .route("/v1/debug", get(hold))
         .route("/body", post(async |body: Bytes| body.len().to_string()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();

@@ -117,3 +117,32 @@ async fn refused_http2_connections_leave_the_slots_to_the_cluster() {
     }
     assert!(ask(&mut connect(rig.addr).await, "/peer/v1/hello", "here").await.ends_with("here"));
 }
+
+#[tokio::test]
+async fn operators_in_line_leave_the_slots_to_the_cluster() {
+    let rig = served().await;
+    let members = CLIENTS + SLOTS / 16;
+    let _held = send_many(&rig, "/v1/debug", members).await;
+    rig.entered.acquire_many(members as u32).await.unwrap().forget();
+    let late = send_many(&rig, "/metrics", SLOTS).await;
+    assert!(ask(&mut connect(rig.addr).await, "/peer/v1/hello", "here").await.ends_with("here"));
+    for mut stream in late {
+        assert!(!read_to(&mut stream, "here").await.ends_with("here"), "the class has exceeded its share");
+    }
+}
+
+/// Its own connection waits for a body, so the request could evict that, and count it as room.
+#[tokio::test]
+async fn request_on_an_open_connection_is_refused_without_memory() {
+    let rig = served().await;
+    let mut stream = connect(rig.addr).await;
+    ask(&mut stream, "/", "here").await;
+    let (head, ()) = Request::new(()).into_parts();
+    let work = Work { class: Class::Client, is_wait: false, body_bytes: Some(0) };
+    let mut held = Vec::new();
+    while let Ok(admitted) = rig.classes.admit(work, &head, || None).await {
+        held.push(admitted);
+    }
+    send(&mut stream, "POST /body HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx").await;
+    assert!(read_to(&mut stream, "\r\n\r\n").await.starts_with("HTTP/1.1 429"));
+}
