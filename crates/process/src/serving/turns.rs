@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// The budget of a round, for each core. A heartbeat passes through the queue about four times, and the leader counts as late
@@ -24,6 +25,8 @@ use tokio::time::Instant;
 const BUDGET_PER_CORE_US: u64 = 20_000;
 /// How many tasks a round wakes at least. The number doubles while rounds leave most of their budget unused.
 const MIN_WOKEN: usize = 64;
+/// A round ends after this many yields, even if other work keeps the global queue filled. Each lets about 60 tasks pass.
+const MAX_YIELDS: usize = 64;
 
 /// Shared by all queues, since a connection may take its position from one class to another.
 static NEXT_POSITION: AtomicU64 = AtomicU64::new(0);
@@ -104,8 +107,7 @@ impl Turns {
     async fn end_rounds(self: Arc<Self>) {
         let mut count = MIN_WOKEN;
         loop {
-            // The runtime first polls its other ready tasks, and its sockets.
-            tokio::task::yield_now().await;
+            self.pass_through_runtime().await;
             let mut queue = self.queue();
             let used_us = self.used_us.swap(0, Relaxed);
             if queue.waiting.is_empty() {
@@ -117,6 +119,19 @@ impl Turns {
             self.has_waiters.store(!queue.waiting.is_empty(), Relaxed);
             drop(queue);
             woken.into_iter().for_each(|(_, waker)| waker.wake());
+        }
+    }
+
+    /// Returns once the runtime has polled its other ready tasks, and its sockets.
+    async fn pass_through_runtime(&self) {
+        let runtime = Handle::current().metrics();
+        for _ in 0..MAX_YIELDS {
+            tokio::task::yield_now().await;
+            // A yield passes only this thread's queue. Tasks that Raft's threads have woken wait in the global one, which a busy
+            // thread seldom serves.
+            if self.used_us.load(Relaxed) < self.budget_us || runtime.global_queue_depth() == 0 {
+                return;
+            }
         }
     }
 
