@@ -23,7 +23,11 @@ pub(super) fn withheld(stage: Stage, to: Option<NodeId>) -> Withheld {
     let done =
         |report: &Report, shard, phase| report.shard == shard && report.done && report.phase == Some(phase);
     Arc::new(move |report| match stage {
-        Stage::Queued => done(report, SHARDS.1, Phase::Preparing),
+        Stage::Queued => {
+            let is_other_handover =
+                report.shard != SHARDS.0 && done(report, report.shard, Phase::HandingOver);
+            is_other_handover || done(report, SHARDS.1, Phase::Preparing)
+        }
         Stage::Preparing => done(report, SHARDS.0, Phase::Preparing),
         Stage::Copying => done(report, SHARDS.0, Phase::Copying),
         Stage::Admitting => report.in_sync_set.as_ref().is_some_and(|set| {

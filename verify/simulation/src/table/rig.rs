@@ -36,6 +36,9 @@ use ruvector_cluster_witness::{ApiRequest, SharedRng, hash_of};
 
 /// The cell's shard, and a second shard whose migration occupies the only slot when the cell's must stay queued.
 pub(super) const SHARDS: (ShardId, ShardId) = (ShardId(0), ShardId(1));
+/// A queued promotion or removal needs no transfer's slot, so it waits behind this many handovers of other shards. Without its
+/// report, each lasts for about a lease. Together they outlast any fault.
+const HANDOVERS_AHEAD: u32 = 6;
 /// Two nodes in each of three racks, so that each copy can move within its rack.
 const DATA_NODES: usize = 6;
 /// Number of data clients.
@@ -96,6 +99,10 @@ pub fn run(cell: Cell, seed: u64, printed: bool) -> CellReport {
     report
 }
 
+fn waits_for_handovers(cell: Cell) -> bool {
+    cell.stage == Stage::Queued && matches!(cell.kind, Kind::Promote | Kind::Remove)
+}
+
 /// Returns the cell's plan. Leases are short, since a cell spends most of its time waiting for them.
 fn plan(cell: Cell, seed: u64) -> Plan {
     Plan {
@@ -105,7 +112,11 @@ fn plan(cell: Cell, seed: u64) -> Plan {
         expects: None,
         data_nodes: DATA_NODES,
         settings: Settings {
-            num_shards: if cell.stage == Stage::Queued { 2 } else { 1 },
+            num_shards: match cell.stage {
+                Stage::Queued if waits_for_handovers(cell) => 1 + HANDOVERS_AHEAD,
+                Stage::Queued => 2,
+                _ => 1,
+            },
             replication_factor: 3,
             failure_timeout_ms: 1_000,
             lease_ms: 800,
@@ -307,7 +318,12 @@ impl Rig {
             return self.begin_split(&state, &parties).await;
         }
         self.cluster.world.net.withhold(Some(withheld(self.cell.stage, parties.to.clone())));
-        if self.cell.stage == Stage::Queued {
+        if waits_for_handovers(self.cell) {
+            for row in state.shards().filter(|row| row.id != SHARDS.0) {
+                self.migrate(row.id, Kind::Promote, row.primary.clone(), row.replicas.first().cloned())
+                    .await?;
+            }
+        } else if self.cell.stage == Stage::Queued {
             let row = state.shard(SHARDS.1);
             let avoided = [Some(&parties.primary), parties.from.as_ref(), parties.to.as_ref()];
             let Some((from, to)) = row.and_then(|row| bystanders(&state, row, &avoided)) else {
