@@ -29,7 +29,7 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 pub(crate) use budget::occupies_budget;
 use removal::Hold;
 pub(crate) use slots::{Lacking, Parties, Slots, Turn};
-pub(crate) use waits::{cooling, retry_waits, yields};
+pub(crate) use waits::{cooling, failing, retry_waits, yields};
 
 use crate::engine::leader_view::{Cause, Conditions, LeaderView, Need, Now};
 use crate::engine::metadata::view::awaited;

@@ -6,6 +6,8 @@
 //! - A transfer that is nearly done is never cancelled.
 //! - A transfer doesn't start where it would have to yield again (`migration/slots.rs`).
 //! - A repair yields at most [`MAX_YIELDS`] times. So a drain ends, even if a rebuild keeps failing, or a node keeps losing copies.
+//!
+//! Caveat: free space has no order. A transfer keeps what it has reserved on its target, even if a rebuild fits nowhere else.
 
 use std::cmp::Reverse;
 
@@ -19,6 +21,13 @@ use crate::engine::placement::{Review, Urgency};
 
 /// How often the repair of a shard yields before it runs to its end.
 pub(super) const MAX_YIELDS: u32 = 3;
+
+/// It yields to a step of its own shard more often. That step resets the count, so this only ends a loop in which the whole plan
+/// finds no room for the step.
+const MAX_OWN_YIELDS: u32 = 2 * MAX_YIELDS;
+
+/// A target reports its progress every second, so a new leader knows it after this time.
+const REPORTED_MS: u64 = 3_000;
 
 /// A transfer is nearly done if it has copied all but one of this many parts, and needs at most [`NEARLY_DONE_MS`] for the rest.
 const PARTS: u64 = 10;
@@ -35,13 +44,15 @@ pub(super) fn plan_obsolete(metadata: &Metadata, leader_view: &LeaderView, now: 
     metadata.live_migrations().filter(is_obsolete).map(|row| cancel(row, Step::obsolete())).collect()
 }
 
+/// A transfer counts as nearly done until this leader could know better.
 fn is_nearly_done(leader_view: &LeaderView, row: &MigrationRow, now: Now) -> bool {
     match row.phase {
         Phase::Queued | Phase::Preparing => false,
-        Phase::Copying => leader_view.progress.get(&row.id).is_some_and(|progress| {
-            let (Some(done), Some(total)) = (progress.bytes_done, progress.bytes_total) else { return false };
-            // The estimate is as old as the last progress, so a transfer that stalls near its end is cancelled after all.
+        Phase::Copying => leader_view.progress.get(&row.id).is_none_or(|progress| {
             let idle_ms = progress.idle_ms(now.boot_ms);
+            let Some(done) = progress.bytes_done else { return idle_ms < REPORTED_MS };
+            let Some(total) = progress.bytes_total else { return false };
+            // The estimate is as old as the last progress, so a transfer that stalls near its end is cancelled after all.
             let ends_soon = progress.eta_ms().is_some_and(|ms| ms.saturating_add(idle_ms) <= NEARLY_DONE_MS);
             total.saturating_sub(done) <= total / PARTS && ends_soon
         }),
@@ -64,6 +75,8 @@ struct Candidate<'a> {
     urgency: Urgency,
     /// What a cancellation wastes.
     copied_bytes: u64,
+    /// How often it has yielded, if it is a repair.
+    yields: u32,
 }
 
 /// Decides which transfers yield.
@@ -81,31 +94,29 @@ pub(super) struct Preemption<'a> {
 impl<'a> Preemption<'a> {
     /// Returns the cancellations for the migrations in the state, and for those that are about to be `queued`. So a cancellation
     /// that is rejected, because its transfer has just entered another phase, is made again by the next decision.
-    pub(super) fn plan(
-        metadata: &'a Metadata,
-        leader_view: &'a LeaderView,
-        queued: &[Parties<'a>],
-        now: Now,
-    ) -> Vec<Change> {
-        let mut preemption = Self::new(metadata, leader_view, now);
-        if preemption.candidates.is_empty() {
-            return Vec::new();
+    pub(super) fn into_changes(mut self, queued: &[Parties<'a>]) -> Vec<Change> {
+        let Self { metadata, leader_view, now, .. } = self;
+        // A queued transfer holds nothing but its shard.
+        self.candidates.retain(|candidate| candidate.row.has_begun() && candidate.yields < MAX_YIELDS);
+        if self.candidates.is_empty() {
+            return self.changes;
         }
-        preemption.free_shards();
-        // The other queued transfers hold nothing, and wait for their turn.
-        preemption.candidates.retain(|candidate| candidate.row.has_begun());
-
+        let failing = migration::failing(metadata);
+        let needs_bandwidth = |parties: Parties<'_>| !failing.contains(&parties.shard.id);
         let mut waiting = Vec::new();
         for row in metadata.live_migrations().filter(|row| !row.by_operator) {
             let Some(shard) = metadata.shard(row.shard) else { continue };
-            if preemption.is_cancelled(row) {
+            if self.is_cancelled(row) {
                 continue;
             }
             let parties = Parties::of(row, shard);
             if row.phase == Phase::Queued {
                 waiting.push(parties);
-            } else if parties.has_precedence(metadata) && !is_nearly_done(leader_view, row, now) {
-                preemption.free_bandwidth(parties, copied_bytes(leader_view, row));
+            } else if parties.has_precedence(metadata)
+                && needs_bandwidth(parties)
+                && !is_nearly_done(leader_view, row, now)
+            {
+                self.free_bandwidth(parties, copied_bytes(leader_view, row));
             }
         }
         waiting.extend(queued);
@@ -113,44 +124,48 @@ impl<'a> Preemption<'a> {
         waiting.sort_by_key(|parties| Reverse(parties.urgency));
         for parties in waiting {
             // Nothing yields to a transfer that itself waits for more urgent ones.
-            if preemption.slots.ahead_of(parties).is_none() {
-                preemption.free_bandwidth(parties, 0);
-                preemption.free_slots(parties);
+            if self.slots.ahead_of(parties).is_some() {
+                continue;
             }
+            if needs_bandwidth(parties) {
+                self.free_bandwidth(parties, 0);
+            }
+            self.free_slots(parties);
         }
-        preemption.changes
+        self.changes
     }
 
-    fn new(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
+    /// Finds the transfers that may yield.
+    pub(super) fn new(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         let review = Review::new(metadata, leader_view, now.log_ms(metadata));
-        let mut yields = None;
+        let mut all_yields = None;
         let candidate = |row: &'a MigrationRow| {
             let parties = Parties::of(row, metadata.shard(row.shard)?);
             let (sender, target) = parties.copying()?;
             let urgency = review.urgency(row)?;
-            let may_yield = match urgency {
-                Urgency::Balancing => true,
-                Urgency::Repair => {
-                    let yields = yields.get_or_insert_with(|| migration::yields(metadata));
-                    yields.get(&row.shard).is_none_or(|count| *count < MAX_YIELDS)
-                }
-                Urgency::Rebuild => false,
-            };
-            if !may_yield || is_nearly_done(leader_view, row, now) {
+            if urgency == Urgency::Rebuild || is_nearly_done(leader_view, row, now) {
                 return None;
             }
+            let mut yields = 0;
+            if urgency == Urgency::Repair {
+                let by_shard = all_yields.get_or_insert_with(|| migration::yields(metadata));
+                yields = by_shard.get(&row.shard).copied().unwrap_or(0);
+            }
             let copied_bytes = copied_bytes(leader_view, row);
-            Some(Candidate { row, parties, sender, target, urgency, copied_bytes })
+            Some(Candidate { row, parties, sender, target, urgency, copied_bytes, yields })
         };
         let candidates = metadata.live_migrations().filter_map(candidate).collect();
         let slots = Slots::taken(metadata, leader_view, now);
         Self { metadata, leader_view, now, review, slots, candidates, changes: Vec::new() }
     }
 
-    /// Cancels the transfers whose own shard needs something more urgent. The next plan has that step.
-    fn free_shards(&mut self) {
+    /// Cancels the transfers whose own shard needs something more urgent. The next plan has that step. This may plan each of
+    /// those shards, so it is too slow for a backlog.
+    pub(super) fn free_shards(&mut self) {
         for candidate in self.candidates.clone() {
-            if let Some(ahead) = self.review.blocked_step(candidate.row, candidate.urgency) {
+            if candidate.yields < MAX_OWN_YIELDS
+                && let Some(ahead) = self.review.blocked_step(candidate.row, candidate.urgency)
+            {
                 self.yield_to(candidate, ahead);
             }
         }

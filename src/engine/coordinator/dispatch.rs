@@ -13,8 +13,6 @@ use crate::engine::placement::{Room, Urgency};
 #[derive(Clone)]
 pub(super) struct Dispatch<'a> {
     metadata: &'a Metadata,
-    leader_view: &'a LeaderView,
-    now: Now,
     slots: Slots<'a>,
     room: Room<'a>,
     queued: Vec<(&'a Move, Parties<'a>)>,
@@ -24,8 +22,6 @@ impl<'a> Dispatch<'a> {
     pub(super) fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         Self {
             metadata,
-            leader_view,
-            now,
             slots: Slots::wanted(metadata, leader_view, now),
             room: Room::of(metadata, leader_view, metadata.policy()),
             queued: Vec::new(),
@@ -66,9 +62,9 @@ impl<'a> Dispatch<'a> {
     }
 
     /// Returns the cancellations of the transfers that yield, and then the new migrations.
-    pub(super) fn into_changes(self) -> Vec<Change> {
+    pub(super) fn into_changes(self, preemption: Preemption<'a>) -> Vec<Change> {
         let queued: Vec<Parties<'a>> = self.queued.iter().map(|(_, parties)| *parties).collect();
-        let mut changes = Preemption::plan(self.metadata, self.leader_view, &queued, self.now);
+        let mut changes = preemption.into_changes(&queued);
         for (step, parties) in self.queued {
             changes.push(Change::Migrate(NewMigration {
                 shard: step.shard,

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, Move};
 
+use super::cancellations::Preemption;
 use super::dispatch::Dispatch;
 use super::splits::is_dividing;
 use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
@@ -110,7 +111,7 @@ impl Backlog {
                 done.insert(step.shard);
             }
         }
-        let changes = dispatch.into_changes();
+        let changes = dispatch.into_changes(Preemption::new(metadata, leader_view, now));
         self.moves.retain(|step| !done.contains(&step.shard));
         changes
     }
@@ -186,7 +187,9 @@ pub(super) fn migrations(
         }
     }
     balance_load(&mut dispatch, for_load, is_free);
-    dispatch.into_changes()
+    let mut preemption = Preemption::new(metadata, leader_view, now);
+    preemption.free_shards();
+    dispatch.into_changes(preemption)
 }
 
 /// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old

@@ -70,7 +70,7 @@ impl Arrivals {
                 None if is_new_leader => None,
                 None => Some(Arrival { at_ms: boot_ms, primaries }),
                 Some(last) if has_takeovers => last.arrival,
-                // Nothing was taken over, so any difference stems from a plan.
+                // The difference stems from a plan. If a takeover goes unnoticed, the limit of two shares still holds.
                 Some(last) => last.arrival.map(|arrival| Arrival {
                     primaries: (arrival.primaries + primaries).saturating_sub(last.primaries),
                     ..arrival

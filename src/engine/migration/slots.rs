@@ -5,16 +5,18 @@
 //! - A migration is queued if it fits beside those that are at least as urgent. It starts once it fits beside all that run. The
 //!   coordinator cancels the less urgent transfers that are in its way (`coordinator/cancellations.rs`).
 //! - A transfer waits for the coordinator's more urgent ones if it would take their bandwidth, or would only be cancelled for them.
+//!   It doesn't wait for those that keep failing, or it might never start.
 //!
 //! The number of used slots is never stored. It is counted from the migrations in the replicated state, so a new leader gets the
 //! same number. A slot also can't stay in use after its migration has ended, even across elections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Move, Phase};
 
 use super::budget::Budget;
+use super::waits::failing;
 use crate::engine::leader_view::{LeaderView, Now};
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
 use crate::engine::placement::Urgency;
@@ -167,15 +169,19 @@ pub(crate) struct Slots<'a> {
     claims: BTreeMap<NodeId, Urgency>,
     /// The highest of all `claims`.
     highest_claim: Option<Urgency>,
+    /// The shards whose transfers claim nothing.
+    failing: BTreeSet<ShardId>,
 }
 
 impl<'a> Slots<'a> {
     /// Counts the slots that running migrations take.
     pub(crate) fn taken(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
-        // Compute the budget only if a migration waits for it.
-        let has_queued = metadata.live_migrations().any(|row| row.phase == Phase::Queued);
-        let budget = if has_queued { Budget::left(metadata, leader_view, now) } else { None };
-        let mut slots = Self::running(metadata, leader_view, budget);
+        // Read the ended migrations only if one waits.
+        if metadata.live_migrations().all(|row| row.phase != Phase::Queued) {
+            return Self::running(metadata, leader_view, None, BTreeSet::new());
+        }
+        let budget = Budget::left(metadata, leader_view, now);
+        let mut slots = Self::running(metadata, leader_view, budget, failing(metadata));
         if metadata.live_migrations().any(|row| row.phase == Phase::Queued && row.by_operator) {
             let since_ms = now.log_ms(metadata).saturating_sub(NEXT_PLAN_MS);
             let has_just_ended = |row: &&MigrationRow| {
@@ -191,7 +197,8 @@ impl<'a> Slots<'a> {
     /// Counts the slots that running migrations and the coordinator's queued ones take. An operator's queued migrations don't
     /// count, so that a long queue can't block the coordinator.
     pub(crate) fn wanted(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
-        let mut slots = Self::running(metadata, leader_view, Budget::left(metadata, leader_view, now));
+        let budget = Budget::left(metadata, leader_view, now);
+        let mut slots = Self::running(metadata, leader_view, budget, failing(metadata));
         for row in metadata.live_migrations().filter(|row| row.phase == Phase::Queued && !row.by_operator) {
             if let Some(shard) = metadata.shard(row.shard) {
                 slots.take(Parties::of(row, shard), Turn::Queue);
@@ -201,7 +208,12 @@ impl<'a> Slots<'a> {
     }
 
     /// The budget already includes the running migrations.
-    fn running(metadata: &'a Metadata, leader_view: &'a LeaderView, budget: Option<Budget>) -> Self {
+    fn running(
+        metadata: &'a Metadata,
+        leader_view: &'a LeaderView,
+        budget: Option<Budget>,
+        failing: BTreeSet<ShardId>,
+    ) -> Self {
         let mut slots = Self {
             metadata,
             leader_view,
@@ -212,6 +224,7 @@ impl<'a> Slots<'a> {
             out: BTreeMap::new(),
             claims: BTreeMap::new(),
             highest_claim: None,
+            failing,
         };
         for row in metadata.live_migrations().filter(|row| row.has_begun() || !row.by_operator) {
             let Some(shard) = metadata.shard(row.shard) else { continue };
@@ -227,7 +240,7 @@ impl<'a> Slots<'a> {
     /// Keeps less urgent transfers off the nodes of this one, even while it waits for a slot.
     pub(crate) fn claim(&mut self, parties: Parties<'_>) {
         let Some((sender, target)) = parties.copying() else { return };
-        if !parties.has_precedence(self.metadata) {
+        if !parties.has_precedence(self.metadata) || self.failing.contains(&parties.shard.id) {
             return;
         }
         for node in [sender, target] {

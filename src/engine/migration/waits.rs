@@ -1,6 +1,6 @@
 //! Computes how long a shard waits after a migration: a cool-down after a success, and a backoff after a failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
@@ -10,6 +10,9 @@ use crate::engine::placement::Urgency;
 
 /// The backoff after a shard's first failed migration. Each further failure doubles it.
 const FIRST_RETRY_MS: u64 = 1_000;
+
+/// After this many failures in a row, a shard's next attempt will probably fail too.
+const FAILING_AFTER: u32 = 3;
 
 /// The maximum backoff.
 const LAST_RETRY_MS: u64 = 300_000;
@@ -59,21 +62,27 @@ impl Cooling {
     }
 }
 
-/// Returns how often the repairs of each shard have yielded since one of its transfers was done or became obsolete.
+/// Returns how often the repairs of each shard have yielded since one of its migrations was done or became obsolete.
 pub(crate) fn yields(metadata: &Metadata) -> BTreeMap<ShardId, u32> {
     let mut yields = BTreeMap::new();
-    for row in metadata.migrations().filter(|row| row.kind != MigrationKind::Promote) {
+    for row in metadata.migrations() {
         if row.has_yielded() {
             *yields.entry(row.shard).or_default() += u32::from(Urgency::of(&row.reason) == Urgency::Repair);
-        } else if row.phase == Phase::Done || row.is_withdrawn() {
+        } else if row.phase == Phase::Done || row.was_obsolete() {
             yields.remove(&row.shard);
         }
     }
     yields
 }
 
-/// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
-pub(crate) fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
+/// Returns the shards whose automatic migrations keep failing.
+pub(crate) fn failing(metadata: &Metadata) -> BTreeSet<ShardId> {
+    let failures = failures(metadata).into_iter();
+    failures.filter(|(_, (count, _))| *count >= FAILING_AFTER).map(|(shard, _)| shard).collect()
+}
+
+/// Returns how many of each shard's latest automatic migrations failed, and when the last one did.
+fn failures(metadata: &Metadata) -> BTreeMap<ShardId, (u32, u64)> {
     let mut failures: BTreeMap<ShardId, (u32, u64)> = BTreeMap::new();
     for row in metadata.migrations().filter(|row| !row.by_operator && !row.is_withdrawn()) {
         match row.phase {
@@ -87,11 +96,16 @@ pub(crate) fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
             Phase::Queued | Phase::Preparing | Phase::Copying | Phase::Admitting | Phase::HandingOver => {}
         }
     }
+    failures
+}
+
+/// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
+pub(crate) fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
     let wait_ms = |failures: u32| {
         let doubled = FIRST_RETRY_MS.checked_shl(failures.saturating_sub(1).min(20)).unwrap_or(LAST_RETRY_MS);
         doubled.min(LAST_RETRY_MS)
     };
-    failures
+    failures(metadata)
         .into_iter()
         .map(|(shard, (count, at_ms))| (shard, at_ms.saturating_add(wait_ms(count))))
         .collect()

@@ -14,6 +14,9 @@ use crate::engine::leader_view::{LeaderView, Need};
 use crate::engine::load::SHORT_MS;
 use crate::engine::metadata::{Metadata, MigrationRow, ShardRow};
 
+/// A reason that ends by itself, and returns within this time, is not believed to end again.
+const RELAPSE_MS: u64 = 600_000;
+
 /// How urgent a migration is. The most urgent sorts last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
@@ -66,10 +69,14 @@ impl<'a> Review<'a> {
         Self(Source { metadata, leader_view, policy: metadata.policy(), log_ms, assume_draining: None })
     }
 
-    /// Returns how urgent the migration is by now. It rises if the source has to give up the copy anyway. Returns `None` if no plan
-    /// has made the migration, so that none would make it again.
+    /// Returns how urgent the migration is by now. That of a running one rises if the source has to give up the copy anyway.
+    /// Returns `None` if no plan has made the migration, so that none would make it again.
     pub(crate) fn urgency(&self, row: &MigrationRow) -> Option<Urgency> {
         let planned = Why::of_sentence(&row.reason)?.urgency();
+        // A queued one waits by its reason, so it must yield to the same move with a more urgent one. That wastes nothing.
+        if !row.has_begun() {
+            return Some(planned);
+        }
         let of_source = row.from.as_ref().and_then(|from| self.must_leave(from, row.shard));
         Some(planned.max(of_source.unwrap_or(planned)))
     }
@@ -99,7 +106,7 @@ impl<'a> Review<'a> {
     pub(crate) fn blocked_step(&self, row: &MigrationRow, own: Urgency) -> Option<Urgency> {
         let shard = self.0.metadata.shard(row.shard)?;
         // Most shards need nothing else, and a plan for one takes time in proportion to the nodes.
-        let may_need_more = self.lacks_copies(shard)
+        let may_need_more = shard.full_copies().count() < self.0.metadata.replication_factor_of(shard.id)
             || shard.full_copies().any(|node| self.must_leave(node, shard.id) > Some(own))
             || shard.primary.iter().any(|node| self.is_in_maintenance(node));
         if !may_need_more {
@@ -109,10 +116,6 @@ impl<'a> Review<'a> {
         let next = steps.iter().find(|step| step.why != Why::Surplus)?.why;
         // A handover takes moments, and an operator waits for it.
         (next.urgency() > own || next == Why::Maintenance).then_some(next.urgency())
-    }
-
-    fn lacks_copies(&self, shard: &ShardRow) -> bool {
-        shard.full_copies().count() < self.0.metadata.replication_factor_of(shard.id)
     }
 
     /// Returns whether the reason for a planned migration has ended, or its copy could not stay on the target.
@@ -125,6 +128,24 @@ impl<'a> Review<'a> {
         if is_misplaced && self.urgency(row) < Some(Urgency::Rebuild) {
             return true;
         }
+        let is_decided = matches!(why, Why::Drain | Why::Excluded | Why::Maintenance);
+        self.has_ended(why, row, shard) && (is_decided || !self.is_relapse(row))
+    }
+
+    /// Returns whether the migration follows one that had the same reason, and became obsolete. Without this limit, a large copy
+    /// would never leave a node that keeps failing.
+    fn is_relapse(&self, row: &MigrationRow) -> bool {
+        self.0.metadata.migrations().any(|earlier| {
+            earlier.shard == row.shard
+                && earlier.reason == row.reason
+                && earlier.was_obsolete()
+                && row.created_ms < earlier.updated_ms.saturating_add(RELAPSE_MS)
+        })
+    }
+
+    /// Returns whether `why`, the reason for the migration, no longer holds.
+    fn has_ended(&self, why: Why, row: &MigrationRow, shard: &ShardRow) -> bool {
+        let factor = self.0.metadata.replication_factor_of(shard.id);
         let may_stay = |from: &NodeId| {
             shard.in_sync.contains(from)
                 && self.0.conditions().allows(from, shard.id, Need::HoldRows)
@@ -141,8 +162,14 @@ impl<'a> Review<'a> {
                 from.is_some_and(|from| may_stay(from) && is_observed(from))
             }
             Why::Maintenance => from.is_some_and(|from| !self.is_in_maintenance(from)),
-            Why::Missing | Why::Readmit | Why::Spread => {
-                !self.lacks_copies(shard) && self.repairs_without(row, shard).needs_no_transfer()
+            Why::Missing | Why::Readmit => {
+                let works = |node: &&NodeId| shard.in_sync.contains(node) && self.0.metadata.is_alive(node);
+                shard.full_copies().filter(works).count() >= factor
+                    && self.repairs_without(row, shard).needs_no_transfer()
+            }
+            // A surplus copy crowds its zone, so a plan gives this reason to any move of such a shard.
+            Why::Spread => {
+                shard.full_copies().count() == factor && self.repairs_without(row, shard).needs_no_transfer()
             }
             // A removal checks its reason when it starts, and then ends at once.
             Why::Surplus => false,

@@ -26,7 +26,7 @@ pub enum Strategy {
 pub struct RebalancePolicy {
     /// Whether the cluster rebalances automatically.
     pub enabled: bool,
-    /// Maximum number of concurrent migrations in the cluster. Handovers count separately.
+    /// Maximum number of concurrent migrations in the cluster. Handovers and removals count separately.
     /// It is at least 1, as are the limits for one node.
     pub max_migrations: u32,
     /// Maximum number of concurrent migrations into one node.

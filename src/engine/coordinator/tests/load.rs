@@ -146,7 +146,7 @@ fn load_of_a_dead_node_decays_at_the_new_primary() {
     assert!(led.iter().all(|shard| sure(shard) < 100), "{:?}", led.iter().map(sure).collect::<Vec<_>>());
 }
 
-/// No plan is made while all slots are taken. That must not count as the end of balancing.
+/// No move can start while all slots are taken. That must not count as the end of balancing.
 #[test]
 fn balancing_continues_while_all_slots_are_taken() {
     let mut world = settled();

@@ -8,7 +8,7 @@ use crate::engine::coordinator::cancellations::MAX_YIELDS;
 use crate::engine::coordinator::decide::Lane;
 use crate::engine::coordinator::explain;
 use crate::engine::metadata::{Command, MigrationRow, NewMigration, Wish};
-use crate::engine::migration::{retry_waits, yields};
+use crate::engine::migration::{failing, retry_waits, yields};
 use crate::engine::placement::Urgency;
 
 const FOR_REBUILD: &str = "cancelled, so that a lost copy can be rebuilt";
@@ -312,4 +312,86 @@ fn end_of_a_maintenance_cancels_its_queued_handovers() {
     world.tick_in(&[Lane::Background]);
     world.settle();
     assert_eq!(world.primaries(), primaries);
+}
+
+#[test]
+fn rebuilds_run_to_their_end_if_the_node_fails_again() {
+    let mut world = World::with_large_shards(9, 6);
+    world.hold_transfers(true);
+    for _ in 0..2 {
+        lose(&mut world, "d0");
+        world.join("d0", "");
+        world.run_ms(3_000);
+    }
+    let rebuilds = world.transfers().into_iter().filter(|row| row.from == Some(id("d0")));
+    assert_eq!(rebuilds.count() as u64, world.metadata.copies_of(&id("d0")));
+}
+
+#[test]
+fn move_of_a_shard_with_a_surplus_is_not_obsolete() {
+    let mut world = World::with_large_shards(4, 16);
+    world.hold_transfers(true);
+    world.join("new", "");
+    world.tick_in(&[]);
+    world.set_replication_factor(2);
+    world.run_ms(10_000);
+    assert!(!world.metadata.migrations().any(MigrationRow::was_obsolete));
+}
+
+#[test]
+fn queued_move_yields_to_the_rebuild_of_its_source() {
+    let mut world = World::with_large_shards(9, 36);
+    world.set_policy(|policy| policy.max_bytes_per_s = 1 << 20);
+    world.begin_join("new");
+    let shard = world.metadata.shards().find(|row| row.migration.is_none()).unwrap();
+    let source = shard.replicas[0].clone();
+    let balancing = NewMigration {
+        shard: shard.id,
+        kind: Some(MigrationKind::Move),
+        from: Some(source.clone()),
+        to: Some(id("new")),
+        if_epoch: None,
+        reason: "copies are unbalanced".to_owned(),
+    };
+    world.apply(Command::Migrate { migrations: vec![balancing], plan: None });
+    let queued = world.metadata.migrations().find(|row| row.by_operator).unwrap().id;
+    lose(&mut world, source.as_str());
+    assert_eq!(error(&world, queued), Some(FOR_REBUILD));
+}
+
+#[test]
+fn new_leader_waits_for_the_progress_of_a_transfer_before_it_cancels_it() {
+    let mut world = draining(0);
+    let drain = running(&world).remove(0);
+    report_progress(&mut world, drain.id, 99, 1);
+    world.lead();
+    world.wish("d0", Wish::EndDrain);
+    world.run_ms(2_000);
+    assert_eq!(error(&world, drain.id), None);
+    world.run_ms(2_000);
+    assert_eq!(error(&world, drain.id), Some(OBSOLETE), "its target reports nothing");
+}
+
+#[test]
+fn throttled_drain_does_not_wait_for_rebuilds_that_keep_hanging() {
+    let mut world = World::with_large_shards(12, 48);
+    world.set_policy(|policy| {
+        policy.max_bytes_per_s = 1 << 40;
+        policy.phase_timeout_ms = 60_000;
+    });
+    world.hold_transfers(true);
+    lose(&mut world, "d5");
+    world.wish("d0", Wish::Drain);
+    let is_drain = |row: &MigrationRow| row.from == Some(id("d0"));
+    world.run_ms(30_000);
+    assert!(!running(&world).iter().any(is_drain));
+    let rebuilt: Vec<ShardId> = world.metadata.shards_of(&id("d5")).collect();
+    world.tick_until(|world| rebuilt.iter().all(|shard| failing(&world.metadata).contains(shard)));
+    let has_run_beside_rebuilds = |world: &World| {
+        let is_old = |row: &&MigrationRow| row.started_ms < Some(world.now_ms - 2_000);
+        let running = running(world);
+        let old: Vec<MigrationRow> = running.iter().filter(is_old).cloned().collect();
+        old.iter().any(is_drain) && urgencies(&old).contains(&Urgency::Rebuild)
+    };
+    world.tick_until(has_run_beside_rebuilds);
 }

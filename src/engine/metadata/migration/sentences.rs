@@ -38,9 +38,14 @@ impl MigrationRow {
         self.was_aborted_with(YIELDED_TO_REPAIR) || self.was_aborted_with(YIELDED_TO_REBUILD)
     }
 
+    /// Returns whether it was cancelled because its reason had ended.
+    pub(crate) fn was_obsolete(&self) -> bool {
+        self.was_aborted_with(OBSOLETE)
+    }
+
     /// Returns whether it has yielded, or has become obsolete. That is no failure of its shard or its target.
     pub(crate) fn is_withdrawn(&self) -> bool {
-        self.has_yielded() || self.was_aborted_with(OBSOLETE)
+        self.has_yielded() || self.was_obsolete()
     }
 
     /// Returns whether it was aborted, and neither an operator nor the coordinator has cancelled it.
