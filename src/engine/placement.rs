@@ -61,6 +61,7 @@ mod primaries;
 mod problem;
 mod relief;
 mod resources;
+mod review;
 mod sentences;
 mod shares;
 mod shed;
@@ -83,8 +84,9 @@ pub(crate) use objection::objection;
 pub(crate) use objective::FLOOR_BYTES;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
 pub(crate) use resources::{Excess, excesses, resources};
+pub(crate) use review::Review;
 pub(crate) use space::Size;
-pub(crate) use urgency::{Review, Urgency};
+pub(crate) use urgency::Urgency;
 pub(crate) use what_if::what_if;
 
 #[cfg(test)]

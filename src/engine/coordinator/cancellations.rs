@@ -1,4 +1,4 @@
-//! Cancels the planned migrations that are obsolete, and the transfers that hold up more urgent work (`placement/urgency.rs`).
+//! Cancels the planned migrations that are obsolete, and the transfers that hold up more urgent work (`placement/review.rs`).
 //!
 //! A transfer *yields* to a more urgent one that needs its shard or its slot, or that shares its bandwidth. A later plan makes it
 //! again. Three rules bound the work that this wastes:

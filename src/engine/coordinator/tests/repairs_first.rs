@@ -89,10 +89,10 @@ impl World {
             .for_each(|step| _ = firsts.entry(step.shard).or_insert(step));
         firsts
             .retain(|shard, _| retry_waits(state).get(shard).is_none_or(|until_ms| *until_ms <= self.now_ms));
+        let dispatch = repairs(state, view, &planned, self.now());
         firsts.into_values().find_map(|step| {
             let shard = state.shard(step.shard).unwrap();
             let parties = Parties::of_move(step, shard);
-            let dispatch = repairs(state, view, &planned, self.now());
             let is_behind = dispatch.ahead_of(step).is_some();
             (!is_behind && slots.lacking(parties, Turn::QueueAhead).is_none()).then(|| format!("{step:?}"))
         })
