@@ -22,6 +22,9 @@ use super::urgency::Urgency;
 /// placement.
 const SOONER_PERCENT: u64 = 80;
 
+/// The same for a lost copy, whose time matters more than its place.
+const LOST_SOONER_PERCENT: u64 = 95;
+
 /// The most targets that a plan examines. Later plans continue, and until then the slots have enough to do.
 const MAX_TRIALS: usize = 200_000;
 
@@ -72,8 +75,9 @@ fn retarget(
     let targets = (0..incoming.len()).filter(|node| counts(problem, *node) && layout.takes(*node));
     let mut targets: BTreeSet<(u64, NodeIndex)> = targets.map(|node| (incoming[node], node)).collect();
 
+    let percent = if urgency == Urgency::Rebuild { LOST_SOONER_PERCENT } else { SOONER_PERCENT };
     for (shard, planned, _) in transfers.into_iter().filter(|(.., own)| *own == urgency) {
-        let sooner_bytes = incoming[planned] / 100 * SOONER_PERCENT;
+        let sooner_bytes = incoming[planned] / 100 * percent;
         // The repairs can't end before their longest transfer does.
         if sooner_bytes <= longest {
             continue;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::forced::safety;
+use super::forced::{COMPLETE, safety};
 use super::layout::Layout;
 use super::pairing::{Change, Nodes};
 use super::problem::{Action, Copy, NodeIndex, NodeUse, Step, Why};
@@ -73,7 +73,7 @@ pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>
                 _ if why.is_for_resources() => (3, turn as i128),
                 Why::Balance => (1, rank_of(&mut count, action, shares)),
                 Why::BalancePrimaries => (2, 0),
-                _ => (0, safety(layout, shard) as i128),
+                _ => (0, rank_of_repair(layout, shard)),
             };
             // A step never precedes an earlier step of the same shard, on which it depends.
             least = least.max(rank);
@@ -82,6 +82,14 @@ pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>
     }
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, step)| step).collect()
+}
+
+/// Ranks a repair by the shard's safety. Among equally endangered shards the large ones go first, since a large transfer that
+/// starts late would run on alone.
+fn rank_of_repair(layout: &Layout<'_>, shard: usize) -> i128 {
+    let safety = safety(layout, shard);
+    let magnitude = if safety < COMPLETE { layout.problem.shards[shard].size.magnitude() } else { 0 };
+    ((safety as i128) << 32) - i128::from(magnitude)
 }
 
 /// Ranks a move: the larger the source's surplus and the target's deficit, the lower the rank. Updates `count` for the following
