@@ -205,12 +205,14 @@ fn explain_reports_load_moves_and_their_waits() {
         world.tick();
     }
     let explanation = all(&world);
-    let pending: Vec<&str> = explanation
-        .iter()
-        .filter_map(|explanation| explanation.pending.as_ref())
-        .map(|row| row.reason.as_str())
-        .collect();
-    assert!(pending.len() == 1 && pending[0].contains("load"), "{pending:?}");
+    let pending: Vec<_> = explanation.iter().filter_map(|explanation| explanation.pending.as_ref()).collect();
+    let handovers = pending.iter().filter(|row| row.kind == MigrationKind::Promote).count();
+    assert_eq!(
+        (pending.len(), handovers),
+        (2, 1),
+        "a transfer and a handover each have one slot: {pending:?}"
+    );
+    assert!(pending.iter().all(|row| row.reason.contains("load")), "{pending:?}");
     let next: Vec<&Explanation> =
         explanation.iter().filter(|explanation| !explanation.next.is_empty()).collect();
     assert!(next.len() > 1, "{explanation:?}");
