@@ -19,7 +19,7 @@ use ruvector_cluster_security::{Https, Stream, Token};
 use socket2::SockRef;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpSocket;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -30,6 +30,9 @@ pub(super) const CONNECTIONS: usize = 1_100;
 const HTTP2_ONE_IN: usize = 138;
 /// The concurrent requests of such a connection, which is the nodes' limit.
 const STREAMS: usize = 200;
+/// In a secure cluster, the connections from this number on use TLS, and only they send a token. They suffice to fill any class, and
+/// a handshake for every connection would take seconds. They open last, so that the others don't evict them while they are idle.
+const FIRST_TLS: usize = 700;
 /// The pipelined requests of an HTTP/1.1 connection.
 const PIPELINE: usize = 8;
 /// A stalled body stops one byte short of one of these lengths. Most are just small enough to pass for ordinary ones.
@@ -39,10 +42,10 @@ const LARGE_ONE_IN: usize = 16;
 static PADDING: [u8; LARGE_STALLED_BYTES] = [b' '; LARGE_STALLED_BYTES];
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many of the first connections are opened at once.
+/// How many of the first connections are opened at once, and how many TLS handshakes run at once. With more, all would time out.
 const OPENING: usize = 32;
-/// How long that may take. The remaining clients connect while the others send.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the first connections may take. The remaining clients connect while the others send.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest pause before a client reconnects. With 600 refused clients, a node gets over 2,000 connections per second.
 const MAX_RECONNECT_MS: u64 = 500;
 
@@ -117,7 +120,11 @@ impl Generator {
         let (opened, has_opened) = oneshot::channel();
         let thread = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let clients = Arc::new(Clients { flood, counters: Counters::default() });
+            let clients = Arc::new(Clients {
+                flood,
+                counters: Counters::default(),
+                handshakes: Semaphore::new(OPENING),
+            });
             runtime.block_on(stopped.run_until_cancelled(clients.run(&addrs, opened)));
             // Dropping the runtime closes all connections.
             Ok(clients.counters.tally())
@@ -168,6 +175,7 @@ impl Counters {
 struct Clients {
     flood: Flood,
     counters: Counters,
+    handshakes: Semaphore,
 }
 
 impl Clients {
@@ -176,7 +184,7 @@ impl Clients {
         let deadline = Instant::now() + OPENING_TIMEOUT;
         let clients = (0..CONNECTIONS).flat_map(|number| addrs.iter().map(move |addr| (number, addr)));
         let connected: Vec<_> = futures::stream::iter(clients)
-            .map(async |(number, addr)| (number, addr, self.connect(addr, deadline).await))
+            .map(async |(number, addr)| (number, addr, self.connect(addr, number, deadline).await))
             .buffer_unordered(OPENING)
             .collect()
             .await;
@@ -194,20 +202,23 @@ impl Clients {
             // Both protocols end only with an error, and a flood expects those.
             match connection {
                 Ok(stream) if number.is_multiple_of(HTTP2_ONE_IN) => {
-                    drop(self.over_http2(stream, &addr).await)
+                    drop(self.over_http2(stream, &addr, self.token(number)).await)
                 }
                 Ok(stream) => drop(self.over_http1(stream, &addr, number).await),
                 Err(_) => {}
             }
             let pause_ms = rand::rng().random_range(0..MAX_RECONNECT_MS);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            connection = self.connect(&addr, Instant::now() + CONNECT_TIMEOUT).await;
+            connection = self.connect(&addr, number, Instant::now() + CONNECT_TIMEOUT).await;
         }
     }
 
-    async fn connect(&self, addr: &str, deadline: Instant) -> Result<Stream> {
+    async fn connect(&self, addr: &str, number: usize, deadline: Instant) -> Result<Stream> {
         let connecting = async {
-            if let Some(tls) = &self.flood.tls {
+            if let Some(tls) = self.flood.tls.as_ref()
+                && number >= FIRST_TLS
+            {
+                let _permit = self.handshakes.acquire().await?;
                 return anyhow::Ok(tls.connect(format!("https://{addr}").parse()?).await?);
             }
             let socket = TcpSocket::new_v4()?;
@@ -227,15 +238,19 @@ impl Clients {
         &self.flood.requests[number % self.flood.requests.len()]
     }
 
+    fn token(&self, number: usize) -> Option<&Token> {
+        if number >= FIRST_TLS { self.flood.token.as_ref() } else { None }
+    }
+
     /// Returns the head of a request for HTTP/1.1.
-    fn head(&self, request: &Request, addr: &str, body_bytes: usize) -> String {
-        let Request { method, target, accept, .. } = request;
+    fn head(&self, number: usize, addr: &str, body_bytes: usize) -> String {
+        let Request { method, target, accept, .. } = self.request(number);
         let mut head = format!("{method} {target} HTTP/1.1\r\nhost: {addr}\r\naccept: {accept}\r\n");
         if self.flood.tls.is_some() {
             // Claiming a data node's name must not raise a caller's class.
             head += &format!("{NODE_ID}: d1\r\n");
         }
-        if let Some(token) = &self.flood.token {
+        if let Some(token) = self.token(number) {
             head += &format!("authorization: Bearer {}\r\n", token.expose());
         }
         head + &format!("content-length: {body_bytes}\r\n\r\n")
@@ -246,7 +261,7 @@ impl Clients {
         let request = self.request(number);
         if self.flood.kind == Kind::Stalled {
             let length = if number % LARGE_ONE_IN == 1 { LARGE_STALLED_BYTES } else { STALLED_BYTES };
-            stream.write_all(self.head(request, addr, length).as_bytes()).await?;
+            stream.write_all(self.head(number, addr, length).as_bytes()).await?;
             stream.write_all(&PADDING[..length - 1]).await?;
             stream.flush().await?;
             // An early response doesn't free the connection: only the node's close does.
@@ -255,7 +270,7 @@ impl Clients {
             }
         }
         let depth = if self.flood.kind == Kind::Watches { 1 } else { PIPELINE };
-        let pipeline = (self.head(request, addr, request.body.len()) + &request.body).repeat(depth);
+        let pipeline = (self.head(number, addr, request.body.len()) + &request.body).repeat(depth);
         loop {
             stream.write_all(pipeline.as_bytes()).await?;
             stream.flush().await?;
@@ -288,7 +303,7 @@ impl Clients {
         Ok(())
     }
 
-    async fn over_http2(&self, stream: Stream, addr: &str) -> Result<()> {
+    async fn over_http2(&self, stream: Stream, addr: &str, token: Option<&Token>) -> Result<()> {
         let mut builder = h2::client::Builder::new();
         if self.flood.kind == Kind::Unread {
             // Flow control then blocks even the smallest response.
@@ -299,7 +314,7 @@ impl Clients {
             let sender = sender.clone();
             async move {
                 loop {
-                    if self.exchange(sender.clone(), addr, self.request(number)).await.is_err() {
+                    if self.exchange(sender.clone(), addr, self.request(number), token).await.is_err() {
                         tokio::time::sleep(Duration::from_millis(MAX_RECONNECT_MS)).await;
                     }
                 }
@@ -312,12 +327,18 @@ impl Clients {
     }
 
     /// Makes one request over HTTP/2.
-    async fn exchange(&self, sender: SendRequest<Bytes>, addr: &str, request: &Request) -> Result<()> {
+    async fn exchange(
+        &self,
+        sender: SendRequest<Bytes>,
+        addr: &str,
+        request: &Request,
+        token: Option<&Token>,
+    ) -> Result<()> {
         let mut head = http::Request::builder()
             .method(request.method.clone())
             .uri(format!("http://{addr}{}", request.target))
             .header("accept", request.accept);
-        if let Some(token) = &self.flood.token {
+        if let Some(token) = token {
             head = head.header("authorization", token.header());
         }
         let is_stalled = self.flood.kind == Kind::Stalled;
