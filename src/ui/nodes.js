@@ -126,7 +126,7 @@ function card(model, node, found) {
       h("span", "",
         copies > limit ? h("a", { href: nodeHref(node.id) }, `show all ${number(copies)} copies`) : count(copies, "copy", "copies"),
         node.size_bytes != null && ` · ${bytes(node.size_bytes)}`),
-      total && free != null ? h("span", "", `disk ${number(100 * (1 - free / total))}% full`) : null),
+      total && free != null ? h("span", "", `disk ${number(Math.floor((100 * (total - free)) / total))}% full`) : null),
     node.vectors != null && h("div", "muted small", count(node.vectors, "vector")),
     startProgress(node),
     node.intent === "draining" && drainProgress(node));
