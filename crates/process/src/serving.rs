@@ -20,7 +20,7 @@
 //! - Request handlers must finish within a bounded time, because a connection with a request in progress keeps its slot.
 //! - Handlers must not act on a partial body, because a connection may be evicted while its request is arriving.
 //! - Over HTTP/2, one unread response can get all requests of its connection evicted.
-//! - Accepting, TLS handshakes and refusals come before any class, so their CPU time is not divided.
+//! - Accepting and refusing take no turns, and the TLS handshakes of all classes wait in one queue.
 
 mod activity;
 mod admission;
@@ -179,6 +179,25 @@ impl Connection {
         polled
     }
 
+    /// Runs a TLS handshake in turns, so that a flood of new connections doesn't delay the requests on open ones.
+    async fn handshake(&self, stream: TcpStream, credentials: &Credentials) -> io::Result<(Stream, Peer)> {
+        let mut accepting = pin!(accept(stream, credentials));
+        let turns = &self.classes.handshakes;
+        let mut position = Position::default();
+        poll_fn(|context| {
+            let was_queued = self.activity.is_queued.load(Ordering::Relaxed);
+            ready!(self.activity.poll_turn(turns, &mut position, context));
+            if was_queued {
+                self.activity.note_progress();
+            }
+            let started = Instant::now();
+            let polled = accepting.as_mut().poll(context);
+            turns.charge(started);
+            polled
+        })
+        .await
+    }
+
     /// Returns whether an eviction still applies. The client may have made progress since.
     fn is_evictable(&self) -> bool {
         self.activity.is_dismissed() || !self.activity.has_request_in_progress()
@@ -335,7 +354,7 @@ async fn run(
         None => (Stream::Left(stream), None),
         Some(Tls::ForClients(credentials) | Tls::ForControlNodes(credentials)) => tokio::select! {
             // Boxed, or every connection's future would stay as large as the handshake state.
-            accepted = Box::pin(accept(stream, credentials)) => match accepted {
+            accepted = Box::pin(connection.handshake(stream, credentials)) => match accepted {
                 Ok((stream, peer)) => (stream, Some(peer)),
                 Err(error) => return tracing::trace!(%error, "connection closed before its first request"),
             },

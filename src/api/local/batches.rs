@@ -3,6 +3,7 @@
 //! Invariant: a request gets the result of a run that started after the request arrived.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
@@ -10,39 +11,49 @@ use ruvector_cluster_security::Class;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::pace::RateLimit;
 use crate::api::limits::in_class;
 
 /// A run may wait for seconds while there is no leader. A few callers should not wait for each other's runs then.
 const MAX_RUNNING: usize = 4;
+/// The time that is set aside for a run. Each calls the other control nodes, on Raft's threads, so a flood gets 50 per second.
+const COST_PER_RUN: Duration = Duration::from_millis(20);
+/// A burst of 20 runs starts at once.
+const ALLOWANCE: Duration = Duration::from_millis(400);
 
 type Run<T> = BoxFuture<'static, T>;
 
 /// The runs of one kind of work.
 pub(crate) struct Batches<T> {
     running: Arc<Semaphore>,
+    pace: Arc<RateLimit>,
     /// The run that has not started yet.
     next: Arc<Mutex<Option<WeakShared<Run<T>>>>>,
 }
 
 impl<T> Default for Batches<T> {
     fn default() -> Self {
-        Self { running: Arc::new(Semaphore::new(MAX_RUNNING)), next: Arc::default() }
+        let pace = Arc::new(RateLimit::new(ALLOWANCE, COST_PER_RUN));
+        Self { running: Arc::new(Semaphore::new(MAX_RUNNING)), pace, next: Arc::default() }
     }
 }
 
 impl<T: Clone + Send + Sync + 'static> Batches<T> {
-    /// Joins the next run, or schedules `work` as that. A run is a task of its own, in the operators' class, so that a flood of
-    /// readers can't delay it. It is cancelled once nobody waits for it.
+    /// Joins the next run, or schedules `work` as that. Since runs are few, they count as the cluster's own work, which no
+    /// flood delays. A run is cancelled once nobody waits for it.
     pub(crate) fn join(&self, work: Run<T>) -> impl Future<Output = T> + use<T> {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(run) = next.as_ref().and_then(WeakShared::upgrade) {
             return run;
         }
-        let (running, slot) = (self.running.clone(), self.next.clone());
+        let running = self.running.clone();
+        let pace = self.pace.clone();
+        let slot = self.next.clone();
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let _running = running.acquire().await;
+            pace.wait(COST_PER_RUN).await;
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            in_class(Class::Operator, work).await
+            in_class(Class::Cluster, work).await
         }));
         let finishing = async {
             match task.await.map_err(tokio::task::JoinError::try_into_panic) {

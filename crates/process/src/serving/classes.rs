@@ -42,6 +42,8 @@ pub struct Classes {
     accounts: [Account; 4],
     /// The read buffers of connections without a class.
     unclassified_bytes: AtomicUsize,
+    /// The CPU time of TLS handshakes, whose class is unknown.
+    pub(super) handshakes: Arc<Turns>,
     open: Mutex<BTreeMap<u64, Arc<Activity>>>,
     /// How many responses hold each large chunk, and the class that it counts against. A cached map thus counts once.
     chunks: Mutex<BTreeMap<ChunkId, (usize, Class)>>,
@@ -93,6 +95,7 @@ impl Classes {
             max_response_bytes: response_bytes,
             accounts: Class::ALL.map(account),
             unclassified_bytes: AtomicUsize::new(0),
+            handshakes: Turns::new(),
             open: Mutex::default(),
             chunks: Mutex::default(),
         })
