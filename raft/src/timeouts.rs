@@ -9,6 +9,7 @@
 mod policy;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +57,11 @@ impl Timeouts {
     pub(crate) fn disk_wait(&self) -> DiskWait<'_> {
         self.observe(Observation::DiskWaitBegan);
         DiskWait(self)
+    }
+
+    /// Returns when openraft last waited for the disk. During an election, that is to save a vote.
+    pub(crate) fn last_disk_wait(&self) -> Option<Range<Instant>> {
+        self.policy().last_disk_wait()
     }
 
     /// Returns how much longer a response may take if the member has to sync first.

@@ -35,6 +35,8 @@ const TEST_PAUSE: Duration = Duration::from_millis(1);
 const TEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Lets the other followers end their leases before the first pre-vote arrives.
 const FIRST_TURN_AFTER: Duration = Duration::from_millis(2);
+/// A rival may save its vote one save later than this node. Then its voters save theirs, and it saves its win. The fourth is a margin.
+const SAVES_UNTIL_WINNER_IS_HEARD: u32 = 4;
 
 /// Runs until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
@@ -115,7 +117,8 @@ async fn campaign(core: &Core, following: &Following) {
                 let is_on_time = Instant::now() < turn_ends;
                 // The trigger ignores the switch that keeps unfit voters from campaigning.
                 let is_fit = core.raft.runtime_config().is_elect_enabled();
-                if is_on_time && is_fit && core.raft.trigger().elect(true).await.is_err() {
+                let may_campaign = is_on_time && is_fit && !may_have_lost(core, began);
+                if may_campaign && core.raft.trigger().elect(true).await.is_err() {
                     return;
                 }
             }
@@ -123,6 +126,15 @@ async fn campaign(core: &Core, following: &Following) {
         }
         turn *= 2;
     }
+}
+
+/// Returns whether a rival may have won against this node's campaign, and not be heard yet. Its voters have no lease until they hear
+/// it, so they would grant a pre-vote. The higher term would depose the winner, and its leases would then hold up the next election.
+///
+/// The turns don't allow for disks that have only just become slow, so this uses the time that this node took to save its vote.
+fn may_have_lost(core: &Core, since: Instant) -> bool {
+    let Some(save) = core.links.timeouts.last_disk_wait() else { return false };
+    save.start >= since && save.end.elapsed() < (save.end - save.start) * SAVES_UNTIL_WINNER_IS_HEARD
 }
 
 /// Returns whether the old leader is still silent, or this node is a candidate that has not won.

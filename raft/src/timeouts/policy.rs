@@ -5,6 +5,7 @@
 //! either node waits for a CPU, so a starved machine counts as a slow link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -121,7 +122,9 @@ pub(super) struct Policy {
     /// The number of consecutive terms that ended before they were established.
     failed_elections: u32,
     disk_latency: Duration,
-    waits_for_disk: bool,
+    /// Since when openraft waits for the disk, if it does.
+    disk_wait_began: Option<Instant>,
+    last_disk_wait: Option<Range<Instant>>,
 }
 
 impl Policy {
@@ -139,7 +142,8 @@ impl Policy {
             pending_term: None,
             failed_elections: 0,
             disk_latency: Duration::ZERO,
-            waits_for_disk: false,
+            disk_wait_began: None,
+            last_disk_wait: None,
         }
     }
 
@@ -174,11 +178,13 @@ impl Policy {
                 link.latest = Some((round_trip?, now));
             }
             Observation::Disks { latency } => self.disk_latency = latency,
-            Observation::DiskWaitBegan => self.waits_for_disk = true,
-            Observation::DiskWaitEnded => self.waits_for_disk = false,
+            Observation::DiskWaitBegan => self.disk_wait_began = Some(now),
+            Observation::DiskWaitEnded => {
+                self.last_disk_wait = self.disk_wait_began.take().map(|began| began..now)
+            }
         }
         self.for_network = self.network_timeout(now);
-        let timeout = if self.waits_for_disk {
+        let timeout = if self.disk_wait_began.is_some() {
             self.configured.saturating_mul(DISK_WAIT_STRETCH)
         } else if self.pending_term.is_some() {
             self.for_network.max(self.disk_allowance())
@@ -192,6 +198,10 @@ impl Policy {
 
     pub(super) fn disk_allowance(&self) -> Duration {
         self.disk_latency * SYNCS_PER_TIMEOUT
+    }
+
+    pub(super) fn last_disk_wait(&self) -> Option<Range<Instant>> {
+        self.last_disk_wait.clone()
     }
 
     pub(super) fn lease(&self) -> Duration {
