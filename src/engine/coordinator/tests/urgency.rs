@@ -317,6 +317,7 @@ fn end_of_a_maintenance_cancels_its_queued_handovers() {
 #[test]
 fn rebuilds_run_to_their_end_if_the_node_fails_again() {
     let mut world = World::with_large_shards(9, 6);
+    let copies = world.metadata.copies_of(&id("d0"));
     world.hold_transfers(true);
     for _ in 0..2 {
         lose(&mut world, "d0");
@@ -324,7 +325,7 @@ fn rebuilds_run_to_their_end_if_the_node_fails_again() {
         world.run_ms(3_000);
     }
     let rebuilds = world.transfers().into_iter().filter(|row| row.from == Some(id("d0")));
-    assert_eq!(rebuilds.count() as u64, world.metadata.copies_of(&id("d0")));
+    assert_eq!(rebuilds.count() as u64, copies);
 }
 
 #[test]
