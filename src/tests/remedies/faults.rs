@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    CopyFault, FailingCopy, HeartbeatRequest, MemoryReport, NodeAddr, Report, SET_BACK, SlowPeer,
+    CopyFault, FailingCopy, HeartbeatRequest, Intent, MemoryReport, NodeAddr, Report, SET_BACK, SlowPeer,
     SuspectedNode, Symptom, Trouble, UnreachableNode,
 };
 use serde_json::{Value, json};
@@ -234,9 +234,11 @@ impl Scene {
         self.data().edit = with_full_disk;
     }
 
+    /// Fills the disks of the nodes that take copies.
     pub(super) fn fill_disks(&mut self) {
-        for name in NODES {
-            self.world.nodes.get_mut(&id(name)).unwrap().edit = with_full_disk;
+        let open = self.world.metadata.nodes().filter(|row| row.intent == Intent::Schedulable);
+        for row in open {
+            self.world.nodes.get_mut(&row.id).unwrap().edit = with_full_disk;
         }
     }
 

@@ -110,7 +110,7 @@ async fn settings_and_maintenance_name_the_collections_and_their_commands_work()
 
     // No decision is behind this shortage, so the advice is a lower factor.
     world.nodes[1].kill();
-    world.until("health", 3, &["[shards_degraded]", "lower the factor"]).await;
+    world.until("health", 3, &["[nodes_down]", "lower the factor with `collections set docs"]).await;
     world.run_quoted("shards_degraded", "--yes").await;
     assert_eq!(world.json("collections show docs").await["replication_factor"], 1);
 }
