@@ -182,6 +182,11 @@ impl Rig {
         let own = (1..=CLIENTS).flat_map(|n| keys::own(shards, 1, n));
         let shared =
             if cell.kind == Kind::Split { keys::shared_for_splits(shards) } else { keys::shared(shards, 2) };
+        let mut keys: Vec<PlacedKey> = shared.into_iter().chain(own).collect();
+        // A fault of a disk hits the next write, which must be one of the cell's shard.
+        if waits_for_handovers(cell) {
+            keys.retain(|key| key.shard == SHARDS.0);
+        }
         let data = ClientParts {
             net: world.net.clone(),
             control: control_addresses(&world.plan),
@@ -199,7 +204,7 @@ impl Rig {
             monitor: Monitor::new(world),
             looks: 0,
             data,
-            keys: shared.into_iter().chain(own).collect(),
+            keys,
             clients: Vec::new(),
         }
     }
