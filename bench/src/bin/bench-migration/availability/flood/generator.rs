@@ -113,7 +113,7 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    /// Opens the connections to each of `addrs`, and returns when the clients begin to send.
+    /// Opens the connections to each of `addrs`, and returns when all clients have begun to send.
     pub(super) async fn start(flood: Flood, addrs: Vec<String>) -> Result<Self> {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
@@ -192,7 +192,9 @@ impl Clients {
         for (number, addr, connection) in connected {
             tasks.spawn(self.clone().run_client(number, addr.clone(), connection));
         }
-        if opened.send(()).is_ok() {
+        // Tasks start in order, so each client has begun to send once this one has run.
+        let has_begun = tokio::spawn(async {}).await.is_ok();
+        if has_begun && opened.send(()).is_ok() {
             tasks.join_all().await;
         }
     }
