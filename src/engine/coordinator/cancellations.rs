@@ -52,9 +52,13 @@ fn is_nearly_done(leader_view: &LeaderView, row: &MigrationRow, now: Now) -> boo
             let idle_ms = progress.idle_ms(now.boot_ms);
             let Some(done) = progress.bytes_done else { return idle_ms < REPORTED_MS };
             let Some(total) = progress.bytes_total else { return false };
+            // A target that doesn't know the total reports what it has. One that builds its index has no estimate either.
+            if done >= total {
+                return false;
+            }
             // The estimate is as old as the last progress, so a transfer that stalls near its end is cancelled after all.
             let ends_soon = progress.eta_ms().is_some_and(|ms| ms.saturating_add(idle_ms) <= NEARLY_DONE_MS);
-            total.saturating_sub(done) <= total / PARTS && ends_soon
+            total - done <= total / PARTS && ends_soon
         }),
         Phase::Admitting | Phase::HandingOver | Phase::Done | Phase::Aborted => true,
     }

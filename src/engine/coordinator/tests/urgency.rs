@@ -151,7 +151,8 @@ fn drain_leaves_the_nodes_of_a_rebuild_although_slots_are_free() {
 
 #[test]
 fn only_a_transfer_that_is_nearly_done_keeps_its_slot() {
-    for (percent, percent_s, is_kept) in [(95, 1, true), (50, 1, false), (95, 600, false)] {
+    // An attached server always reports 100%, since it knows no total.
+    for (percent, percent_s, is_kept) in [(95, 1, true), (50, 1, false), (95, 600, false), (100, 1, false)] {
         let mut world = draining(0);
         let drain = running(&world).remove(0);
         report_progress(&mut world, drain.id, percent, percent_s);
