@@ -35,8 +35,19 @@ const PARTS: u64 = 10;
 /// Twice the default `down_grace_ms`, which a lost copy has already waited.
 const NEARLY_DONE_MS: u64 = 60_000;
 
-/// Returns the cancellations of the coordinator's migrations whose reason has ended. They need no plan, and ignore a pause.
-pub(super) fn plan_obsolete(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+/// Returns the cancellations that must precede the next plan. A plan takes the results of all migrations for granted. So it would
+/// balance against an obsolete one, and give away the slots that a blocked shard needs most.
+pub(super) fn plan_cancellations(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+    let obsolete = plan_obsolete(metadata, leader_view, now);
+    // In a pause, nothing would take the place of a transfer that yields.
+    if !obsolete.is_empty() || metadata.paused() {
+        return obsolete;
+    }
+    Preemption::new(metadata, leader_view, now).free_shards()
+}
+
+/// Returns the cancellations of the coordinator's migrations whose reason has ended.
+fn plan_obsolete(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
     let review = Review::new(metadata, leader_view, now.log_ms(metadata));
     let is_obsolete = |row: &&MigrationRow| {
         !row.by_operator && !is_nearly_done(leader_view, row, now) && review.is_obsolete(row)
@@ -165,7 +176,7 @@ impl<'a> Preemption<'a> {
 
     /// Cancels the transfers whose own shard needs something more urgent. The next plan has that step. This may plan each of
     /// those shards, so it is too slow for a backlog.
-    pub(super) fn free_shards(&mut self) {
+    fn free_shards(mut self) -> Vec<Change> {
         for candidate in self.candidates.clone() {
             if candidate.yields < MAX_OWN_YIELDS
                 && let Some(ahead) = self.review.blocked_step(candidate.row, candidate.urgency)
@@ -173,6 +184,7 @@ impl<'a> Preemption<'a> {
                 self.yield_to(candidate, ahead);
             }
         }
+        self.changes
     }
 
     /// Cancels the less urgent transfers that share the sender, the target or the bandwidth limit with `urgent`.

@@ -17,7 +17,7 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::batches::batches;
 use super::brought;
-use super::cancellations::plan_obsolete;
+use super::cancellations::plan_cancellations;
 use super::maintenance::plan_grants;
 use super::moves::{Backlog, migrations};
 use super::routine::{self, Observed};
@@ -96,13 +96,10 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
             Lane::Background => {
                 changes.extend(intents(metadata, leader_view, now.log_ms(metadata)));
                 changes.extend(strays(metadata, leader_view));
-                let obsolete = plan_obsolete(metadata, leader_view, now);
-                // A plan takes the results of all migrations for granted, so it would balance against the obsolete ones.
-                let moves = if obsolete.is_empty() {
-                    planned_changes(metadata, leader_view, now, &mut decision)
-                } else {
-                    obsolete
-                };
+                let mut moves = plan_cancellations(metadata, leader_view, now);
+                if moves.is_empty() {
+                    moves = planned_changes(metadata, leader_view, now, &mut decision);
+                }
                 changes.extend(except_changed(metadata, &changes, moves));
                 decision
                     .commands

@@ -13,6 +13,8 @@ use crate::engine::placement::{Room, Urgency};
 #[derive(Clone)]
 pub(super) struct Dispatch<'a> {
     metadata: &'a Metadata,
+    leader_view: &'a LeaderView,
+    now: Now,
     slots: Slots<'a>,
     room: Room<'a>,
     queued: Vec<(&'a Move, Parties<'a>)>,
@@ -22,6 +24,8 @@ impl<'a> Dispatch<'a> {
     pub(super) fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         Self {
             metadata,
+            leader_view,
+            now,
             slots: Slots::wanted(metadata, leader_view, now),
             room: Room::of(metadata, leader_view, metadata.policy()),
             queued: Vec::new(),
@@ -62,9 +66,9 @@ impl<'a> Dispatch<'a> {
     }
 
     /// Returns the cancellations of the transfers that yield, and then the new migrations.
-    pub(super) fn into_changes(self, preemption: Preemption<'a>) -> Vec<Change> {
+    pub(super) fn into_changes(self) -> Vec<Change> {
         let queued: Vec<Parties<'a>> = self.queued.iter().map(|(_, parties)| *parties).collect();
-        let mut changes = preemption.into_changes(&queued);
+        let mut changes = Preemption::new(self.metadata, self.leader_view, self.now).into_changes(&queued);
         for (step, parties) in self.queued {
             changes.push(Change::Migrate(NewMigration {
                 shard: step.shard,

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, Move};
 
-use super::cancellations::Preemption;
 use super::dispatch::Dispatch;
 use super::splits::is_dividing;
 use crate::engine::leader_view::{Effect, LeaderView, Need, Now, Scope};
@@ -111,7 +110,7 @@ impl Backlog {
                 done.insert(step.shard);
             }
         }
-        let changes = dispatch.into_changes(Preemption::new(metadata, leader_view, now));
+        let changes = dispatch.into_changes();
         self.moves.retain(|step| !done.contains(&step.shard));
         changes
     }
@@ -187,9 +186,7 @@ pub(super) fn migrations(
         }
     }
     balance_load(&mut dispatch, for_load, is_free);
-    let mut preemption = Preemption::new(metadata, leader_view, now);
-    preemption.free_shards();
-    dispatch.into_changes(preemption)
+    dispatch.into_changes()
 }
 
 /// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old

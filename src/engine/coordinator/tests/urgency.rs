@@ -196,6 +196,18 @@ fn drain_yields_to_the_rebuild_of_its_own_shard() {
 }
 
 #[test]
+fn largest_lost_copy_is_rebuilt_first_although_a_drain_was_moving_its_shard() {
+    let mut world = draining(0);
+    let drain = running(&world).remove(0);
+    *world.sizes.get_mut(&drain.shard).unwrap() *= 4;
+    let lost = other_replica(&world, &drain);
+    lose(&mut world, lost.as_str());
+    let rebuilds = running(&world);
+    assert_eq!(urgencies(&rebuilds), [Urgency::Rebuild; 2]);
+    assert!(rebuilds.iter().any(|row| row.shard == drain.shard), "{rebuilds:?}");
+}
+
+#[test]
 fn missing_copy_is_added_before_the_shards_drained_copy_moves() {
     let mut world = World::with_large_shards(6, 1);
     world.hold_transfers(true);
