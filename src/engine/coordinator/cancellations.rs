@@ -55,13 +55,15 @@ fn plan_obsolete(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec
     metadata.live_migrations().filter(is_obsolete).map(|row| cancel(row, Step::obsolete())).collect()
 }
 
-/// A transfer counts as nearly done until this leader could know better.
+/// A transfer of an earlier leader counts as nearly done until this one could know better.
 fn is_nearly_done(leader_view: &LeaderView, row: &MigrationRow, now: Now) -> bool {
     match row.phase {
         Phase::Queued | Phase::Preparing => false,
         Phase::Copying => leader_view.progress.get(&row.id).is_none_or(|progress| {
             let idle_ms = progress.idle_ms(now.boot_ms);
-            let Some(done) = progress.bytes_done else { return idle_ms < REPORTED_MS };
+            let Some(done) = progress.bytes_done else {
+                return progress.is_inherited && idle_ms < REPORTED_MS;
+            };
             let Some(total) = progress.bytes_total else { return false };
             // A target that doesn't know the total reports what it has. One that builds its index has no estimate either.
             if done >= total {

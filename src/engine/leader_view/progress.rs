@@ -25,6 +25,8 @@ pub struct Progress {
     pub bytes_per_s: u64,
     /// The boot clock time at which any of these fields last changed.
     pub changed_boot_ms: u64,
+    /// Whether it was already copying when this leader first saw it.
+    pub is_inherited: bool,
 }
 
 impl Progress {
@@ -69,6 +71,7 @@ impl LeaderView {
                 bytes_total: known.and_then(|known| known.bytes_total),
                 bytes_per_s: known.map_or(0, |known| known.bytes_per_s),
                 changed_boot_ms: boot_ms,
+                is_inherited: known.is_none() && row.phase == Phase::Copying,
             };
             let known = self.progress.get(&row.id);
             if known.is_none_or(|known| known.phase != row.phase || known.updated_ms != row.updated_ms) {
@@ -90,6 +93,7 @@ mod tests {
             bytes_total: None,
             bytes_per_s: 0,
             changed_boot_ms: 1_000,
+            is_inherited: false,
         }
     }
 
