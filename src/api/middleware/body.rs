@@ -10,6 +10,7 @@ use axum::body::{Body, HttpBody};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, StatusCode, header};
 use http_body_util::BodyExt;
+use ruvector_cluster_process::serving::SMALL_BODY_BYTES;
 use ruvector_cluster_protocol::{BodyError, decode_json_body};
 
 use crate::api::error::{ErrorCode, HttpError};
@@ -77,8 +78,9 @@ impl RequestBody {
                 format!("the body did not arrive within {within_s} s; nothing was done"),
             )
         };
-        let received =
-            tokio::time::timeout(BODY_WITHIN, self.receive(limit, reservation)).await.map_err(too_slow)??;
+        let received = tokio::time::timeout(BODY_WITHIN, self.receive(announced, limit, reservation))
+            .await
+            .map_err(too_slow)??;
         decode_json_body(headers, received, limit, |bytes| reservation.grow(bytes).is_ok()).map_err(|error| {
             let code = match error {
                 BodyError::TooLarge(_) => ErrorCode::TooLarge,
@@ -89,7 +91,12 @@ impl RequestBody {
         })
     }
 
-    async fn receive(&mut self, limit: usize, reservation: &mut Reservation) -> Result<Bytes, HttpError> {
+    async fn receive(
+        &mut self,
+        announced: Option<usize>,
+        limit: usize,
+        reservation: &mut Reservation,
+    ) -> Result<Bytes, HttpError> {
         let mut received = BytesMut::new();
         while let Some(chunk) = self.next_chunk().await {
             let chunk = chunk.map_err(|_| HttpError::malformed("the body is truncated"))?;
@@ -100,6 +107,10 @@ impl RequestBody {
             // Most bodies arrive in one chunk, which needs no copy.
             if received.is_empty() && self.progress == Progress::Complete {
                 return Ok(chunk);
+            }
+            // The request's class has counted this much. A buffer that doubles would take up to twice that.
+            if received.capacity() == 0 {
+                received.reserve(announced.unwrap_or(SMALL_BODY_BYTES).min(SMALL_BODY_BYTES));
             }
             received.extend_from_slice(&chunk);
         }
