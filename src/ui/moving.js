@@ -30,7 +30,12 @@ export function drainProgress({ id, drain }) {
 }
 
 /** Whether health advises the node's undrain. The page then doesn't offer its removal. @param {Model} model @param {DataNode} node */
-export const isNeeded = (model, { id }) => model.status?.health.reasons.some(({ remedy }) => remedy === nodeCommand("undrain", id));
+export function isNeeded(model, { id }) {
+  const undrain = nodeCommand("undrain", id);
+  // If the remedy is for another decision, the advice quotes the undrain, without the program's name.
+  const quoted = `\`${undrain.replace("ruvector-cluster ", "")}\``;
+  return model.status?.health.reasons.some(({ remedy, advice }) => remedy === undrain || advice?.includes(quoted));
+}
 
 /** @param {Model} model @param {DataNode} node */
 function drainRow(model, node) {

@@ -162,18 +162,23 @@ test("a drain from begin to end", async (t) => {
   await page.locator(card("d4")).waitFor({ state: "detached" });
 });
 
-test("a drained node is not offered for removal while health advises its undrain", async (t) => {
-  const status = await cluster.ask("GET", "status");
-  status.health.reasons = [{ code: "shards_degraded", status: "degraded", detail: "", advice: "", remedy: "ruvector-cluster nodes undrain d1" }];
-  const listed = await cluster.ask("GET", "nodes");
-  listed.nodes.find(({ id }) => id === "d1").intent = "drained";
-  const page = await openPage(t, home(), async (page) => {
-    await page.route(/v1\/status/, (route) => route.fulfill({ json: status }));
-    await page.route(/v1\/nodes(\?|$)/, (route) => route.fulfill({ json: listed }));
+for (const [field, reason] of Object.entries({
+  remedy: { advice: "", remedy: "ruvector-cluster nodes undrain d1" },
+  advice: { advice: "To undo that, run `nodes undrain d1`. Unless the pause is still needed:", remedy: "ruvector-cluster rebalance resume" },
+})) {
+  test(`a drained node is not offered for removal while the ${field} has its undrain`, async (t) => {
+    const status = await cluster.ask("GET", "status");
+    status.health.reasons = [{ code: "shards_degraded", status: "degraded", detail: "", ...reason }];
+    const listed = await cluster.ask("GET", "nodes");
+    listed.nodes.find(({ id }) => id === "d1").intent = "drained";
+    const page = await openPage(t, home(), async (page) => {
+      await page.route(/v1\/status/, (route) => route.fulfill({ json: status }));
+      await page.route(/v1\/nodes(\?|$)/, (route) => route.fulfill({ json: listed }));
+    });
+    await shows(page, "#moving", /nodes undrain d1/);
+    assert.equal(await page.locator("#moving code", { hasText: "remove" }).count(), 0);
   });
-  await shows(page, "#moving", /nodes undrain d1/);
-  assert.equal(await page.locator("#moving code", { hasText: "remove" }).count(), 0);
-});
+}
 
 test("a migration shows its bytes and the time left", async (t) => {
   // Real copies of this size are done between two polls.

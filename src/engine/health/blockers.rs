@@ -18,6 +18,8 @@ use crate::engine::text::MAX_NAMED;
 
 /// What keeps copies from moving to other nodes. It must be fixed first, since a remedy that moves copies can't work until then.
 pub(super) enum Blocker<'a> {
+    /// Has the decision that would still block the copies after a resume, if there is one.
+    Paused(Option<Decision<'a>>),
     Decided(Decision<'a>),
     /// Enough nodes could take copies under a higher watermark.
     Watermark,
@@ -25,8 +27,19 @@ pub(super) enum Blocker<'a> {
 }
 
 impl<'a> Blocker<'a> {
-    pub(super) fn decision(self) -> Option<Decision<'a>> {
+    /// Returns the decisions that the operator has to undo, in that order.
+    pub(super) fn decisions(self) -> Vec<Decision<'a>> {
         match self {
+            Self::Paused(next) => [Decision::Pause].into_iter().chain(next).collect(),
+            Self::Decided(decision) => vec![decision],
+            Self::Watermark | Self::TooFewNodes(_) => Vec::new(),
+        }
+    }
+
+    /// Returns the first of those decisions.
+    fn decision(self) -> Option<Decision<'a>> {
+        match self {
+            Self::Paused(_) => Some(Decision::Pause),
             Self::Decided(decision) => Some(decision),
             Self::Watermark | Self::TooFewNodes(_) => None,
         }
@@ -35,7 +48,7 @@ impl<'a> Blocker<'a> {
     /// Blockers with a lower rank are reported first. Rules are meant to last, unlike the operator's other decisions.
     fn rank(&self) -> u8 {
         match self {
-            Self::Decided(Decision::Pause | Decision::Maintenance(_)) => 0,
+            Self::Paused(_) | Self::Decided(Decision::Pause | Decision::Maintenance(_)) => 0,
             Self::Decided(Decision::Drain(_)) => 1,
             Self::Watermark => 2,
             Self::Decided(Decision::Rules(..)) => 3,
@@ -77,16 +90,18 @@ impl<'a> Blockers<'a> {
                 *fewest = kept;
             }
         }
-        if self.state.paused() && !neediest.is_empty() {
-            return Some(Blocker::Decided(Decision::Pause));
-        }
+        let is_paused = self.state.paused() && !neediest.is_empty();
         let blockers = neediest.into_iter().filter_map(|(id, kept)| {
             let row = self.state.collection(id)?;
             let missing = self.targets.missing(&row).saturating_sub(kept.len());
             let may_take = |node: &NodeRow| !kept.contains(&&node.id) && !leaving.contains(&node.id);
             (missing > 0).then(|| self.of_shortage(&row, missing, may_take))
         });
-        blockers.min_by_key(Blocker::rank)
+        let shortage = blockers.min_by_key(Blocker::rank);
+        if is_paused {
+            return Some(Blocker::Paused(shortage.and_then(Blocker::decision)));
+        }
+        shortage
     }
 
     /// Returns what keeps the copies on `nodes` from moving to other nodes.
@@ -172,9 +187,9 @@ impl Issue {
                     Remedy::Drain(nodes),
                 )
             }
-            Some(Blocker::Decided(decision)) => {
+            Some(blocker @ (Blocker::Paused(_) | Blocker::Decided(_))) => {
                 let first = format!("{first}. If that is not possible, their copies must move.");
-                self.held_by(state, &first, Some(decision))
+                self.held_by(state, &first, blocker.decisions())
             }
             Some(Blocker::Watermark) => self.remedy(
                 &format!(

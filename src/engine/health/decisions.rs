@@ -115,10 +115,24 @@ impl<'a> Decision<'a> {
 }
 
 impl Issue {
-    /// Replaces the remedy, since it can't work while the decision lasts. `first` is what the operator can do regardless, as
-    /// whole sentences. It may be empty.
-    pub(super) fn held_by(mut self, state: &Metadata, first: &str, decision: Option<Decision<'_>>) -> Self {
-        let Some(decision) = decision else { return self };
+    /// Replaces the remedy, since it can't work while one of the decisions lasts. The new remedy is for the first decision, and
+    /// the advice quotes the commands for the others. `first` is what the operator can do regardless, as whole sentences. It may
+    /// be empty.
+    pub(super) fn held_by<'a>(
+        mut self,
+        state: &Metadata,
+        first: &str,
+        decisions: impl IntoIterator<Item = Decision<'a>>,
+    ) -> Self {
+        let mut decisions = decisions.into_iter();
+        let Some(decision) = decisions.next() else { return self };
+        let mut first = first.to_owned();
+        for other in decisions {
+            first += &format!(" {}.", other.with_undo(state));
+            if let Decision::Maintenance(node) = other {
+                self.named_maintenance = Some(node.id.clone());
+            }
+        }
         let undo_if = |condition| (format!("{}. {condition}", decision.describe(state)), decision.undo());
         let keep_and = |advice, remedy| (format!("{}. {advice}", decision.with_undo(state)), remedy);
         let (advice, remedy) = match &decision {

@@ -235,13 +235,14 @@ pub(super) fn stalled(
     if !stuck_shards(state, leader_view, node).is_empty() {
         return Some(finding);
     }
-    let decision = blockers.of_nodes(std::slice::from_ref(node)).and_then(Blocker::decision);
+    let mut decisions =
+        blockers.of_nodes(std::slice::from_ref(node)).map(Blocker::decisions).unwrap_or_default();
     // If two drains hold each other up, only one has to be cancelled.
-    if matches!(decision, Some(Decision::Drain(other)) if other.intent == Intent::Draining && other.id > *node)
-    {
-        return Some(finding);
-    }
-    Some(finding.held_by(state, "", decision))
+    decisions.retain(|decision| match decision {
+        Decision::Drain(other) => other.intent != Intent::Draining || other.id <= *node,
+        _ => true,
+    });
+    Some(finding.held_by(state, "", decisions))
 }
 
 /// Reports the live nodes that take no copies, although no operator has drained their stores. `nodes_down` has the others.

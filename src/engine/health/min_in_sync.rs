@@ -53,9 +53,9 @@ pub(super) fn below(blockers: &Blockers<'_>) -> Option<Issue> {
     let needs_new_copy = |row: &&ShardRow| {
         row.full_copies().filter(|node| state.is_alive(node)).count() < state.min_in_sync_of(row.id) as usize
     };
-    let decision =
-        blockers.of_shards(unplanned.iter().copied().filter(needs_new_copy), &[]).and_then(Blocker::decision);
-    let or_add = if unplanned.is_empty() || decision.is_some() { "" } else { ", or add data nodes" };
+    let blocker = blockers.of_shards(unplanned.iter().copied().filter(needs_new_copy), &[]);
+    let decisions = blocker.map(Blocker::decisions).unwrap_or_default();
+    let or_add = if unplanned.is_empty() || !decisions.is_empty() { "" } else { ", or add data nodes" };
     let advice = format!(
         "Bring their other nodes back{or_add}. Writes resume once the copies have caught up. \
          `{lower}` accepts writes now, on fewer disks, at the risk of losing them: restore the setting afterwards.{}",
@@ -63,7 +63,7 @@ pub(super) fn below(blockers: &Blockers<'_>) -> Option<Issue> {
     );
     let finding = Issue::new(Code::BelowMinInSync, Unavailable, detail);
     let finding = finding.remedy(&format!("{advice} To see the first shard"), Remedy::ExplainShard(first));
-    Some(finding.held_by(state, &advice, decision))
+    Some(finding.held_by(state, &advice, decisions))
 }
 
 /// Returns sentences on the shards for which no new data node helps, the first preceded by a space.

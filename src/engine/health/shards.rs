@@ -150,8 +150,8 @@ fn degraded(blockers: &Blockers<'_>, affected: &Affected<'_>) -> Option<Issue> {
         return Some(finding.remedy(advice, Remedy::WaitUntilHealthy));
     };
     Some(match blockers.of_shards(unplanned(), &[]) {
-        Some(Blocker::Decided(decision)) => {
-            finding.held_by(state, "The missing copies can't be rebuilt now.", Some(decision))
+        Some(blocker @ (Blocker::Paused(_) | Blocker::Decided(_))) => {
+            finding.held_by(state, "The missing copies can't be rebuilt now.", blocker.decisions())
         }
         Some(Blocker::Watermark) => {
             let advice =

@@ -285,6 +285,23 @@ fn decision_that_blocks_a_rebuild_is_undone_first() {
 }
 
 #[test]
+fn pause_does_not_hide_another_decision_that_blocks_a_rebuild() {
+    for decision in [Decision::Maintenance, Decision::Drain] {
+        let mut scene = Scene::with_copies(Kind::Replicating, 3);
+        scene.decide(decision);
+        scene.kill_while_paused();
+        // The dashboard looks for the quoted command.
+        let quoted = format!("`{}`", decision.undo());
+        for code in [Code::NodesDown, Code::ShardsDegraded] {
+            scene.assert_advises(code, &[&quoted, "ruvector-cluster rebalance resume"]);
+        }
+        assert!(scene.undo_if_advised());
+        scene.run("rebalance resume");
+        scene.until("the rebuild", |scene| scene.finding(Code::ShardsDegraded).is_none());
+    }
+}
+
+#[test]
 fn drained_node_that_could_take_no_copies_is_not_offered() {
     let faults: [fn(&mut Scene); 3] = [
         |scene| scene.world.kill(SPARE),

@@ -198,8 +198,8 @@ fn misplaced(blockers: &Blockers<'_>) -> Option<Issue> {
     let detail = format!("copies that violate their collection's placement rules: {}", some(texts));
     let finding = Issue::new(Code::CopiesMisplaced, Healthy, detail).about(nodes);
     let advice = "Each copy stays until an eligible node has replaced it. To see when the first one moves";
-    let decision = blockers.of_shards(state.shard(first), &[]).and_then(Blocker::decision);
-    Some(finding.remedy(advice, Remedy::ExplainShard(first)).held_by(state, "", decision))
+    let decisions = blockers.of_shards(state.shard(first), &[]).map(Blocker::decisions).unwrap_or_default();
+    Some(finding.remedy(advice, Remedy::ExplainShard(first)).held_by(state, "", decisions))
 }
 
 fn creating(state: &Metadata) -> Option<Issue> {
