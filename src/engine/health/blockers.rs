@@ -45,14 +45,16 @@ impl<'a> Blocker<'a> {
         }
     }
 
-    /// Blockers with a lower rank are reported first. Rules are meant to last, unlike the operator's other decisions.
+    /// Blockers with a lower rank are reported first. Capacities and rules are meant to last, unlike the other decisions.
     fn rank(&self) -> u8 {
         match self {
-            Self::Paused(_) | Self::Decided(Decision::Pause | Decision::Maintenance(_)) => 0,
+            Self::Paused(_)
+            | Self::Decided(Decision::Pause | Decision::BalancingOff | Decision::Maintenance(_)) => 0,
             Self::Decided(Decision::Drain(_)) => 1,
             Self::Watermark => 2,
-            Self::Decided(Decision::Rules(..)) => 3,
-            Self::TooFewNodes(_) => 4,
+            Self::Decided(Decision::NoCapacity(_)) => 3,
+            Self::Decided(Decision::Rules(..)) => 4,
+            Self::TooFewNodes(_) => 5,
         }
     }
 }
@@ -155,11 +157,11 @@ impl<'a> Blockers<'a> {
 }
 
 impl Issue {
-    /// For a finding that advises more nodes: first names a drain or maintenance that keeps a node from taking copies.
+    /// For a finding that advises more nodes: first names a drain, maintenance or capacity that keeps a node from taking copies.
     pub(super) fn or_closed_node(mut self, state: &Metadata, view: &LeaderView) -> Self {
         let targets = Targets::count(state, view);
         let blockers = Blockers::new(state, &targets, &[]);
-        let is_closed = |node: &NodeRow| node.intent != Intent::Schedulable;
+        let is_closed = |node: &NodeRow| node.intent != Intent::Schedulable || node.capacity.0 == 0;
         if let Some(decision) =
             collections::in_use(state).find_map(|row| blockers.closed_node(&row, is_closed))
         {

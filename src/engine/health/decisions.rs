@@ -1,4 +1,5 @@
-//! Connects problems to the operator's own decisions: a pause, a maintenance, a drain, or a placement rule.
+//! Connects problems to the operator's own decisions: a pause, a maintenance, a drain, a capacity of 0, a placement rule, or
+//! disabled balancing.
 //!
 //! A diagnosis first asks whether such a decision causes its problem or blocks the repair. If so, its advice names the decision,
 //! its end, and the command that undoes it. A finding either is [held by](Issue::held_by) the decision, which replaces its
@@ -44,6 +45,10 @@ pub(super) enum Decision<'a> {
     Pause,
     Maintenance(&'a NodeRow),
     Drain(&'a NodeRow),
+    /// The node's capacity is 0.
+    NoCapacity(&'a NodeRow),
+    /// The policy has `enabled=false`. That stops the moves off full nodes, but no rebuild or drain.
+    BalancingOff,
     /// The collection's rules exclude the node.
     Rules(Arc<CollectionRow>, &'a NodeRow),
 }
@@ -53,21 +58,22 @@ impl<'a> Decision<'a> {
         state.paused().then_some(Self::Pause)
     }
 
-    /// Returns the maintenance or drain without which the node could take copies, now or after its planned return.
+    /// Returns the maintenance, drain or capacity that keeps the node from taking copies, now or after its planned return.
     fn closing(state: &Metadata, node: &'a NodeRow) -> Option<Self> {
-        if node.capacity.0 == 0 {
-            return None;
-        }
         // The machine of a removed node may be about to be deleted.
         let was_removed = || state.nodes_with_notice(DrainNotice::Removed).any(|other| *other == node.id);
         match node.intent {
-            Intent::Schedulable => None,
+            Intent::Schedulable => Self::no_capacity(node),
             // A node that waits behind others takes the copies that no other node can.
-            Intent::Maintenance if state.is_standby(&node.id) && !node.is_down() => None,
+            Intent::Maintenance if state.is_standby(&node.id) && !node.is_down() => Self::no_capacity(node),
             Intent::Maintenance => Some(Self::Maintenance(node)),
             Intent::Draining | Intent::Drained if node.is_down() || was_removed() => None,
             Intent::Draining | Intent::Drained => Some(Self::Drain(node)),
         }
+    }
+
+    fn no_capacity(node: &'a NodeRow) -> Option<Self> {
+        (node.capacity.0 == 0 && !node.is_down()).then_some(Self::NoCapacity(node))
     }
 
     /// Like [`Decision::closing`], for the copies of one collection. Its rules count too.
@@ -93,6 +99,12 @@ impl<'a> Decision<'a> {
                 let intent = if node.intent == Intent::Drained { "drained" } else { "draining" };
                 format!("{} is {intent}, so it takes no copies until you undrain it", node.id)
             }
+            Self::NoCapacity(node) => {
+                format!("{} has capacity 0, so it takes no copies until you raise that", node.id)
+            }
+            Self::BalancingOff => {
+                "Balancing is off, so no copies move off full nodes until you enable it".to_owned()
+            }
             Self::Rules(row, node) => {
                 format!("The placement rules of {} exclude {} until you change them", label(row), node.id)
             }
@@ -104,6 +116,8 @@ impl<'a> Decision<'a> {
             Self::Pause => Remedy::ResumeRebalancing,
             Self::Maintenance(node) => Remedy::EndMaintenance(node.id.clone()),
             Self::Drain(node) => Remedy::Undrain(vec![node.id.clone()]),
+            Self::NoCapacity(node) => Remedy::RaiseCapacity(node.id.clone()),
+            Self::BalancingOff => Remedy::EnableBalancing,
             Self::Rules(row, _) => Remedy::RemoveRules(argument(row)),
         }
     }
@@ -138,6 +152,10 @@ impl Issue {
         let (advice, remedy) = match &decision {
             Decision::Pause => undo_if(when_to_resume(state)),
             Decision::Drain(_) => undo_if("Unless it must stay empty"),
+            Decision::NoCapacity(_) => undo_if(
+                "If it was started with --capacity 0, change that option too. Unless it must stay empty",
+            ),
+            Decision::BalancingOff => undo_if("Unless it must stay off"),
             // Only the node's return helps.
             Decision::Maintenance(node) if node.is_down() => keep_and("To wait", Remedy::WaitUntilHealthy),
             Decision::Maintenance(_) => undo_if(WHEN_TO_END_MAINTENANCE),

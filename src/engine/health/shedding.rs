@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::NodeId;
 
+use super::Remedy;
 use super::code::Code;
+use super::decisions::Decision;
 use super::issue::Issue;
 use crate::engine::metadata::Metadata;
 use crate::engine::placement::{Excess, Size};
@@ -36,6 +38,15 @@ pub(crate) fn add_prospect(finding: &mut Issue, state: &Metadata, excesses: &BTr
             (false, true) => "",
         };
         finding.detail += format!("; copies move off {}{when}", some(relieved.keys()));
+    }
+    if !relieved.is_empty() && !state.policy().enabled {
+        // A higher watermark is the remedy only if copies lack a target, and balancing makes none for them.
+        if stuck.is_empty() && finding.remedy != Remedy::RaiseWatermark {
+            let decisions = Decision::pause(state).into_iter().chain([Decision::BalancingOff]);
+            *finding = finding.clone().held_by(state, "The other nodes have enough free space.", decisions);
+        } else {
+            finding.mention(state, &Decision::BalancingOff);
+        }
     }
     if !stuck.is_empty() {
         let missing = bytes_needed(stuck.values().copied().fold(0, u64::saturating_add));

@@ -44,6 +44,9 @@ impl Scene {
             ["rebalance", "policy", "set", "disk_watermark=0.99"] => {
                 self.world.set_policy(|policy| policy.disk_watermark = Thousandths(990));
             }
+            ["rebalance", "policy", "set", "enabled=true"] => {
+                self.world.set_policy(|policy| policy.enabled = true);
+            }
             ["settings", "set", setting] => self.set(setting),
             ["cluster", "resume", "--dry-run"] => drop(self.survey()),
             ["cluster", "resume"] => self.resume(),
@@ -78,6 +81,11 @@ impl Scene {
                 for name in names {
                     self.world.apply(Command::DeleteNode { node: id(name), if_match: None });
                 }
+            }
+            ["set", "--capacity", whole, name] => {
+                let capacity = Some(Thousandths(whole.parse::<u64>().unwrap() * 1_000));
+                let patch = PatchNodeRequest { capacity, ..PatchNodeRequest::default() };
+                self.world.apply(Command::PatchNode { node: id(name), if_match: None, patch });
             }
             ["set", rack, name] => {
                 let rack = Some(rack.strip_prefix("--rack=").unwrap().to_owned());

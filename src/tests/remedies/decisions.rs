@@ -13,7 +13,9 @@ use super::scene::{Kind, Scene};
 use super::{Case, LASTS_MS, prove_all};
 use crate::engine::coordinator::tests::world::id;
 use crate::engine::health::code::Code;
+use crate::engine::health::shedding::add_prospect;
 use crate::engine::metadata::Wish;
+use crate::engine::placement::{Excess, Size};
 
 /// A fourth node, which the decisions are about.
 pub(super) const SPARE: &str = "d4";
@@ -299,6 +301,46 @@ fn pause_does_not_hide_another_decision_that_blocks_a_rebuild() {
         scene.run("rebalance resume");
         scene.until("the rebuild", |scene| scene.finding(Code::ShardsDegraded).is_none());
     }
+}
+
+#[test]
+fn capacity_of_zero_that_blocks_a_rebuild_is_raised_first() {
+    let mut scene = Scene::with_copies(Kind::Replicating, 3);
+    scene.start(&id(SPARE));
+    scene.run("nodes set --capacity 0 d4");
+    scene.run_ms(2_000);
+    scene.kill();
+    for code in [Code::NodesDown, Code::ShardsDegraded] {
+        scene.assert_advises(code, &["d4 has capacity 0", "ruvector-cluster nodes set --capacity 1 d4"]);
+    }
+    let command = scene.await_remedy(Code::ShardsDegraded, "nodes set");
+    scene.run(&command);
+    scene.until("the rebuild", |scene| scene.finding(Code::ShardsDegraded).is_none());
+}
+
+#[test]
+fn disabled_balancing_is_named_if_moves_would_relieve_full_nodes() {
+    let mut scene = Scene::new(Kind::Replicating);
+    scene.world.set_policy(|policy| policy.enabled = false);
+    scene.fill_memory();
+    scene.await_remedy(Code::MemoryWatermark, "nodes list");
+    // Returns the finding for the case that each node would still lack this much memory after all moves.
+    let if_lacking = |scene: &Scene, memory: u64| {
+        let mut issues = scene.assess().issues.into_iter();
+        let mut issue = issues.find(|issue| issue.code == Code::MemoryWatermark).unwrap();
+        let excess = || Excess { size: Size { memory, ..Size::default() }, obstacle: None };
+        let excesses = issue.nodes.iter().map(|node| (node.clone(), excess())).collect();
+        add_prospect(&mut issue, &scene.world.metadata, &excesses);
+        issue.render()
+    };
+    let advice = text(&if_lacking(&scene, 1 << 30));
+    assert!(advice.contains("add data nodes") && !advice.contains("enabled"), "{advice}");
+
+    let finding = if_lacking(&scene, 0);
+    assert!(finding.advice.contains("Balancing is off"), "{finding:?}");
+    assert!(!COSTLY.iter().any(|part| text(&finding).contains(part)), "{finding:?}");
+    scene.run(finding.remedy.strip_prefix("ruvector-cluster ").unwrap());
+    assert!(!text(&if_lacking(&scene, 0)).contains("enabled"));
 }
 
 #[test]
