@@ -9,6 +9,7 @@
 
 pub mod control;
 pub mod data;
+pub mod decisions;
 pub mod http;
 pub mod kind;
 pub mod process;
@@ -19,6 +20,7 @@ pub mod watch;
 
 pub use control::{ControlCluster, Options, loaded_state, wait_for_equal_state_hashes};
 pub use data::DataNode;
+pub use decisions::Decisions;
 pub use http::Api;
 pub use ruvector_cluster_local::ports;
 pub use scripted::ScriptedNode;

@@ -2,7 +2,8 @@
 //!
 //! `table.rs` has a row for each code. Most rows run here, in the pure engine, for each kind of data node to which they apply.
 //! The others need certificates or several control nodes, and name their test of real processes.
-//! `decisions.rs` runs the same rows during a maintenance, after a drain and in a pause.
+//! `decisions.rs` runs the same rows during a maintenance, after a drain and in a pause. The tests of real processes have all
+//! three in force at once (`tests/support/decisions.rs`).
 
 mod commands;
 mod decisions;
@@ -24,7 +25,8 @@ type Action = fn(&mut Scene);
 /// How a code's remedies are proven.
 enum Proof {
     Engine(Vec<Case>),
-    /// A test of real processes runs the printed command. It is given by its file in `tests/`, and its name.
+    /// A test of real processes runs the printed command while the operator's decisions are in force. It is given by its file in
+    /// `tests/`, and its name.
     Processes(&'static str, &'static str),
     /// Why the finding has no command that a test can run to end it.
     NoCommand(&'static str),
@@ -121,6 +123,10 @@ fn prove_all(prove: fn(Case, Code, Kind)) {
                 let (_, rest) = source.split_once(&format!("fn {test}(")).expect(test);
                 let (body, _) = rest.split_once("\n}\n").unwrap();
                 assert!(body.contains(code.as_str()), "{test} doesn't name {code:?}");
+                let quoted = format!("\"{}\"", code.as_str());
+                let checks_advice =
+                    |statement: &str| statement.contains(".assert_advice") && statement.contains(&quoted);
+                assert!(body.split(';').any(checks_advice), "{test} doesn't check {code:?} with `Decisions`");
             }
             Proof::NoCommand(why) => assert!(!why.is_empty()),
         }

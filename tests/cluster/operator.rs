@@ -21,7 +21,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::support::process::program;
-use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::support::{ControlCluster, DEADLINE, DataNode, Decisions, Options, wait_for};
 
 struct World {
     cluster: ControlCluster,
@@ -44,6 +44,11 @@ impl World {
         }
         cluster.wait_for_healthy(data_nodes).await;
         Self { cluster, nodes }
+    }
+
+    /// Pauses rebalancing, drains a new data node, and puts another into maintenance.
+    async fn decide(&self) -> Decisions {
+        Decisions::make(&self.cluster, |name| DataNode::start(&self.cluster, name, Some(name))).await
     }
 
     /// Starts `ruvector-cluster LINE` in a shell, which execs the program.

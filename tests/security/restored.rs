@@ -54,7 +54,10 @@ async fn lose_and_restore(world: &mut World) {
 async fn restore_keeps_later_revocations_and_waits_for_a_refused_node() {
     let mut world = World::start(1, 1).await;
     let (kept, leaked) = (world.create("app", "reader").await, world.create("leaked", "reader").await);
+    let decisions = world.decide().await;
     world.run("snapshot save backup").await.ok();
+    // This lets copies move to d2. The restore brings the pause back.
+    world.run("rebalance resume").await.ok();
     world.run("tokens revoke leaked").await.ok();
     wait_for_status(&world.data(0, &leaked), "/v1/stats", 401).await;
     world.create("later", "join").await;
@@ -70,6 +73,7 @@ async fn restore_keeps_later_revocations_and_waits_for_a_refused_node() {
     .await;
     world.run("cluster resume --security-dir control").await.fails(1, &["d2", "--role join"]);
     let remedy = refusal.lines().find_map(|line| line.strip_prefix("  ruvector-cluster ")).unwrap();
+    decisions.assert_advice_of(async || world.health().await, "data_nodes_refused").await;
     assert!(world.finding("data_nodes_refused", true).await.unwrap().remedy.contains("--role join"));
     std::fs::write(world.file("later.json"), world.run(remedy).await.ok()).unwrap();
     world.finding("data_nodes_refused", false).await;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::support::process::program;
-use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::support::{ControlCluster, DEADLINE, DataNode, Decisions, Options, wait_for};
 use crate::upgrade::splits::split;
 use crate::upgrade::traffic::Traffic;
 
@@ -157,6 +157,11 @@ async fn a_manual_upgrade_can_be_undone_until_the_operator_finishes_it() {
     restart_control_nodes(&mut cluster, &mut traffic, &this_build(), &["--upgrade", "manual"]).await;
     assert_nothing_is_lost(traffic, &nodes).await;
 
+    // The decisions come only now, since a pause would hold up the migration and the split above.
+    let decisions = Decisions::make(&cluster, |name| DataNode::start(&cluster, name, None)).await;
+    cluster.wait_for_healthy(5).await;
+    decisions.assert_advice(&cluster, "upgrade_pending").await;
+    assert_upgrade_is_pending(&cluster, version).await;
     let mut finish = Command::new(program("ruvector-cluster"));
     let output = finish.args(["cluster", "upgrade", "--url", &cluster.addrs()]).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -203,6 +203,11 @@ async fn advice_after_a_restore_leads_back_to_health() {
     world.run(resume, 0, &["The cluster is serving"]).await;
     world.write_to("docs").await;
     world.run_remedies(3, &["nodes remove d2", "[dropped_without_deadline]"]).await;
+    // The decisions come only now, since `run_remedies` also runs the commands of their notices, which undo them.
+    let decisions =
+        Decisions::make(&world.cluster, |name| DataNode::start_for(0, &world.cluster, name)).await;
+    decisions.assert_advice(&world.cluster, "dropped_without_deadline").await;
+    world.run_remedy("dropped_without_deadline").await;
     world.run_quoted("dropped_without_deadline", "").await;
     world.run("health --wait", 0, &[]).await;
 }

@@ -24,11 +24,13 @@ async fn dead_former_leader_is_listed_and_replaced_by_one_command() {
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_commands_replace_and_remove_dead_voters() {
     let mut world = World::start(3, 3).await;
+    let decisions = world.decide().await;
     let spare = world.cluster.add();
     world.cluster.spawn_with(spare, &["--learner-only"]);
     world.until("members list", 0, &["n4"]).await;
     world.cluster.kill(spare);
     world.until("health", 3, &["members remove n4"]).await;
+    decisions.assert_advice(&world.cluster, "control_nodes_gone").await;
     world.run_remedy("control_nodes_gone").await;
     world.reason("control_nodes_gone", false).await;
 
@@ -38,11 +40,13 @@ async fn printed_commands_replace_and_remove_dead_voters() {
     let spare = world.cluster.add();
     world.cluster.spawn(spare);
     world.until("health", 3, &["members add n5 --replaces n3"]).await;
+    decisions.assert_advice(&world.cluster, "control_nodes_gone").await;
     world.run_remedy("control_nodes_gone").await;
     world.reason("control_nodes_gone", false).await;
 
     world.cluster.kill(1);
     world.until("health", 3, &["members remove n2"]).await;
+    decisions.assert_advice(&world.cluster, "control_nodes_gone").await;
     world.run_remedy("control_nodes_gone").await;
     world.reason("control_nodes_gone", false).await;
 }
@@ -50,8 +54,10 @@ async fn printed_commands_replace_and_remove_dead_voters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_command_moves_the_leadership_off_a_starved_machine() {
     let world = World::start_with(Options::default().flags(&["--election-timeout", "3s"]), 3).await;
+    let decisions = world.decide().await;
     let leader = world.cluster.wait_for_leader().await;
     let follow = async {
+        decisions.assert_advice(&world.cluster, "leader_overloaded").await;
         world.run_remedy("leader_overloaded").await;
         world.reason("leader_overloaded", false).await;
         assert_ne!(world.cluster.wait_for_leader().await, leader);
@@ -71,6 +77,7 @@ async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
     world.until("rebalance policy set max_migrations=5", 0, &[]).await;
     world.until("snapshot save daily", 0, &["Saved and verified"]).await;
     world.until("status", 0, &["Last backup: 2"]).await;
+    let decisions = world.decide().await;
     world.cluster.kill(0);
     world.cluster.kill(1);
     world.until("status", 4, &["no_leader", "n1 at", "n2 at", "d3", "the last state known to n3"]).await;
@@ -84,6 +91,7 @@ async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
     assert!(bundle["data_nodes"]["d1"]["metrics"].to_string().contains("node_vectors 1"));
     // The client began with a random control node, dead or not.
     world.run("snapshot save other --stale", 0, &[]).await;
+    decisions.assert_advice(&world.cluster, "no_leader").await;
     world.run_remedy("no_leader").await;
     world.cluster.kill(2);
     std::fs::remove_dir_all(world.cluster.data_dir(0)).unwrap();

@@ -92,9 +92,11 @@ async fn replica_keeps_the_rows_that_a_rolled_back_primary_lacks() {
 async fn replica_that_is_filled_again_keeps_them() {
     let count = 1_500;
     let mut forked = Forked::start(2, count).await;
+    let decisions = forked.world.decide().await;
     forked.world.nodes[forked.replica].spawn();
+    decisions.assert_advice(&forked.world.cluster, "rows_displaced").await;
     forked.world.run_remedy("rows_displaced").await;
-    forked.world.cluster.wait_for_healthy(2).await;
+    forked.world.cluster.wait_for_healthy(4).await;
     forked.assert_restored(count).await;
 }
 

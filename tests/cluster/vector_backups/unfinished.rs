@@ -9,7 +9,7 @@ use super::{MANY, list, paused_backup, paused_restore, row_files, start, url_of}
 use crate::cluster::collections::{change, create, point_alias, settled};
 use crate::support::kind::{Kind, ends_with, keys};
 use crate::support::process::program;
-use crate::support::{ControlCluster, DEADLINE, wait_for};
+use crate::support::{ControlCluster, DEADLINE, DataNode, Decisions, wait_for};
 
 const KIND: Kind = Kind::VectorNode;
 
@@ -111,6 +111,8 @@ async fn abandoned_restore_no_longer_degrades_health_or_stops_backups() {
     let url = url_of(&cluster);
     create(&cluster, "v1", json!({"num_shards": 1})).await;
     KIND.write(&nodes[0].api(), "v1", &keys(0..MANY), "old").await;
+    let decisions = Decisions::make(&cluster, |name| DataNode::start_for(0, &cluster, name)).await;
+    cluster.wait_for_healthy(3).await;
     // This restore begins after the backup has listed the collections.
     let command = paused_backup(KIND, &backup, &url).await;
     record_restore(&cluster, "v1", &json!("earlier")).await;
@@ -126,13 +128,14 @@ async fn abandoned_restore_no_longer_degrades_health_or_stops_backups() {
         if is_reported && health["status"] == "degraded" { Ok(()) } else { Err(text) }
     })
     .await;
+    decisions.assert_advice(&cluster, "restore_unfinished").await;
     for (consent, code) in [("", 2), ("--yes", 0)] {
         let line = format!("collections abandon-restore v1 {url} {consent}");
         let output =
             Command::new(program("ruvector-cluster")).args(line.split_whitespace()).output().await.unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
     }
-    cluster.wait_for_healthy(1).await;
+    cluster.wait_for_healthy(3).await;
     KIND.run(0, "backup", &backup, &url).await;
 }
 

@@ -63,6 +63,9 @@ async fn any_backup_is_restored_any_number_of_times() {
 async fn printed_command_adopts_the_data_nodes_of_a_later_restore() {
     let mut world = World::start(1, 3).await;
     world.write_and_read(0).await;
+    let mut decisions = world.decide().await;
+    // The spares stop and start with the other nodes.
+    world.nodes.append(&mut decisions.spares);
     world.run("snapshot save old", 0, &[]).await;
     world.nodes.iter_mut().for_each(DataNode::kill);
     world.lose_and_restore("old").await;
@@ -81,6 +84,7 @@ async fn printed_command_adopts_the_data_nodes_of_a_later_restore() {
     std::fs::remove_dir_all(&disk).unwrap();
     std::fs::rename(&earlier, &disk).unwrap();
     world.cluster.spawn(0);
+    decisions.assert_advice(&world.cluster, "other_restore").await;
     world.run_remedy("other_restore").await;
     world.reason("other_restore", false).await;
     world.until("cluster resume", 0, &["The cluster is serving"]).await;
