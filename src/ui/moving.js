@@ -1,7 +1,7 @@
 // Starts, drains, migrations and splits, with their progress.
 
 /** @import {Model} from "./model.js" */
-/** @import {DataNode, Migration, Move, Splitting, Status} from "./types.js" */
+/** @import {DataNode, Migration, Move, Reason, Splitting, Status} from "./types.js" */
 import { h } from "./dom.js";
 import { bytes, count, nodeCommand, number, timeLeft, words } from "./format.js";
 import { badge, bar, command, empty, heading, nodeLink, prose, shardLink } from "./parts.js";
@@ -29,13 +29,12 @@ export function drainProgress({ id, drain }) {
       drain.bytes_left > 0 && `${bytes(drain.bytes_left)} to go · `, drain.stalled ? "stalled" : timeLeft(drain.eta_ms)));
 }
 
-/** Whether health advises the node's undrain. The page then doesn't offer its removal. @param {Model} model @param {DataNode} node */
-export function isNeeded(model, { id }) {
-  const undrain = nodeCommand("undrain", id);
-  // If the remedy is for another decision, the advice quotes the undrain, without the program's name.
-  const quoted = `\`${undrain.replace("ruvector-cluster ", "")}\``;
-  return model.status?.health.reasons.some(({ remedy, advice }) => remedy === undrain || advice?.includes(quoted));
-}
+/** Whether a problem waits for the end of a pause. Its repair may need a drained node next. @param {Reason} reason */
+const awaitsResume = ({ code, remedy }) => code !== "rebalancing_paused" && remedy === "ruvector-cluster rebalance resume";
+
+/** Whether a repair may need the drained node. The page then doesn't offer its removal. @param {Model} model @param {DataNode} node */
+export const isNeeded = (model, { id }) =>
+  model.status?.health.reasons.some((reason) => reason.remedy === nodeCommand("undrain", id) || awaitsResume(reason));
 
 /** @param {Model} model @param {DataNode} node */
 function drainRow(model, node) {

@@ -162,13 +162,10 @@ test("a drain from begin to end", async (t) => {
   await page.locator(card("d4")).waitFor({ state: "detached" });
 });
 
-for (const [field, reason] of Object.entries({
-  remedy: { advice: "", remedy: "ruvector-cluster nodes undrain d1" },
-  advice: { advice: "To undo that, run `nodes undrain d1`. Unless the pause is still needed:", remedy: "ruvector-cluster rebalance resume" },
-})) {
-  test(`a drained node is not offered for removal while the ${field} has its undrain`, async (t) => {
+for (const remedy of ["nodes undrain d1", "rebalance resume"]) {
+  test(`a drained node is not offered for removal while the remedy of a problem is ${remedy}`, async (t) => {
     const status = await cluster.ask("GET", "status");
-    status.health.reasons = [{ code: "shards_degraded", status: "degraded", detail: "", ...reason }];
+    status.health.reasons = [{ code: "shards_degraded", status: "degraded", detail: "", advice: "", remedy: `ruvector-cluster ${remedy}` }];
     const listed = await cluster.ask("GET", "nodes");
     listed.nodes.find(({ id }) => id === "d1").intent = "drained";
     const page = await openPage(t, home(), async (page) => {

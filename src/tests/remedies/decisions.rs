@@ -292,7 +292,6 @@ fn pause_does_not_hide_another_decision_that_blocks_a_rebuild() {
         let mut scene = Scene::with_copies(Kind::Replicating, 3);
         scene.decide(decision);
         scene.kill_while_paused();
-        // The dashboard looks for the quoted command.
         let quoted = format!("`{}`", decision.undo());
         for code in [Code::NodesDown, Code::ShardsDegraded] {
             scene.assert_advises(code, &[&quoted, "ruvector-cluster rebalance resume"]);
