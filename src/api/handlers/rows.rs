@@ -137,12 +137,16 @@ pub(crate) fn shard(state: &Metadata, row: &ShardRow, mut soft_fields: ShardSoft
 /// Extracts a shard's soft fields from the leader view.
 pub(crate) fn of_shard<'a>(service: &Service<'a>, row: &'a ShardRow) -> ShardSoft {
     let held = row.primary.as_ref().and_then(|primary| service.view.held(primary, row.id));
-    ShardSoft {
+    let mut soft = ShardSoft {
         size_bytes: held.map(|held| held.size_bytes),
         vectors: held.map(|held| held.vectors),
-        lowered: service.lowered_status(row),
-        not_serving: service.not_serving(row).cloned().collect(),
+        ..ShardSoft::default()
+    };
+    if !service.serves_fully(row) {
+        soft.lowered = service.lowered_status(row);
+        soft.not_serving = service.not_serving(row).cloned().collect();
     }
+    soft
 }
 
 /// Returns a migration. Its soft fields are null without `leader_view`.

@@ -55,11 +55,22 @@ impl<'a> Service<'a> {
 
     /// Returns the shard's status if it is worse than the committed one.
     pub(crate) fn lowered_status(&self, row: &'a ShardRow) -> Option<ShardStatus> {
+        if self.serves_fully(row) {
+            return None;
+        }
         if self.outage(row).is_some() {
             return Some(ShardStatus::Unavailable);
         }
-        let is_whole = matches!(self.state.shard_status(row), ShardStatus::Active | ShardStatus::Migrating);
-        (is_whole && self.not_serving(row).next().is_some()).then_some(ShardStatus::Degraded)
+        self.has_all_copies(row).then_some(ShardStatus::Degraded)
+    }
+
+    /// Returns whether the shard has all its copies, and each serves. That is the usual case, and checks each copy only once.
+    pub(crate) fn serves_fully(&self, row: &'a ShardRow) -> bool {
+        self.has_all_copies(row) && self.not_serving(row).next().is_none()
+    }
+
+    fn has_all_copies(&self, row: &ShardRow) -> bool {
+        matches!(self.state.shard_status(row), ShardStatus::Active | ShardStatus::Migrating)
     }
 
     /// Returns all statuses that are worse than the committed ones. Visits no healthy shard, unless the cluster was restored.
