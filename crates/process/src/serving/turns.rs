@@ -4,7 +4,8 @@
 //! many there are. Here, time is divided into *rounds*. A round ends when a marker task has passed through the runtime's queue.
 //! Once a class has used its budget for the round, its tasks leave that queue, and wait here for a later round.
 //!
-//! While the runtime's queue is short, rounds end before the budget is used, so nothing waits and nothing is locked.
+//! While the runtime's queue is short, rounds end before the budget is used, so nothing waits and nothing is locked. Once
+//! tasks wait, the class has more work than the node can do, so its rounds get a far smaller budget.
 //!
 //! Invariant: waiting tasks continue in the order of their arrival.
 //!
@@ -23,6 +24,9 @@ use tokio::time::Instant;
 /// The budget of a round, for each core. A heartbeat passes through the queue about four times, and the leader counts as late
 /// after 150 ms. A thousand ordinary requests fit.
 const BUDGET_PER_CORE_US: u64 = 20_000;
+/// While tasks wait, the budget is divided by this. A failover takes dozens of passes through the queues of three nodes. Such short
+/// rounds cost about a tenth of the throughput, so they are not the rule.
+const BACKLOG_DIVISOR: u64 = 20;
 /// How many tasks a round wakes at least. The number doubles while rounds leave most of their budget unused.
 const MIN_WOKEN: usize = 64;
 /// A round ends after this many yields, even if other work keeps the global queue filled. Each lets about 60 tasks pass.
@@ -62,9 +66,13 @@ impl Turns {
         })
     }
 
+    fn round_budget_us(&self) -> u64 {
+        if self.has_waiters.load(Relaxed) { self.budget_us / BACKLOG_DIVISOR } else { self.budget_us }
+    }
+
     /// Returns `Ready` if the task may do one poll's work now.
     pub(super) fn poll_turn(self: &Arc<Self>, position: &mut Position, context: &Context<'_>) -> Poll<()> {
-        let has_budget = || self.used_us.load(Relaxed) < self.budget_us;
+        let has_budget = || self.used_us.load(Relaxed) < self.round_budget_us();
         if position.0.is_none() && has_budget() && !self.has_waiters.load(Relaxed) {
             return Poll::Ready(());
         }
@@ -114,7 +122,7 @@ impl Turns {
                 queue.has_marker = false;
                 return;
             }
-            count = if used_us < self.budget_us / 2 { count.saturating_mul(2) } else { MIN_WOKEN };
+            count = if used_us < self.round_budget_us() / 2 { count.saturating_mul(2) } else { MIN_WOKEN };
             let woken: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_first()).take(count).collect();
             self.has_waiters.store(!queue.waiting.is_empty(), Relaxed);
             drop(queue);
@@ -129,7 +137,7 @@ impl Turns {
             tokio::task::yield_now().await;
             // A yield passes only this thread's queue. Tasks that Raft's threads have woken wait in the global one, which a busy
             // thread seldom serves.
-            if self.used_us.load(Relaxed) < self.budget_us || runtime.global_queue_depth() == 0 {
+            if self.used_us.load(Relaxed) < self.round_budget_us() || runtime.global_queue_depth() == 0 {
                 return;
             }
         }
@@ -149,9 +157,12 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn other_task_overtakes_a_backlog_that_keeps_its_order() {
-        let turns = Arc::new(Turns { budget_us: 1_000, ..Arc::into_inner(Turns::new()).unwrap() });
+    /// The numbers of the tasks that have run.
+    type Done = Arc<Mutex<Vec<u32>>>;
+
+    /// Spawns 200 tasks that each take a millisecond.
+    fn spawn_backlog(budget_us: u64) -> (JoinSet<()>, Done) {
+        let turns = Arc::new(Turns { budget_us, ..Arc::into_inner(Turns::new()).unwrap() });
         let done = Arc::new(Mutex::new(Vec::new()));
         let mut backlog = JoinSet::new();
         for n in 0..200 {
@@ -165,8 +176,31 @@ mod tests {
                 done.lock().unwrap().push(n);
             });
         }
-        let seen = done.clone();
-        let ahead = tokio::spawn(async move { seen.lock().unwrap().len() }).await.unwrap();
+        (backlog, done)
+    }
+
+    /// Spawns a task of another class, and returns how many of the backlog had run before it.
+    async fn done_before_other_task(done: &Done) -> usize {
+        let done = done.clone();
+        tokio::spawn(async move { done.lock().unwrap().len() }).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn rounds_are_short_while_tasks_wait() {
+        let (_backlog, done) = spawn_backlog(20_000);
+        let mut before = done_before_other_task(&done).await;
+        while before < 100 {
+            let after = done_before_other_task(&done).await;
+            // The first round has the whole budget.
+            assert!(before < 25 || after - before < 10, "{before} tasks had run, and then {after}");
+            before = after;
+        }
+    }
+
+    #[tokio::test]
+    async fn other_task_overtakes_a_backlog_that_keeps_its_order() {
+        let (backlog, done) = spawn_backlog(1_000);
+        let ahead = done_before_other_task(&done).await;
         assert!(ahead < 10, "{ahead} tasks ran first");
         backlog.join_all().await;
         assert_eq!(*done.lock().unwrap(), Vec::from_iter(0..200));
