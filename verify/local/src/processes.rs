@@ -81,7 +81,8 @@ impl Processes {
         self.setup.control_args = control_args;
     }
 
-    /// Limits the file descriptors of the control nodes that are started from now on, until [`Self::reset`].
+    /// Limits the file descriptors of the control nodes that are started from now on, until [`Self::reset`]. They also get a
+    /// niceness of 4, since data nodes on their own machines would not wait for a flooded control node's CPU time.
     pub fn limit_control_descriptors(&mut self, descriptors: u32) {
         self.control_descriptors = Some(descriptors);
     }
@@ -139,7 +140,7 @@ impl Processes {
         let mut program = binary(&self.bin_dir, "ruvector-cluster")?;
         if let Some(descriptors) = self.control_descriptors {
             // `ulimit` also sets the hard limit, to which a node raises its own.
-            let script = format!(r#"ulimit -n {descriptors} && exec "$0" "$@""#);
+            let script = format!(r#"ulimit -n {descriptors} && exec nice -n 4 "$0" "$@""#);
             args.splice(..0, ["-c".to_owned(), script, program.display().to_string()]);
             program = "sh".into();
         }
