@@ -129,7 +129,14 @@ impl Endpoint {
             work.is_wait = classify::is_wait(route, parts);
         }
         let classes = &app.limits.classes;
-        let admitted = match classes.admit(work, parts, || classify::identify(app, parts)).await {
+        let admitted = loop {
+            let admitted = classes.admit(work, parts, || classify::identify(app, parts)).await;
+            match classify::spare_class(work.class, parts) {
+                Some(spare) if admitted.is_err() => work.class = spare,
+                _ => break admitted,
+            }
+        };
+        let admitted = match admitted {
             Ok(admitted) => admitted,
             // This costs no more than a refusal, for which a supervisor would restart the node.
             Err(_) if parts.uri.path() == "/livez" => {

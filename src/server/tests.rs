@@ -2,9 +2,11 @@
 
 use axum::body::{Body, to_bytes};
 use http::{Request, StatusCode, header};
+use ruvector_cluster_process::serving::Work;
 use ruvector_cluster_protocol::clock::SystemClock;
 use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::memory::MemoryNetwork;
+use ruvector_cluster_security::Class;
 use ruvector_cluster_storage::OpenOptions;
 use ruvector_cluster_storage::{MemRows, SimDisk};
 use serde_json::{Value, json};
@@ -79,4 +81,21 @@ async fn long_poll_returns_before_a_proxy_times_out() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn health_and_readiness_respond_while_the_operators_class_is_full() {
+    let running = alone().await;
+    let get = |uri| Request::get(uri).body(Body::empty()).unwrap();
+    let (head, _) = get("/metrics").into_parts();
+    let work = Work { class: Class::Operator, is_wait: false, body_bytes: Some(0) };
+    let mut held = Vec::new();
+    while let Ok(admitted) = running.classes.admit(work, &head, || None).await {
+        held.push(admitted);
+    }
+    let status_of = async |uri| running.router.clone().oneshot(get(uri)).await.unwrap().status();
+    assert_eq!(status_of("/metrics").await, StatusCode::TOO_MANY_REQUESTS);
+    assert_ne!(status_of("/readyz").await, StatusCode::TOO_MANY_REQUESTS);
+    let health = request_json(&running, "GET", "/v1/health", "").await;
+    assert!(health.to_string().contains("the operator class has used up"), "{health}");
 }

@@ -39,6 +39,13 @@ pub(super) fn class_of(app: &App, route: &Route, parts: &Parts) -> Class {
     class.for_caller(route.need, has)
 }
 
+/// Returns the class for a request whose own is full. In an open cluster, any caller can fill the operators' class with writes or
+/// scrapes, and nothing else uses the monitoring class.
+pub(super) fn spare_class(class: Class, parts: &Parts) -> Option<Class> {
+    let is_vital = class == Class::Operator && matches!(parts.uri.path(), "/v1/health" | "/readyz");
+    is_vital.then_some(Class::Monitoring)
+}
+
 fn has_permission(app: &App, route: &Route, parts: &Parts, need: Need) -> bool {
     let is_outsider = outsider(app, parts).is_some();
     let Some(security) = &app.security else { return !is_outsider };
