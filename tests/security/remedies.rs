@@ -68,6 +68,11 @@ async fn printed_command_replaces_a_ca_that_ends() {
     let created_ms = now_ms() + 5 * DAY_MS - lifetime_ms;
     SecurityDir::init(world.cluster.folder(), &[world.cluster.addrs()], created_ms).unwrap();
     world.spawn_control(0, &[]);
+    world.authenticate_as("admin");
+    world.cluster.wait_for_leader().await;
+    // The first join token is as old as the CA, and has expired.
+    let join = world.run("tokens create recent --role join").await.ok();
+    std::fs::write(world.file("join.json"), join).unwrap();
     // This node takes the shards, so that the spares stay empty.
     world.add_data_nodes(1).await;
     let decisions = world.decide().await;
