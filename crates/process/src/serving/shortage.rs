@@ -71,6 +71,9 @@ impl Classes {
     }
 
     pub(super) fn note_shortage(&self, class: Class, resource: Resource) {
+        if let Some(turns) = &self.account(class).turns {
+            turns.shorten();
+        }
         let shortage = &self.account(class).shortage;
         let now_ms = self.now_ms();
         let mut last = shortage.last();

@@ -5,7 +5,7 @@
 //! Once a class has used its budget for the round, its tasks leave that queue, and wait here for a later round.
 //!
 //! While the runtime's queue is short, rounds end before the budget is used, so nothing waits and nothing is locked. Once
-//! tasks wait, the class has more work than the node can do, so its rounds get a far smaller budget.
+//! tasks wait or the class is full, it has more work than the node can do, so its rounds get a far smaller budget.
 //!
 //! Invariant: waiting tasks continue in the order of their arrival.
 //!
@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -24,9 +24,11 @@ use tokio::time::Instant;
 /// The budget of a round, for each core. A heartbeat passes through the queue about four times, and the leader counts as late
 /// after 150 ms. A thousand ordinary requests fit.
 const BUDGET_PER_CORE_US: u64 = 20_000;
-/// While tasks wait, the budget is divided by this. A failover takes dozens of passes through the queues of three nodes. Such short
-/// rounds cost about a tenth of the throughput, so they are not the rule.
-const BACKLOG_DIVISOR: u64 = 20;
+/// The budget of a short round is divided by this. A failover takes dozens of passes through the queues of three nodes. Short rounds
+/// cost up to a tenth of the throughput, so they are not the rule.
+const SHORT_DIVISOR: u64 = 20;
+/// How many rounds are short after the class was full. That is about a second of a flood.
+const SHORT_ROUNDS: u32 = 1_000;
 /// How many tasks a round wakes at least. The number doubles while rounds leave most of their budget unused.
 const MIN_WOKEN: usize = 64;
 /// A round ends after this many yields, even if other work keeps the global queue filled. Each lets about 60 tasks pass.
@@ -42,6 +44,8 @@ pub(super) struct Turns {
     used_us: AtomicU64,
     /// Whether `Queue::waiting` has entries, for reading without the lock.
     has_waiters: AtomicBool,
+    /// How many more rounds are short, even if nobody waits.
+    short_rounds: AtomicU32,
     queue: Mutex<Queue>,
 }
 
@@ -62,12 +66,19 @@ impl Turns {
             budget_us: BUDGET_PER_CORE_US * cores as u64,
             used_us: AtomicU64::new(0),
             has_waiters: AtomicBool::new(false),
+            short_rounds: AtomicU32::new(0),
             queue: Mutex::default(),
         })
     }
 
+    /// Makes the next rounds short. Call it when the class is full.
+    pub(super) fn shorten(&self) {
+        self.short_rounds.store(SHORT_ROUNDS, Relaxed);
+    }
+
     fn round_budget_us(&self) -> u64 {
-        if self.has_waiters.load(Relaxed) { self.budget_us / BACKLOG_DIVISOR } else { self.budget_us }
+        let is_short = self.has_waiters.load(Relaxed) || self.short_rounds.load(Relaxed) > 0;
+        if is_short { self.budget_us / SHORT_DIVISOR } else { self.budget_us }
     }
 
     /// Returns `Ready` if the task may do one poll's work now.
@@ -97,7 +108,7 @@ impl Turns {
         let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(self.budget_us);
         let before_us = self.used_us.fetch_add(took_us, Relaxed);
         // Starting early lets the round end before anybody has to wait.
-        let early_us = self.budget_us / 8;
+        let early_us = self.round_budget_us() / 8;
         if before_us < early_us && before_us + took_us >= early_us {
             self.start_marker(self.queue());
         }
@@ -118,6 +129,7 @@ impl Turns {
             self.pass_through_runtime().await;
             let mut queue = self.queue();
             let used_us = self.used_us.swap(0, Relaxed);
+            self.short_rounds.update(Relaxed, Relaxed, |rounds| rounds.saturating_sub(1));
             if queue.waiting.is_empty() {
                 queue.has_marker = false;
                 return;
@@ -183,6 +195,17 @@ mod tests {
     async fn done_before_other_task(done: &Done) -> usize {
         let done = done.clone();
         tokio::spawn(async move { done.lock().unwrap().len() }).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn rounds_are_short_for_a_while_after_the_class_was_full() {
+        let turns = Turns::new();
+        turns.shorten();
+        for _ in 0..SHORT_ROUNDS {
+            assert_eq!(turns.round_budget_us(), turns.budget_us / SHORT_DIVISOR);
+            turns.clone().end_rounds().await;
+        }
+        assert_eq!(turns.round_budget_us(), turns.budget_us);
     }
 
     #[tokio::test]
