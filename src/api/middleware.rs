@@ -129,13 +129,14 @@ impl Endpoint {
             work.is_wait = classify::is_wait(route, parts);
         }
         let classes = &app.limits.classes;
-        let admitted = loop {
-            let admitted = classes.admit(work, parts, || classify::identify(app, parts)).await;
-            match classify::spare_class(work.class, parts) {
-                Some(spare) if admitted.is_err() => work.class = spare,
-                _ => break admitted,
-            }
-        };
+        let identify = || classify::identify(app, parts);
+        let own_class = work.class;
+        work.class = classify::preferred_class(app, own_class, parts);
+        let mut admitted = classes.admit(work, parts, identify).await;
+        if admitted.is_err() && work.class != own_class {
+            work.class = own_class;
+            admitted = Box::pin(classes.admit(work, parts, identify)).await;
+        }
         let admitted = match admitted {
             Ok(admitted) => admitted,
             // This costs no more than a refusal, for which a supervisor would restart the node.
@@ -144,7 +145,9 @@ impl Endpoint {
             }
             Err(full) => return HttpError::new(ErrorCode::Overloaded, full.to_string()).into_response(),
         };
-        let serving = pin!(in_class(work.class, self.serve(app, parts, body, observation)));
+        // Pinning it first saves a copy of the large future.
+        let serving = pin!(self.serve(app, parts, body, observation));
+        let serving = pin!(in_class(work.class, serving));
         let response = admitted.run(serving).await.unwrap_or_else(HttpError::into_response);
         // A refusal that the leader has sent has no such extension.
         let is_refused = response.status() == StatusCode::TOO_MANY_REQUESTS;

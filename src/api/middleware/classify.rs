@@ -39,11 +39,11 @@ pub(super) fn class_of(app: &App, route: &Route, parts: &Parts) -> Class {
     class.for_caller(route.need, has)
 }
 
-/// Returns the class for a request whose own is full. In an open cluster, any caller can fill the operators' class with writes or
-/// scrapes, and nothing else uses the monitoring class.
-pub(super) fn spare_class(class: Class, parts: &Parts) -> Option<Class> {
+/// Returns the class that a request tries before its own. In an open cluster, any caller can fill the operators' class with writes
+/// or scrapes, and nothing else uses the monitoring class.
+pub(super) fn preferred_class(app: &App, class: Class, parts: &Parts) -> Class {
     let is_vital = class == Class::Operator && matches!(parts.uri.path(), "/v1/health" | "/readyz");
-    is_vital.then_some(Class::Monitoring)
+    if is_vital && app.security.is_none() { Class::Monitoring } else { class }
 }
 
 fn has_permission(app: &App, route: &Route, parts: &Parts, need: Need) -> bool {
