@@ -73,6 +73,8 @@ impl Classes {
     pub(super) fn note_shortage(&self, class: Class, resource: Resource) {
         if let Some(turns) = &self.account(class).turns {
             turns.shorten();
+            // Refused and evicted callers reconnect.
+            self.handshakes.shorten();
         }
         let shortage = &self.account(class).shortage;
         let now_ms = self.now_ms();
