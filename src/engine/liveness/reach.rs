@@ -180,18 +180,26 @@ impl Reach {
             known.complaints = complaints;
         }
         self.nodes.values_mut().for_each(|known| known.age_ms = boot_ms.saturating_sub(known.since_ms));
-        self.set_disputed(disputed, boot_ms, confirmed_ms);
+        self.set_disputed(disputed, last_contact, boot_ms, confirmed_ms);
     }
 
-    /// Replaces the inconclusive reports. Those that have lasted for `confirmed_ms` count as persistent.
-    fn set_disputed(&mut self, mut complaints: Vec<Complaint>, boot_ms: u64, confirmed_ms: u64) {
+    /// Replaces the inconclusive reports. Those that have lasted for `confirmed_ms` count as persistent, if the reported node has
+    /// sent a heartbeat meanwhile. Otherwise the only survivor's reports about two crashed nodes would pass for broken links.
+    fn set_disputed(
+        &mut self,
+        mut complaints: Vec<Complaint>,
+        last_contact: impl Fn(&NodeId) -> Option<LastContact>,
+        boot_ms: u64,
+        confirmed_ms: u64,
+    ) {
         complaints.sort();
         let known = std::mem::take(&mut self.disputed);
         self.ends.clear();
         for complaint in complaints {
             let Complaint { by, of, .. } = &complaint;
             let since_ms = find(&known, by, of).map_or(boot_ms, |known| known.since_ms);
-            let goes_on = boot_ms >= since_ms.saturating_add(confirmed_ms);
+            let has_run_since = last_contact(of).is_some_and(|last| last.heard_ms > since_ms);
+            let goes_on = has_run_since && boot_ms >= since_ms.saturating_add(confirmed_ms);
             if goes_on {
                 self.ends.entry(by.clone()).or_default().insert(of.clone());
                 self.ends.entry(of.clone()).or_default().insert(by.clone());

@@ -27,7 +27,7 @@ fn suspected(node: &NodeId, symptom: Symptom) -> SuspectedNode {
     SuspectedNode::new(NodeAddr { node: node.clone(), addr: format!("{node}:1") }, symptom)
 }
 
-fn unreachable(node: &NodeId) -> Vec<UnreachableNode> {
+pub(super) fn unreachable(node: &NodeId) -> Vec<UnreachableNode> {
     vec![UnreachableNode { node: node.clone(), addr: format!("{node}:1"), detail: String::new() }]
 }
 

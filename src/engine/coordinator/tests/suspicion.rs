@@ -2,6 +2,7 @@
 
 use ruvector_cluster_protocol::wire::{NodeAddr, SuspectedNode, Symptom};
 
+use super::conditions::unreachable;
 use super::settled;
 use super::world::{TICK_MS, World, id};
 use crate::engine::metadata::{Answer, Change, Command, NewMigration};
@@ -95,6 +96,23 @@ fn lateness_of_the_leader_withdraws_no_suspicion() {
         world.leader_view.liveness.pause_timers(&(world.now_ms..world.now_ms + TICK_MS));
         world.tick();
         assert!(world.leader_view.conditions(&world.metadata).is_suspected(&id("d1")));
+    }
+}
+
+#[test]
+fn two_crashed_nodes_that_one_node_reports_stay_suspected_until_they_are_down() {
+    let mut world = fenced();
+    let crashed = [id("d1"), id("d3")];
+    report(&mut world, &["d2"], &["d1", "d3"], Symptom::Refused);
+    world.nodes.get_mut(&id("d2")).unwrap().trouble.unreachable =
+        crashed.iter().flat_map(unreachable).collect();
+    world.kill("d1");
+    world.kill("d3");
+    world.run_ms(1_500);
+    while world.metadata.is_alive(&id("d1")) {
+        let conditions = world.leader_view.conditions(&world.metadata);
+        assert!(crashed.iter().all(|node| conditions.is_suspected(node)), "at {} ms", world.now_ms);
+        world.tick();
     }
 }
 

@@ -153,7 +153,8 @@ fn every_link_of_a_split_between_zones_is_known() {
     let complaint = |(by, of)| Complaint { by: id(by), of: id(of), detail: String::new() };
     let mut reach = Reach::default();
     for boot_ms in [0, CONFIRMED_INTERVALS * INTERVAL_MS] {
-        reach.observe(pairs.clone().map(complaint).collect(), |_| None, (boot_ms, INTERVAL_MS));
+        let heard = |_: &NodeId| Some(LastContact { incarnation: Incarnation(1), heard_ms: boot_ms });
+        reach.observe(pairs.clone().map(complaint).collect(), heard, (boot_ms, INTERVAL_MS));
         assert!(pairs.clone().all(|(by, of)| reach.is_disputed(&id(by), &id(of)) == (boot_ms > 0)));
     }
     assert_eq!(reach.disputed_ends()[&id(9)], (0..5).map(id).collect());
