@@ -124,7 +124,15 @@ impl<'a> Decision<'a> {
 
     /// Describes the decision, and quotes the command that undoes it.
     fn with_undo(&self, state: &Metadata) -> String {
-        format!("{}. To undo that, run `{}`", self.describe(state), self.undo())
+        let condition = match self {
+            // Ending it during the reboot would rebuild the node's copies.
+            Self::Maintenance(node) if may_be_away(state, &node.id) => {
+                "Only once it is back, or if it won't return"
+            }
+            Self::Drain(_) | Self::NoCapacity(_) => "Unless it must stay empty",
+            Self::Maintenance(_) | Self::Pause | Self::BalancingOff | Self::Rules(..) => "To undo that",
+        };
+        format!("{}. {condition}, run `{}`", self.describe(state), self.undo())
     }
 }
 

@@ -139,8 +139,10 @@ fn degraded(blockers: &Blockers<'_>, affected: &Affected<'_>) -> Option<Issue> {
     let mut what = "fewer in-sync copies on live nodes than the replication factor".to_owned();
     let last =
         shards().filter(|row| row.in_sync.iter().filter(|node| state.is_alive(node)).count() == 1).count();
-    if last > 0 {
-        what += &format!("; {last} of them are down to their last copy");
+    match last {
+        0 => {}
+        1 => what += "; 1 is down to its last copy",
+        _ => what += &format!("; {last} of them are down to their last copy"),
     }
     let finding = affected.finding(state, Degraded, Code::ShardsDegraded, &what)?;
     let unplanned = || shards().filter(|row| !awaits_maintenance(state, row));
