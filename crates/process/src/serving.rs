@@ -107,7 +107,7 @@ pub struct Bounds {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Tls {
-    /// Also accepts plaintext connections. The router authorizes each request.
+    /// Also accepts plaintext connections. The router authorizes each request. Closes a connection whose certificate becomes barred.
     ForClients(Credentials),
     /// Closes connections that are not from control nodes, before reading any HTTP.
     ForControlNodes(Credentials),
@@ -367,6 +367,7 @@ async fn run(
     let mut unauthorized = pin!(async {
         match (&tls, &peer) {
             (Some(Tls::ForControlNodes(_)), Some(peer)) => Box::pin(peer.until_no_control_node()).await,
+            (Some(Tls::ForClients(_)), Some(peer)) => Box::pin(peer.until_barred()).await,
             _ => std::future::pending().await,
         }
     });

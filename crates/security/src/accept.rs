@@ -17,20 +17,23 @@ use tokio_util::either::Either;
 
 use crate::audience::CallerAddress;
 use crate::certificate::{Certificate, Validity, now_ms};
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, Side, State};
 use crate::provider::PROVIDER;
 use crate::roles::{Identity, Need};
-use crate::roster::Proof;
+use crate::roster::{CaPhase, Proof};
 use crate::token::Digest;
 use crate::trust::NodeKind;
-use crate::verify::KeyHolder;
+use crate::verify::{KeyHolder, Usage};
 
 /// How long either end waits for a handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The content type `handshake` (RFC 8446, section 5.1). No HTTP request begins with it.
 const TLS_FIRST_BYTE: u8 = 22;
-/// The interval at which a control node's connection is checked for an expired certificate.
+/// The longest interval at which a control node's connection is checked for an expired certificate. The clock may be set meanwhile.
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
+
+const RETIRED: &str =
+    "the cluster has moved from its built-in CA to an external one: use --cert-file instead";
 
 /// A plaintext or TLS connection.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -56,15 +59,15 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
     let mut seeks_other_kind = false;
     let accepting = async {
         if !begins_tls(&stream).await? {
-            return Ok((Either::Left(stream), Peer::new(credentials, address, None)));
+            return Ok((Either::Left(stream), Peer::new(credentials, address, Chosen::Neither, None)));
         }
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         seeks_other_kind = names_other_kind(credentials, begun.client_hello().server_name());
-        let config =
+        let (config, chosen) =
             server_config(credentials, begun.client_hello().server_name()).map_err(io::Error::other)?;
         let stream = begun.into_stream(config).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        Ok((Either::Right(Box::new(stream.into())), Peer::new(credentials, address, Some(chain))))
+        Ok((Either::Right(Box::new(stream.into())), Peer::new(credentials, address, chosen, Some(chain))))
     };
     let accepted: io::Result<_> = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await?;
     accepted.inspect_err(|error| {
@@ -81,28 +84,58 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
     })
 }
 
+/// The side of a node's credentials that a client has chosen by its server name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Chosen {
+    /// The client uses plaintext or another name, and has presented no certificate.
+    Neither,
+    BuiltIn,
+    /// The built-in side of a node that also has an external one.
+    Retiring,
+    External,
+}
+
+fn side_named<'a>(state: &'a State, name: Option<&str>) -> Option<&'a Side> {
+    let name = name?;
+    state
+        .served()
+        .find(|side| NodeKind::ALL.into_iter().any(|kind| side.roots.trust.server_name(kind) == name))
+}
+
 /// Whether a client asks a control node for a data node's certificate, or the reverse.
 fn names_other_kind(credentials: &Credentials, name: Option<&str>) -> bool {
     let state = credentials.state();
-    let trust = &state.roots.trust;
-    let leaf = state.node.as_ref().and_then(|(own, _)| Certificate::parse(own.cert.first()?));
-    let other = match leaf.and_then(|leaf| leaf.holder(trust)) {
-        Some(Identity::Control(_)) => NodeKind::Data,
-        Some(Identity::Node(_)) => NodeKind::Control,
-        Some(Identity::Token(..)) | None => return false,
-    };
-    name == Some(&trust.server_name(other))
+    let Some(side) = side_named(&state, name) else { return false };
+    let trust = &side.roots.trust;
+    let leaf = side.node.as_ref().and_then(|(own, _)| Certificate::parse(own.cert.first()?));
+    let holder = leaf.and_then(|leaf| leaf.holder(trust).ok());
+    holder
+        .as_ref()
+        .and_then(Identity::node)
+        .is_some_and(|(kind, _)| name != Some(trust.server_name(kind).as_str()))
 }
 
-fn server_config(credentials: &Credentials, name: Option<&str>) -> Result<Arc<ServerConfig>, rustls::Error> {
+fn server_config(
+    credentials: &Credentials,
+    name: Option<&str>,
+) -> Result<(Arc<ServerConfig>, Chosen), rustls::Error> {
     let state = credentials.state();
-    let is_named = |kind| name == Some(&state.roots.trust.server_name(kind));
+    let side = side_named(&state, name);
+    let chosen = match side {
+        None => Chosen::Neither,
+        Some(side) if side.roots.trust.is_domain() => Chosen::External,
+        Some(_) if state.external().is_some() => Chosen::Retiring,
+        Some(_) => Chosen::BuiltIn,
+    };
     let builder = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?;
-    let (builder, presented) = match is_named(NodeKind::Control) || is_named(NodeKind::Data) {
-        true => (builder.with_client_cert_verifier(Arc::new(KeyHolder)), state.node.as_ref()),
+    let (builder, presented) = match side {
+        Some(side) => (builder.with_client_cert_verifier(Arc::new(KeyHolder)), side.node.as_ref()),
         // Request no client certificate here, or a browser would prompt its user for one.
-        false => (builder.with_no_client_auth(), state.own.as_ref().or(state.node.as_ref())),
+        None => {
+            let of_node = state.served().find_map(|side| side.node.as_ref());
+            (builder.with_no_client_auth(), state.own.as_ref().or(of_node))
+        }
     };
     let (presented, _) =
         presented.ok_or_else(|| rustls::Error::General("this node has no certificate".to_owned()))?;
@@ -111,7 +144,7 @@ fn server_config(credentials: &Credentials, name: Option<&str>) -> Result<Arc<Se
     // Without session resumption, every connection proves possession of its key. Connections are long-lived, so handshakes are
     // rare.
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-    Ok(Arc::new(config))
+    Ok((Arc::new(config), chosen))
 }
 
 /// The client of one connection. Cloning is cheap.
@@ -122,6 +155,7 @@ pub struct Peer(Arc<Inner>);
 struct Inner {
     credentials: Credentials,
     address: IpAddr,
+    chosen: Chosen,
     /// `None` without TLS.
     chain: Option<Vec<CertificateDer<'static>>>,
     key: Option<Digest>,
@@ -130,11 +164,17 @@ struct Inner {
 }
 
 impl Peer {
-    fn new(credentials: &Credentials, address: IpAddr, chain: Option<Vec<CertificateDer<'static>>>) -> Self {
+    fn new(
+        credentials: &Credentials,
+        address: IpAddr,
+        chosen: Chosen,
+        chain: Option<Vec<CertificateDer<'static>>>,
+    ) -> Self {
         let key = chain.iter().flatten().next().and_then(Certificate::parse).map(|leaf| leaf.key);
         Self(Arc::new(Inner {
             credentials: credentials.clone(),
             address,
+            chosen,
             chain,
             key,
             verified: Mutex::default(),
@@ -150,14 +190,38 @@ impl Peer {
         let authorization =
             headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
         let bearer = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        peer.proof_with(bearer.map(|(_, token)| Digest::of(token.trim().as_bytes())))
+        let proof = peer.proof_with(bearer.map(|(_, token)| Digest::of(token.trim().as_bytes())));
+        if peer.0.chosen == Chosen::Retiring && proof.token.is_some() {
+            peer.audit_old_access_file(&proof);
+        }
+        proof
+    }
+
+    /// Lists a client that the end of a move would lock out.
+    fn audit_old_access_file(&self, proof: &Proof) {
+        let roster = self.0.credentials.roster();
+        if roster.phase == CaPhase::Moving
+            && let Ok(who) = roster.identify(proof, now_ms())
+        {
+            let why =
+                "its access file has the built-in CA: update it with `ruvector-cluster security refresh`";
+            let who = format!("{who} at {}", self.0.address);
+            self.0.credentials.audit().record(who, "any request", why.to_owned(), "would be refused");
+        }
     }
 
     /// Returns the connection's current credentials, combined with the hash of a token.
     pub fn proof_with(&self, token: Option<Digest>) -> Proof {
-        let Inner { address, chain, key, .. } = &*self.0;
+        let Inner { address, chosen, chain, key, .. } = &*self.0;
         let certificate = chain.as_deref().filter(|chain| !chain.is_empty()).map(|chain| self.holder(chain));
-        Proof { address: Some(*address), is_tls: chain.is_some(), token, certificate, key: *key }
+        Proof {
+            address: Some(*address),
+            is_tls: chain.is_some(),
+            token,
+            certificate,
+            key: *key,
+            is_external: *chosen == Chosen::External,
+        }
     }
 
     fn holder(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, String> {
@@ -169,10 +233,62 @@ impl Peer {
         {
             return Ok(holder.clone());
         }
-        let roots = self.0.credentials.state().roots.clone();
-        let (holder, validity) = roots.verify(chain, now_ms)?;
+        let roots = {
+            let state = self.0.credentials.state();
+            let side = if self.0.chosen == Chosen::External { state.external() } else { state.built_in() };
+            side.ok_or(RETIRED)?.roots.clone()
+        };
+        let (holder, validity) = roots.verify(chain, Usage::Client, now_ms)?;
         *verified = Some((version, holder.clone(), validity));
         Ok(holder)
+    }
+
+    /// Waits until the connection to a client port must be closed, which also ends its streams: a finished move has retired its
+    /// CA, or its certificate of an external CA has become barred. A connection that is barred from the start stays open, so that
+    /// the response to its request can give the reason.
+    pub async fn until_barred(&self) {
+        let credentials = &self.0.credentials;
+        match self.0.chosen {
+            Chosen::Retiring => loop {
+                let changed = credentials.changed();
+                if credentials.roster().phase == CaPhase::External {
+                    return;
+                }
+                changed.await;
+            },
+            Chosen::External if self.0.key.is_some() => {
+                let mut was_accepted = false;
+                loop {
+                    let changed = credentials.changed();
+                    let is_barred = self.is_barred();
+                    if is_barred && was_accepted {
+                        return;
+                    }
+                    was_accepted = !is_barred;
+                    changed.await;
+                }
+            }
+            Chosen::External | Chosen::BuiltIn | Chosen::Neither => std::future::pending().await,
+        }
+    }
+
+    /// Judges by the name alone, since a stream may have outlasted the certificate with which it was opened.
+    fn is_barred(&self) -> bool {
+        let leaf = self.0.chain.iter().flatten().next().and_then(Certificate::parse);
+        let state = self.0.credentials.state();
+        let (Some(leaf), Some(side), Some(roster)) = (leaf, state.external(), &state.roster) else {
+            return false;
+        };
+        leaf.holder(&side.roots.trust).is_ok_and(|who| roster.check_not_barred(&who, Some(leaf.key)).is_err())
+    }
+
+    /// Returns the time until the verified chain has expired, but at most [`RECHECK_EVERY`].
+    fn recheck_after(&self) -> Duration {
+        let verified = self.0.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((_, _, validity)) = &*verified else { return RECHECK_EVERY };
+        // A certificate is valid throughout its last second.
+        let left_ms = validity.until_ms.saturating_sub(now_ms()).saturating_add(1_000);
+        Duration::from_millis(left_ms).min(RECHECK_EVERY)
     }
 
     /// Waits until the client is not authorized to use the peer port. Resolves on the first poll if that is already so. Plaintext
@@ -193,7 +309,7 @@ impl Peer {
                 return;
             }
             is_new = false;
-            tokio::time::timeout(RECHECK_EVERY, changed).await.unwrap_or_default();
+            tokio::time::timeout(self.recheck_after(), changed).await.unwrap_or_default();
         }
     }
 }

@@ -4,7 +4,7 @@
 //! An access file has these fields:
 //! - `urls`: the control nodes' URLs.
 //! - `ca_pem`: the certificate of the cluster's CA.
-//! - `trust`: a random id that identifies the cluster in all its certificates.
+//! - `trust`: the id or domain that identifies the cluster in all its certificates.
 //! - `token` (optional): a bearer token.
 
 use std::path::{Path, PathBuf};
@@ -115,13 +115,16 @@ impl Access {
         };
         let access = Self::new(&urls, field("ca_pem")?, trust, token);
         Certificate::all_of(&access.ca_pem).map_err(|why| format!("`ca_pem` {why}"))?;
-        access.generation().ok_or(format!("`ca_pem` contains no CA for trust id {}", access.trust))?;
+        if !access.trust.is_domain() && access.generation().is_none() {
+            return Err(format!("`ca_pem` contains no CA for trust id {}", access.trust));
+        }
         Ok(access)
     }
 
-    /// Returns a hash of the CA and the token, to detect changes.
+    /// Returns a hash of the trust id, the CA and the token, to detect changes.
     pub(crate) fn digest(&self) -> Digest {
-        Digest::of(format!("{}{}", self.ca_pem, self.token.as_ref().map_or("", Token::expose)).as_bytes())
+        let token = self.token.as_ref().map_or("", Token::expose);
+        Digest::of(format!("{} {}{token}", self.trust, self.ca_pem).as_bytes())
     }
 
     /// Returns the generation of the newest trusted CA, counted from 1.

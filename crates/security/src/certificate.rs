@@ -12,10 +12,14 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Name;
 
+use crate::error::SecurityError;
 use crate::provider::PROVIDER;
 use crate::roles::Identity;
 use crate::token::Digest;
 use crate::trust::{NodeKind, Trust};
+
+/// The earliest warning of an expiry.
+const MAX_WARNING_MS: u64 = 14 * 86_400_000;
 
 /// Returns the wall clock that TLS uses, in milliseconds since the Unix epoch, truncated to the second.
 pub fn now_ms() -> u64 {
@@ -44,6 +48,17 @@ impl Validity {
         !(self.from_ms..self.from_ms + self.until_ms.saturating_sub(self.from_ms) / 3 * 2).contains(&now_ms)
     }
 
+    /// Returns when to warn of the expiry: with a sixth of the lifetime left, but at most 14 days. Issuers commonly renew with a
+    /// third left, so a working renewal causes no warning.
+    pub fn warn_ms(self) -> u64 {
+        self.until_ms - (self.until_ms.saturating_sub(self.from_ms) / 6).min(MAX_WARNING_MS)
+    }
+
+    /// Returns the period in which both are valid.
+    pub(crate) fn intersect(self, other: Self) -> Self {
+        Self { from_ms: self.from_ms.max(other.from_ms), until_ms: self.until_ms.min(other.until_ms) }
+    }
+
     /// Checks that the certificate is valid at `now_ms`. The error gives the violated rule and the remedy.
     pub(crate) fn check(self, now_ms: u64) -> Result<(), String> {
         let (rule, at_ms, remedy) = match now_ms {
@@ -63,8 +78,44 @@ impl Validity {
     }
 }
 
+/// What a denial records of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateSummary {
+    /// The hash of the public key.
+    pub key_sha256: Digest,
+    /// The validity period.
+    pub validity: Validity,
+    /// The common name, or else the longest DNS name. It has at most 128 characters.
+    pub subject: String,
+    /// The certificate alone, as PEM.
+    pub pem: String,
+}
+
+impl CertificateSummary {
+    /// Summarizes the first certificate of a PEM text, without verifying it. Ignores the rest, such as a private key.
+    ///
+    /// # Errors
+    /// If there is no certificate, or the first one is a CA's.
+    pub fn of_pem(pem: &str) -> Result<Self, SecurityError> {
+        let all = Certificate::all_of(pem).map_err(|why| SecurityError::new(format!("the text {why}")))?;
+        let first = &all[0];
+        if first.is_ca {
+            return Err(SecurityError::new(format!(
+                "{first} belongs to a CA, not to a node: to distrust a CA, remove it from each node's --ca-file"
+            )));
+        }
+        Ok(Self {
+            key_sha256: first.key,
+            validity: first.validity,
+            subject: first.subject.clone(),
+            pem: first.pem(),
+        })
+    }
+}
+
 /// A parsed certificate.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Certificate {
     pub(crate) der: CertificateDer<'static>,
     pub(crate) subject: String,
@@ -72,32 +123,42 @@ pub(crate) struct Certificate {
     pub(crate) validity: Validity,
     /// The hash of its public key.
     pub(crate) key: Digest,
+    pub(crate) is_ca: bool,
+    /// Whether its key usage, if it has one, allows the signature of a handshake.
+    pub(crate) may_sign: bool,
+    /// In lower case.
+    pub(crate) dns_names: Vec<String>,
     uri: Option<String>,
 }
 
 impl Certificate {
     pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-        let common_name = |name: &X509Name<'_>| {
-            let text = name.iter_common_name().next().and_then(|name| name.as_str().ok());
-            // Sanitize the name: it is untrusted input that ends up in logs and errors.
-            text.unwrap_or("without a name").chars().filter(|c| !c.is_control()).take(128).collect()
-        };
         let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000);
         let names = parsed.subject_alternative_name().ok()?;
-        let uri = names.iter().flat_map(|names| &names.value.general_names).find_map(|name| match name {
-            GeneralName::URI(uri) => Some((*uri).to_owned()),
-            _ => None,
-        });
+        let mut uri = None;
+        let mut dns_names = Vec::new();
+        for name in names.iter().flat_map(|names| &names.value.general_names) {
+            match name {
+                GeneralName::URI(text) if uri.is_none() => uri = Some((*text).to_owned()),
+                GeneralName::DNSName(text) => dns_names.push(text.to_ascii_lowercase()),
+                _ => {}
+            }
+        }
+        // Some issuers leave the subject empty. The longest name has the node's id.
+        let longest_name = dns_names.iter().map(String::as_str).max_by_key(|name| name.len());
         Some(Self {
             der: der.clone().into_owned(),
-            subject: common_name(parsed.subject()),
-            issuer: common_name(parsed.issuer()),
+            subject: printable(common_name(parsed.subject()).or(longest_name)),
+            issuer: printable(common_name(parsed.issuer())),
             validity: Validity {
                 from_ms: ms(parsed.validity().not_before),
                 until_ms: ms(parsed.validity().not_after),
             },
             key: Digest::of(parsed.public_key().raw),
+            is_ca: parsed.is_ca(),
+            may_sign: parsed.key_usage().ok().flatten().is_none_or(|usage| usage.value.digital_signature()),
+            dns_names,
             uri,
         })
     }
@@ -118,10 +179,29 @@ impl Certificate {
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
     }
 
-    /// Returns the node that the certificate identifies within `trust`.
-    pub(crate) fn holder(&self, trust: &Trust) -> Option<Identity> {
-        let name = |kind| Some(self.uri.as_ref()?.strip_prefix(&trust.uri_prefix(kind))?.to_owned());
-        name(NodeKind::Control).map(Identity::Control).or_else(|| name(NodeKind::Data).map(Identity::Node))
+    /// Returns the node that the certificate identifies within `trust`. The error gives the violated rule and the remedy.
+    pub(crate) fn holder(&self, trust: &Trust) -> Result<Identity, String> {
+        if trust.is_domain() {
+            let (kind, id) = trust.node_named(&self.dns_names).map_err(|why| {
+                format!(
+                    "{self} {why}: `ruvector-cluster security request` prints the names that a node needs"
+                )
+            })?;
+            return Ok(Identity::of_node(kind, id));
+        }
+        let Some(uri) = &self.uri else {
+            return Err(format!(
+                "{self} belongs to another cluster (expected trust id {trust}), or the cluster has moved to another CA: check \
+                 the address, and get a current access file"
+            ));
+        };
+        let node = |kind| Some(Identity::of_node(kind, uri.strip_prefix(&trust.uri_prefix(kind))?));
+        NodeKind::ALL.into_iter().find_map(node).ok_or_else(|| {
+            format!(
+                "{self} belongs to another cluster (expected trust id {trust}): check the address, and use files from the same \
+                 `security init` on both sides"
+            )
+        })
     }
 
     /// Returns the generation, counted from 1, if this is a CA of `trust`.
@@ -134,6 +214,15 @@ impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the certificate '{}' from '{}'", self.subject, self.issuer)
     }
+}
+
+fn common_name<'a>(name: &'a X509Name<'_>) -> Option<&'a str> {
+    name.iter_common_name().next()?.as_str().ok()
+}
+
+/// Sanitizes a name, which is untrusted input that ends up in logs and errors.
+fn printable(name: Option<&str>) -> String {
+    name.unwrap_or("without a name").chars().filter(|c| !c.is_control()).take(128).collect()
 }
 
 /// Returns the common name of a CA.

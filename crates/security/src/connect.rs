@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, MaybeDone, maybe_done};
 use futures::{FutureExt, TryFutureExt};
 use http::Uri;
 use hyper_util::client::legacy::connect::dns::Name;
@@ -30,9 +30,10 @@ use tower::{Service, ServiceExt, service_fn};
 
 use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
 use crate::certificate::Certificate;
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, Side};
 use crate::error::{BoxError, SecurityError};
 use crate::provider::PROVIDER;
+use crate::roster::Denied;
 use crate::trust::NodeKind;
 use crate::unfinished::Unfinished;
 use crate::verify::ServerOfKind;
@@ -76,6 +77,9 @@ impl Connector {
         }
         let why = match (of_tls, self.kind) {
             (Some(rustls::Error::General(why)), _) => why.clone(),
+            _ if is_plain && self.credentials.state().calling().roots.trust.is_domain() => {
+                "does not use TLS: start it with --trust, --ca-file, --cert-file and --key-file".to_owned()
+            }
             (_, NodeKind::Control) if is_plain => "does not use TLS: start it with --security-dir".to_owned(),
             (_, NodeKind::Data) if is_plain => {
                 "does not use TLS: start it with --access join.json".to_owned()
@@ -99,13 +103,19 @@ impl Connector {
     }
 
     async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let (config, name) = self.config().map_err(io::Error::other)?;
+        let side = self.credentials.state().calling().clone();
+        let (config, name) = self.config(&side).map_err(io::Error::other)?;
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, tcp);
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await??;
         let leaf =
             stream.get_ref().1.peer_certificates().and_then(|chain| Certificate::parse(chain.first()?));
         let roster = self.credentials.state().roster.clone();
-        if let (NodeKind::Data, Some(roster), Some(leaf)) = (self.kind, roster, leaf)
+        let (Some(roster), Some(leaf)) = (roster, leaf) else { return Ok(stream) };
+        if side.roots.trust.is_domain() {
+            let untrusted = |why: String| io::Error::other(rustls::Error::General(why));
+            let who = leaf.holder(&side.roots.trust).map_err(untrusted)?;
+            roster.check_not_barred(&who, Some(leaf.key)).map_err(|denied| untrusted(denied.to_string()))?;
+        } else if self.kind == NodeKind::Data
             && roster.enforced
             && !roster.keys.values().any(|key| *key == leaf.key)
         {
@@ -116,13 +126,12 @@ impl Connector {
         Ok(stream)
     }
 
-    fn config(&self) -> Result<(ClientConfig, ServerName<'static>), BoxError> {
-        let state = self.credentials.state();
+    fn config(&self, side: &Side) -> Result<(ClientConfig, ServerName<'static>), BoxError> {
         let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(ServerOfKind(state.roots.clone(), self.kind)));
-        let mut config = match &state.node {
+            .with_custom_certificate_verifier(Arc::new(ServerOfKind(side.roots.clone(), self.kind)));
+        let mut config = match &side.node {
             Some((node, _)) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(node.clone())))
             }
@@ -131,7 +140,7 @@ impl Connector {
         config.resumption = Resumption::disabled();
         config.alpn_protocols =
             vec![if self.is_between_nodes { b"h2".to_vec() } else { b"http/1.1".to_vec() }];
-        Ok((config, ServerName::try_from(state.roots.trust.server_name(self.kind))?))
+        Ok((config, ServerName::try_from(side.roots.trust.server_name(self.kind))?))
     }
 }
 
@@ -179,12 +188,34 @@ impl Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let connecting =
             self.unfinished.clone().resume_or(uri.to_string(), self.clone().connect(uri).boxed());
-        Box::pin(async { Ok(TokioIo::new(Pooled(connecting.await?))) })
+        let credentials = self.credentials.clone();
+        Box::pin(async move { Ok(TokioIo::new(Pooled::new(connecting.await?, credentials))) })
     }
 }
 
-/// A [`Stream`] that implements the trait which hyper's pool requires.
-pub(crate) struct Pooled(Stream);
+/// A [`Stream`] that implements the trait which hyper's pool requires. Reads fail once the roster bars the server.
+pub(crate) struct Pooled {
+    stream: Stream,
+    /// `None` unless the server has a certificate of an external CA.
+    barred: Option<MaybeDone<BoxFuture<'static, Denied>>>,
+}
+
+impl Pooled {
+    fn new(stream: Stream, credentials: Credentials) -> Self {
+        let barred = until_barred(&stream, credentials).map(maybe_done);
+        Self { stream, barred }
+    }
+}
+
+/// Returns a future that resolves when the server's certificate is barred, if it is one of an external CA.
+fn until_barred(stream: &Stream, credentials: Credentials) -> Option<BoxFuture<'static, Denied>> {
+    let Either::Right(tls) = stream else { return None };
+    let trust = credentials.external()?.trust;
+    let leaf = Certificate::parse(tls.get_ref().1.peer_certificates()?.first()?)?;
+    let who = leaf.holder(&trust).ok()?;
+    let key = leaf.key;
+    Some(async move { credentials.until_barred(&who, key).await }.boxed())
+}
 
 impl Connection for Pooled {
     fn connected(&self) -> Connected {
@@ -198,7 +229,13 @@ impl AsyncRead for Pooled {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer).map_err(|error| match error.kind() {
+        if let Some(barred) = &mut self.barred
+            && barred.poll_unpin(context).is_ready()
+            && let MaybeDone::Done(denied) = barred
+        {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, denied.clone())));
+        }
+        Pin::new(&mut self.stream).poll_read(context, buffer).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), CLOSED),
             _ => error,
         })
@@ -211,7 +248,7 @@ impl AsyncWrite for Pooled {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -219,18 +256,18 @@ impl AsyncWrite for Pooled {
         context: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(context, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

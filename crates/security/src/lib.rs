@@ -2,7 +2,7 @@
 //!
 //! | topic | types |
 //! |---|---|
-//! | files on disk | [`Access`], [`SecurityDir`], [`OwnCertificate`] |
+//! | files on disk | [`Access`], [`SecurityDir`], [`CertificateFiles`], [`OwnCertificate`] |
 //! | certificate authority | [`Authority`] |
 //! | this process's certificates and trusted CAs | [`Credentials`] |
 //! | server and client handshakes | [`accept`], [`Https`] |
@@ -26,6 +26,7 @@ mod audit;
 mod authority;
 mod causes;
 mod certificate;
+mod certificate_files;
 mod class;
 mod connect;
 mod credentials;
@@ -37,6 +38,7 @@ mod own_certificate;
 mod peer_client;
 mod provider;
 mod redact;
+mod reload;
 mod request_trace;
 mod roles;
 mod roster;
@@ -54,7 +56,8 @@ pub use access::{Access, TOKEN_VARIABLE};
 pub use audience::{Audience, CallerAddress, Gate};
 pub use audit::{Audit, Refused};
 pub use authority::{Authority, Issued, NodeKey, Stage};
-pub use certificate::{Validity, now_ms};
+pub use certificate::{CertificateSummary, Validity, now_ms};
+pub use certificate_files::{CertificateFiles, Expected, External, ExternalInfo};
 pub use class::{Class, ClassCaller, ClassUsage, FullClass};
 pub use credentials::Credentials;
 pub use directory::SecurityDir;
@@ -64,10 +67,11 @@ pub use own_certificate::OwnCertificate;
 pub use peer_client::{PeerClient, ReceiveWindow};
 pub use redact::{has_credentials, redact};
 pub use roles::{Identity, Need, Role};
-pub use roster::{Denied, Proof, Roster};
+pub use roster::{CaPhase, Denied, Proof, Roster};
 pub use scope::ScopedToken;
+pub use seal::GossipKey;
 pub use token::{Digest, Token, TokenRecord};
-pub use trust::{NodeKind, Trust};
+pub use trust::{NodeKind, Trust, check_label};
 
 /// The interval at which certificate, key and token files are reloaded.
 pub const REREAD_EVERY: std::time::Duration = std::time::Duration::from_secs(1);

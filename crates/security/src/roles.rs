@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::trust::NodeKind;
+
 /// The role of a token. The names are stored in the replicated state: a new role needs a new command version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "TokenRole"))]
@@ -105,12 +107,16 @@ impl Need {
             Self::Manager => Role::Manager,
             Self::Admin => Role::Admin,
             Self::OwnNode => {
-                return "the certificate of that data node (start it with --access join.json)".to_owned();
+                return "the certificate of that data node (start it with --access join.json, or with --cert-file)".to_owned();
             }
             Self::DataNode => {
-                return "a data node's certificate (start it with --access join.json)".to_owned();
+                return "a data node's certificate (start it with --access join.json, or with --cert-file)"
+                    .to_owned();
             }
-            Self::Control => return "a control node's certificate (start it with --security-dir)".to_owned(),
+            Self::Control => {
+                return "a control node's certificate (start it with --security-dir, or with --cert-file)"
+                    .to_owned();
+            }
         };
         format!("the role {role} (`ruvector-cluster tokens create NAME --role {role}`)")
     }
@@ -130,6 +136,22 @@ pub enum Identity {
 }
 
 impl Identity {
+    pub(crate) fn of_node(kind: NodeKind, id: &str) -> Self {
+        match kind {
+            NodeKind::Control => Self::Control(id.to_owned()),
+            NodeKind::Data => Self::Node(id.to_owned()),
+        }
+    }
+
+    /// Returns the kind and the id of a node, or `None` for a token.
+    pub(crate) fn node(&self) -> Option<(NodeKind, &str)> {
+        match self {
+            Self::Control(id) => Some((NodeKind::Control, id)),
+            Self::Node(id) => Some((NodeKind::Data, id)),
+            Self::Token(..) => None,
+        }
+    }
+
     /// Returns whether this caller has the permission `need`. `node` is the data node in the request's path.
     pub(crate) fn meets(&self, need: Need, node: Option<&str>) -> bool {
         use Need::{Anyone, Control, DataNode, Joiner, Manager, Operator, OwnNode, Reader, Routing, Writer};

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes every request, on control nodes and data nodes. A request is checked against the *roster*, which
 //! lists the hashes of the cluster's tokens and of the data nodes' TLS keys. The logic is pure: the current time is a parameter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use http::StatusCode;
@@ -27,12 +27,36 @@ pub struct Proof {
     pub certificate: Option<Result<Identity, String>>,
     /// The hash of the public key whose private key the caller has used in the handshake.
     pub key: Option<Digest>,
+    /// Whether the connection uses the certificates of an external CA.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_external: bool,
 }
 
 impl Proof {
     /// Returns the credentials for an in-process request by the control node `name`.
     pub fn of_control(name: &str) -> Self {
         Self { is_tls: true, certificate: Some(Ok(Identity::Control(name.to_owned()))), ..Self::default() }
+    }
+}
+
+/// Which CA a cluster uses. It matters only to a node that has certificates of both.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CaPhase {
+    /// Nodes call each other with certificates of the built-in CA, and accept both kinds.
+    #[default]
+    BuiltIn,
+    /// Nodes call each other with certificates of the external CA, and accept both kinds.
+    Moving,
+    /// Nodes use and accept only certificates of the external CA.
+    External,
+}
+
+impl CaPhase {
+    /// Returns whether no move to an external CA has begun.
+    pub fn is_built_in(&self) -> bool {
+        *self == Self::BuiltIn
     }
 }
 
@@ -52,6 +76,15 @@ pub struct Roster {
     pub scoped_tokens: Vec<ScopedToken>,
     /// The hash of each data node's public key.
     pub keys: BTreeMap<String, Digest>,
+    /// Which CA the cluster uses. Absent means `built_in`.
+    #[serde(default, skip_serializing_if = "CaPhase::is_built_in")]
+    pub phase: CaPhase,
+    /// The removed nodes, such as `data/d1`. Their certificates of an external CA are refused.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed: BTreeSet<String>,
+    /// The hashes of the public keys whose certificates of an external CA are refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub denied: Vec<Digest>,
 }
 
 /// Why a request is denied.
@@ -157,6 +190,7 @@ impl Roster {
         now_ms: u64,
     ) -> Result<Identity, Denied> {
         if let (Need::Joiner, Some(node), Some(key)) = (need, node, &proof.key)
+            && !proof.is_external
             && self.keys.get(node) == Some(key)
         {
             // Accept the recorded key even with an invalid certificate: the node may have been off for months.
@@ -167,7 +201,8 @@ impl Roster {
             ..denied
         };
         // A certificate error already includes its own remedy.
-        let has_remedy = proof.token.is_none() && matches!(proof.certificate, Some(Err(_)));
+        let has_remedy = proof.token.is_none()
+            && proof.certificate.as_ref().is_some_and(|holder| holder.is_err() || proof.is_external);
         let identity = self
             .identify(proof, now_ms)
             .map_err(|denied| if has_remedy { denied } else { with_remedy(denied) })?;
@@ -198,6 +233,9 @@ impl Roster {
                 unauthenticated("the request has neither a token (`Authorization: Bearer`) nor a certificate")
             }
             (None, Some(Err(why))) => unauthenticated(why),
+            (None, Some(Ok(who))) if proof.is_external => {
+                self.check_not_barred(who, proof.key).map(|()| who.clone())
+            }
             (None, Some(Ok(who @ Identity::Node(name))))
                 if proof.key.is_none_or(|key| self.keys.get(name) != Some(&key)) =>
             {
@@ -209,6 +247,23 @@ impl Roster {
             }
             (None, Some(Ok(who))) => Ok(who.clone()),
         }
+    }
+
+    /// Checks a verified certificate of an external CA, whether a caller's or a server's. It is *barred* if an admin has denied its
+    /// key, or if its node was removed.
+    pub(crate) fn check_not_barred(&self, who: &Identity, key: Option<Digest>) -> Result<(), Denied> {
+        let detail = if key.is_some_and(|key| self.denied.contains(&key)) {
+            format!("an admin has denied the certificate of {who}: have a certificate issued for a new key")
+        } else if let Some((kind, id)) = who.node()
+            && self.removed.contains(&kind.qualified(id))
+        {
+            format!(
+                "{who} was removed from the cluster: to accept its name again, run `ruvector-cluster security readmit {kind} {id}`"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Denied { who: Some(Box::new(who.clone())), cause: Cause::Unauthenticated, detail })
     }
 
     fn holder_of(&self, hash: &Digest, now_ms: u64) -> Result<Identity, Denied> {

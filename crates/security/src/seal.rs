@@ -11,16 +11,25 @@ use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use serde::{Deserialize, Serialize};
 
+use crate::error::SecurityError;
 use crate::token::random;
 
 const NONCE_BYTES: usize = 24;
 
 /// The key with which all nodes of a cluster encrypt their gossip.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub(crate) struct GossipKey([u8; 32]);
+pub struct GossipKey([u8; 32]);
 
 impl GossipKey {
+    /// Generates a key, for a cluster that has no CA key to derive one from.
+    ///
+    /// # Errors
+    /// If the system's random source fails.
+    pub fn generate() -> Result<Self, SecurityError> {
+        random().map(Self)
+    }
+
     /// Derives the key from a CA's private key with HKDF (RFC 5869).
     pub(crate) fn derive(ca_key: &[u8]) -> Self {
         let (mut key, secret) = ([0; 32], Salt::new(HKDF_SHA256, b"ruvector-cluster").extract(ca_key));

@@ -1,6 +1,7 @@
 //! Tests of files, certificate chains and handshakes. tests/security covers whole clusters.
 
 mod directory;
+mod external;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::certificate::Certificate;
-use crate::verify::Roots;
+use crate::verify::{Roots, Usage};
 use crate::*;
 
 const DAY_MS: u64 = 86_400_000;
@@ -34,7 +35,10 @@ fn node(dir: &Path) -> (Credentials, Issued) {
 fn verify(verifier: &Issued, shown: &Issued, now_ms: u64) -> Result<Identity, String> {
     let chain: Vec<_> =
         Certificate::all_of(&shown.certificate_pem).unwrap().into_iter().map(|c| c.der).collect();
-    Roots::new(&verifier.trust, &verifier.ca_pem).unwrap().verify(&chain, now_ms).map(|(holder, _)| holder)
+    Roots::new(&verifier.trust, &verifier.ca_pem)
+        .unwrap()
+        .verify(&chain, Usage::Client, now_ms)
+        .map(|(holder, _)| holder)
 }
 
 fn refusal(dir: &Path) -> String {
@@ -199,9 +203,9 @@ async fn client_that_tries_the_other_kind_of_node_is_not_audited() {
 async fn certificate_without_its_key_is_rejected() {
     let (_out, dir) = init();
     let ((server, _), (other, _)) = (node(&dir), node(&dir));
-    let mut shown = server.state().node.clone().unwrap().0.as_ref().clone();
-    shown.key = other.state().node.clone().unwrap().0.key.clone();
-    let roots = server.state().roots.clone();
+    let mut shown = server.state().calling().node.clone().unwrap().0.as_ref().clone();
+    shown.key = other.state().calling().node.clone().unwrap().0.key.clone();
+    let roots = server.state().calling().roots.clone();
     let name = roots.trust.server_name(NodeKind::Data).try_into().unwrap();
     let config = rustls::ClientConfig::builder_with_provider(provider::PROVIDER.clone())
         .with_safe_default_protocol_versions()
@@ -220,7 +224,7 @@ async fn certificate_without_its_key_is_rejected() {
 async fn node_refuses_a_client_with_only_tls_1_2() {
     let (_out, dir) = init();
     let (server, _) = node(&dir);
-    let roots = server.state().roots.clone();
+    let roots = server.state().calling().roots.clone();
     let name = roots.trust.server_name(NodeKind::Data).try_into().unwrap();
     let config = rustls::ClientConfig::builder_with_provider(unstable::PROVIDER_WITH_TLS12.clone())
         .with_protocol_versions(&[&rustls::version::TLS12])
@@ -240,7 +244,7 @@ async fn node_refuses_a_client_with_only_tls_1_2() {
 async fn node_does_not_offer_tls_1_2() {
     let (_out, dir) = init();
     let (node, _) = node(&dir);
-    let shown = node.state().node.clone().unwrap().0;
+    let shown = node.state().calling().node.clone().unwrap().0;
     let config = rustls::ServerConfig::builder_with_provider(unstable::PROVIDER_WITH_TLS12.clone())
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()
