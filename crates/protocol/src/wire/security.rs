@@ -1,7 +1,9 @@
 //! API types for tokens, certificates, and the cluster's security status (docs/operating/security.md).
 
-use ruvector_cluster_security::{Credentials, Validity};
-pub use ruvector_cluster_security::{Digest, Refused, Role, Roster, ScopedToken, Stage, TokenRecord, Trust};
+pub use ruvector_cluster_security::{
+    CaPhase, Digest, GossipKey, NodeKind, Refused, Role, Roster, ScopedToken, Stage, TokenRecord, Trust,
+};
+use ruvector_cluster_security::{Credentials, ExternalInfo, Validity};
 use serde::{Deserialize, Serialize};
 
 use super::Time;
@@ -79,6 +81,48 @@ pub struct EnforceRequest {
     pub anyway: bool,
 }
 
+/// The request body of `POST /v1/security/move`, which moves a cluster from the built-in CA to an external one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct MoveRequest {
+    /// Ends the move, so that nodes no longer accept or present certificates of the built-in CA.
+    pub finish: bool,
+    /// Proceeds even if that would lock out a silent node or a client.
+    pub anyway: bool,
+}
+
+/// The request body of `POST /v1/security/deny`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct DenyRequest {
+    /// The certificate whose key is to be refused.
+    pub certificate_pem: String,
+    /// Denies the key even if a control node uses it.
+    #[serde(default)]
+    pub anyway: bool,
+}
+
+/// The request body of `POST /v1/security/readmit`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ReadmitRequest {
+    /// The kind of the removed node.
+    pub kind: NodeKind,
+    /// The id of the removed node.
+    pub id: NodeId,
+}
+
+/// The request body of `POST /v1/security/sync`, which only control nodes send.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SyncRequest {
+    /// The revision of the sender's roster.
+    pub roster_revision: u64,
+}
+
 /// The request body of `POST /v1/nodes/{id}/certificate`. It gets 409 while the node has a different recorded key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -91,10 +135,55 @@ pub struct CertificateRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateEnd {
-    /// Which certificate: `node`, `ca`, or `own` for the one given by `--tls-cert`.
+    /// Which certificate: `node`, `ca`, `own` for `--tls-cert`, `external` for `--cert-file`, or `issuer` for the CA on that
+    /// certificate's path that expires first.
     pub kind: String,
     /// When the certificate expires.
     pub expires_at: Time,
+    /// When health begins to warn of the expiry. Absent means 14 days before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warn_at: Option<Time>,
+}
+
+impl CertificateEnd {
+    /// Describes a certificate whose warning period is fixed.
+    fn new(kind: &str, validity: Validity) -> Option<Self> {
+        Some(Self { kind: kind.to_owned(), expires_at: time_of(validity.until_ms)?, warn_at: None })
+    }
+
+    /// Describes a certificate whose warning period is in proportion to its lifetime.
+    fn of_external(kind: &str, validity: Validity) -> Option<Self> {
+        Some(Self { warn_at: time_of(validity.warn_ms()), ..Self::new(kind, validity)? })
+    }
+}
+
+fn time_of(ms: u64) -> Option<Time> {
+    Time::from_timestamp_millis(ms.try_into().ok()?)
+}
+
+/// A node's certificate of an external CA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ExternalReport {
+    /// The domain of `--trust`.
+    pub trust: Trust,
+    /// The hash of the node's public key.
+    pub key_sha256: Digest,
+    /// The hash of the public key of the root that the certificate leads to.
+    pub root_sha256: Digest,
+    /// The hashes of the public keys of all roots in `--ca-file`, of which there are at most 64.
+    pub roots: Vec<Digest>,
+}
+
+impl From<ExternalInfo> for ExternalReport {
+    fn from(info: ExternalInfo) -> Self {
+        Self {
+            trust: info.trust,
+            key_sha256: info.key_sha256,
+            root_sha256: info.root_sha256,
+            roots: info.roots,
+        }
+    }
 }
 
 /// A node's report of its security state. Also the request body of `POST /v1/nodes/{id}/roster`.
@@ -125,30 +214,48 @@ pub struct SecurityReport {
     /// Present and true if the node has failed to save its roster or certificate, so that a restart would bring back older ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unsaved: bool,
+    /// The node's certificate of an external CA, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<ExternalReport>,
+    /// Which CA the node's roster says to use. Absent means `built_in`.
+    #[serde(default, skip_serializing_if = "CaPhase::is_built_in")]
+    pub phase: CaPhase,
 }
 
 impl SecurityReport {
-    /// Creates a report from these credentials, without a fault. `ca` is the CA's validity period, if the node holds the CA.
+    /// Creates a report from these credentials. `ca` is the built-in CA's validity period, if the node holds that CA. The only
+    /// fault that it includes is that of the files of an external CA.
     pub fn new(credentials: &Credentials, stage: Stage, ca_sha256: Digest, ca: Option<Validity>) -> Self {
-        let end = |(kind, validity): (&str, Option<Validity>)| {
-            let expires_at = Time::from_timestamp_millis(validity?.until_ms.try_into().ok()?)?;
-            Some(CertificateEnd { kind: kind.to_owned(), expires_at })
-        };
-        let certificates =
-            [("node", credentials.validity()), ("own", credentials.own_validity()), ("ca", ca)];
+        let fixed = [("node", credentials.validity()), ("own", credentials.own_validity()), ("ca", ca)];
+        let mut certificates: Vec<CertificateEnd> =
+            fixed.into_iter().filter_map(|(kind, validity)| CertificateEnd::new(kind, validity?)).collect();
+        let external = credentials.external();
+        if let Some(info) = &external {
+            certificates.extend(CertificateEnd::of_external("external", info.validity));
+            certificates.extend(CertificateEnd::of_external("issuer", info.issuer_validity));
+        }
         let roster = credentials.roster();
         Self {
             stage,
             ca_sha256,
             roster_revision: roster.revision,
             enforced: roster.enforced,
-            certificates: certificates.into_iter().filter_map(end).collect(),
-            fault: None,
+            certificates,
+            fault: credentials.external_fault().map(|fault| fault.to_string()),
             refused: credentials.audit().recent().into_iter().take(MAX_REFUSED).collect(),
             clock_ms: None,
             scoped_tokens: None,
             is_unsaved: false,
+            external: external.map(ExternalReport::from),
+            phase: roster.phase,
         }
+    }
+
+    /// Creates the report of a node that doesn't use the built-in CA. Its stage has generation 0. Returns `None` if the node has
+    /// no certificate of an external CA.
+    pub fn of_external(credentials: &Credentials) -> Option<Self> {
+        let root_sha256 = credentials.external()?.root_sha256;
+        Some(Self::new(credentials, Stage { generation: 0, finished: true }, root_sha256, None))
     }
 }
 
@@ -160,6 +267,9 @@ pub struct RosterResponse {
     pub roster: Option<Roster>,
     /// Whether the node must renew its certificate because the CA has changed.
     pub renew: bool,
+    /// The secret key for gossip, in a cluster with an external CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gossip_key: Option<GossipKey>,
 }
 
 /// A node in `GET /v1/security`.
@@ -174,6 +284,21 @@ pub struct NodeSecurityStatus {
     pub report: Option<SecurityReport>,
     /// If there is no report: the reason and the remedy.
     pub missing: Option<String>,
+    /// Present and true if the node has a recorded key, but is not registered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unregistered: bool,
+}
+
+/// A public key that an admin has denied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct DeniedKey {
+    /// The hash of the public key.
+    pub key_sha256: Digest,
+    /// The name in the denied certificate.
+    pub subject: String,
+    /// When that certificate expires. The denial may be forgotten afterwards.
+    pub expires_at: Time,
 }
 
 /// The response of `GET /v1/security`.
@@ -182,7 +307,7 @@ pub struct NodeSecurityStatus {
 pub struct SecurityStatus {
     /// The cluster's trust id.
     pub trust: Trust,
-    /// The certificate of the CA that the leader signs with. Access files include it.
+    /// The certificate of the CA that the leader signs with, or the roots in its `--ca-file`. Access files include it.
     pub ca_pem: String,
     /// Whether requests that fail authorization are rejected.
     pub enforced: bool,
@@ -190,4 +315,16 @@ pub struct SecurityStatus {
     pub nodes: Vec<NodeSecurityStatus>,
     /// One sentence for each node without a report, and for each caller that was denied within the last minute.
     pub findings: Vec<String>,
+    /// Which CA the cluster uses. Absent means `built_in`.
+    #[serde(default, skip_serializing_if = "CaPhase::is_built_in")]
+    pub phase: CaPhase,
+    /// During a move to an external CA: the trust id of the built-in CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_trust: Option<Trust>,
+    /// The removed nodes whose names are refused, such as `data/d1`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<String>,
+    /// The keys that are refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub denied: Vec<DeniedKey>,
 }
