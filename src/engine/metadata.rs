@@ -85,7 +85,7 @@ pub use restore::RESTORE_STEP;
 pub(crate) use rows::RowId;
 pub use rows::RowsError;
 pub use runtime_settings::SettingsCommand;
-pub use security::{FirstTokens, SecurityChange, SecurityState, TokenRow};
+pub use security::{DeniedRow, FirstTokens, SecurityChange, SecurityState, TokenRow};
 pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
 pub(crate) use shard_ref::ShardRef;

@@ -36,7 +36,7 @@ pub(crate) struct LocalFacts {
     pub(crate) members: Option<SeenMembers>,
     /// The offset between log time and the wall clock, if the committed one is wrong.
     pub(crate) clock_offset: Option<DayOffset>,
-    /// `None` without `--security-dir`.
+    /// `None` without `--security-dir` and `--trust`.
     pub(crate) security: Option<SecurityDirectory>,
 }
 

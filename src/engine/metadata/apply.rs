@@ -20,6 +20,7 @@ mod checkpoints;
 mod collections;
 mod commit;
 mod coordinate;
+mod external_ca;
 mod idempotency;
 mod integrity;
 mod labels;

@@ -106,6 +106,11 @@
 //!
 //! 27. A shard's own minimum exists only from command version 13 on, and is at most its replication factor. Its complete copies are
 //!     replicas outside the in-sync set. It has some only while it is below its minimum, and its primary obeys that.
+//!
+//! Invariants of an external CA:
+//!
+//! 28. The trust id is a domain only from command version 13 on. Only then does the state have a previous trust id, a revision of
+//!     the gossip key, removed names or denied keys. The last two are bounded.
 
 mod collections;
 mod derived;
@@ -126,6 +131,7 @@ use super::effects::{Effects, Modified};
 use super::messages::Unsupported;
 use super::node_index::NodeSet;
 use super::removals::MAX_REMOVED_STORES;
+use super::security::{MAX_DENIED_KEYS, MAX_REMOVED_NAMES};
 use super::state::Metadata;
 use super::versions::{KNOWS_BROUGHT, REMEMBERS_REMOVALS};
 
@@ -177,6 +183,7 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     check_maintenance(state, &mut findings);
     check_attached(state, &mut findings);
     check_brought(state, &mut findings);
+    check_external_ca(state, &mut findings);
     let aside = state.node_set(NodeSet::SetAside).len();
     findings.require(aside <= 1, 24, || format!("{aside} nodes are set aside"));
     findings.0
@@ -191,6 +198,20 @@ fn check_removals(state: &Metadata, findings: &mut Findings) {
     let is_known = state.command_version() >= REMEMBERS_REMOVALS || notices.len() + stores == 0;
     findings.require(is_known && stores <= MAX_REMOVED_STORES, 22, || {
         format!("the state has {stores} removed stores in command version {}", state.command_version())
+    });
+}
+
+fn check_external_ca(state: &Metadata, findings: &mut Findings) {
+    let security = state.security();
+    let names = state.tables.removed_names.len();
+    let keys = state.tables.denied_keys.len();
+    let is_valid = if security.has_domain() {
+        state.can_use_external_ca() && names <= MAX_REMOVED_NAMES && keys <= MAX_DENIED_KEYS
+    } else {
+        names + keys == 0 && security.previous_trust().is_none() && security.gossip_revision().0 == 0
+    };
+    findings.require(is_valid, 28, || {
+        format!("the state has {names} removed names and {keys} denied keys with {:?}", security.row)
     });
 }
 

@@ -1,6 +1,6 @@
 //! Records the Raft membership and leader in the replicated state, so that their changes appear in the cluster's event log.
 //!
-//! No decision depends on this record, since Raft itself stores the real membership and elects the leader. The leader proposes a
+//! Raft itself stores the real membership and elects the leader. Only the bars of removed names follow this record. The leader proposes a
 //! command that names the current members and the current leader. Each difference from the previous record becomes exactly one
 //! event, even across leader changes.
 //!

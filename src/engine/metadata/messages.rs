@@ -9,6 +9,7 @@
 mod arguments;
 mod brought;
 mod collections;
+mod external_ca;
 mod node_sets;
 mod pools;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use arguments::{AsideObstacle, UnresolvedRows, Unsupported};
 pub(super) use brought::{BroughtMessage, BroughtReason};
 pub(super) use collections::{CollectionMessage, CollectionReason};
+pub(super) use external_ca::{CaMessage, CaReason};
 pub(super) use node_sets::SetReason;
 pub(super) use pools::PoolReason;
 
@@ -53,6 +55,7 @@ pub(super) enum Message {
     RowsResolved { lost: u64, differing: u64 },
     Brought(BroughtMessage),
     Collection(CollectionMessage),
+    Ca(CaMessage),
 }
 
 impl Message {
@@ -125,6 +128,7 @@ impl Message {
             }
             Self::Brought(message) => message.render(),
             Self::Collection(message) => message.render(),
+            Self::Ca(message) => message.render(),
         }
     }
 }
@@ -162,6 +166,7 @@ pub(super) enum Reason {
     Brought(BroughtReason),
     Collection(CollectionReason),
     Pool(PoolReason),
+    Ca(CaReason),
 }
 
 impl Reason {
@@ -232,6 +237,7 @@ impl Reason {
             Self::Brought(reason) => reason.render(name_of),
             Self::Collection(reason) => reason.render(),
             Self::Pool(reason) => (Invalid, reason.sentence()),
+            Self::Ca(reason) => reason.render(),
         }
     }
 }

@@ -10,10 +10,10 @@ use super::events::{EventRow, StoredEvent};
 use super::holdings::Holdings;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
-use super::security::SecurityState;
+use super::security::{DeniedRow, SecurityState};
 use super::shard::{RetiringRow, ShardRow};
 use super::state::{Founded, Metadata, Restored};
-use super::versions::{DEAD_ARE_DRAINED, FIRST_VERSION, MIN_COMMAND_VERSION};
+use super::versions::{DEAD_ARE_DRAINED, FIRST_VERSION, KNOWS_EXTERNAL_CA, MIN_COMMAND_VERSION};
 use super::wall_clock::DayOffset;
 
 /// How many shards [`Metadata::shards_at`] loads at a time. They fit into a core's first-level cache.
@@ -23,6 +23,21 @@ impl Metadata {
     /// Returns the tokens, the keys and whether they are enforced.
     pub fn security(&self) -> &SecurityState {
         &self.security
+    }
+
+    /// Iterates over the removed nodes whose certificates of an external CA are refused, such as `data/d1`, in ascending order.
+    pub fn removed_names(&self) -> impl Iterator<Item = &str> {
+        self.tables.removed_names.iter().map(|(name, _)| name.as_str())
+    }
+
+    /// Iterates over the denied certificates of an external CA. Some may have expired.
+    pub fn denied_keys(&self) -> impl Iterator<Item = &DeniedRow> {
+        self.tables.denied_keys.iter().map(|(_, row)| &**row)
+    }
+
+    /// Whether the command version allows a domain as the trust id.
+    pub fn can_use_external_ca(&self) -> bool {
+        self.command_version() >= KNOWS_EXTERNAL_CA
     }
 
     /// Converts log time to wall-clock time. Both are milliseconds since 1970.

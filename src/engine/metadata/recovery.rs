@@ -40,8 +40,8 @@ pub enum RecoveryCommand {
         /// The id of that store.
         store_id: String,
     },
-    /// Enforces security because the leader has a security directory. The directory's admin token stays revoked. Takes effect
-    /// once.
+    /// Enforces security because the leader has a security directory or an external CA's certificate. The directory's admin
+    /// token stays revoked. Takes effect once.
     Secure(FirstTokens),
     /// A data node has a roster of this revision, from before the restore.
     RosterSeen(Revision),
@@ -87,7 +87,7 @@ pub(super) struct Recovery {
     pub(super) inherited: BTreeSet<String>,
     /// Maps each key signed during the suspension to the inherited token that authorized it, both by short hash.
     pub(super) signed_by: BTreeMap<String, String>,
-    /// Nodes with an inherited key, or left out of the resume, that have not compared their rosters.
+    /// Nodes with an inherited key or an external CA's certificate, or left out of the resume, that have not compared their rosters.
     /// Each may do so once, also after the resume.
     pub(super) uncompared: BTreeSet<NodeId>,
     /// The revisions of the newest roster that any data node has reported, and of the newest one compared.

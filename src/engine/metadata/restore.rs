@@ -225,6 +225,9 @@ fn restored_tables(backup: &Tables) -> Tables {
         token_scopes: backup.token_scopes.clone(),
         removed_stores: backup.removed_stores.clone(),
         brought: backup.brought.clone(),
+        // Their revisions only order the removals, and all later ones are higher.
+        removed_names: backup.removed_names.clone(),
+        denied_keys: backup.denied_keys.clone(),
     }
 }
 

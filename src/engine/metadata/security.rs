@@ -1,13 +1,20 @@
 //! The part of the replicated state that concerns access control. It holds the hashes of tokens and of data nodes' TLS keys, and
-//! says whether access control is enforced. It holds no secrets.
+//! says whether access control is enforced, and which CA issues the certificates. It holds no secrets.
 
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::security::{Digest, Role, TokenRecord, Trust};
+use ruvector_cluster_protocol::wire::security::{CaPhase, Digest, NodeKind, Role, TokenRecord, Trust};
 use serde::{Deserialize, Serialize};
 
 use super::cow::CowMap;
+
+/// Maximum number of former trust ids retained.
+pub(super) const MAX_FORMER: usize = 64;
+/// Bounded because each node holds all names, at up to 75 bytes each.
+pub(super) const MAX_REMOVED_NAMES: usize = 10_000;
+/// Bounded because each request with a certificate is compared with all denied keys.
+pub(super) const MAX_DENIED_KEYS: usize = 1_000;
 
 /// A change of security.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,9 +35,31 @@ pub enum SecurityChange {
     Enforce(bool),
     /// Records that a rotation has dropped the CAs before this generation.
     RetireBefore(u32),
+    /// Begins the move from the built-in CA to an external one, with this domain.
+    Move(Trust),
+    /// Ends that move, and revokes the join tokens.
+    FinishMove,
+    /// Refuses the external CA's certificates for one key.
+    Deny(DeniedRow),
+    /// Accepts the external CA's certificates for a removed node again.
+    Readmit(NodeKind, NodeId),
+    /// Makes the leader of a cluster with an external CA generate another gossip key.
+    ReplaceGossipKey,
 }
 
-/// The data that the state imports from a security directory.
+/// A denied certificate, as stored in the log and the rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeniedRow {
+    /// The hash of its public key.
+    pub key: Digest,
+    /// Its name, for display.
+    pub subject: String,
+    /// Its expiry in wall-clock milliseconds since 1970. A later denial then drops this one.
+    pub until_ms: u64,
+}
+
+/// The data that the state imports from a security directory. With an external CA, it is the domain and no tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FirstTokens {
@@ -89,6 +118,16 @@ pub(super) struct SecurityRow {
     pub(super) oldest_ca: u32,
     pub(super) enforced: bool,
     pub(super) revision: Revision,
+    /// During a move to an external CA: the trust id of the built-in one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) previous: Option<Trust>,
+    /// Set only with a domain.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub(super) gossip_revision: Revision,
+}
+
+fn is_unset(revision: &Revision) -> bool {
+    revision.0 == 0
 }
 
 /// The replicated part of security. Empty in an open cluster.
@@ -100,9 +139,38 @@ pub struct SecurityState {
 }
 
 impl SecurityState {
-    /// Returns the trust id of the imported security directory.
+    /// Returns the trust id of the imported security directory, or the domain of the external CA.
     pub fn trust(&self) -> Option<&Trust> {
         self.row.as_ref().map(|row| &row.trust)
+    }
+
+    /// Returns which CA the cluster uses.
+    pub fn phase(&self) -> CaPhase {
+        match self.previous_trust() {
+            Some(_) => CaPhase::Moving,
+            None if self.has_domain() => CaPhase::External,
+            None => CaPhase::BuiltIn,
+        }
+    }
+
+    /// Returns the trust id of the built-in CA during a move to an external one.
+    pub fn previous_trust(&self) -> Option<&Trust> {
+        self.row.as_ref()?.previous.as_ref()
+    }
+
+    /// Returns the revision of the last change that requires a new gossip key, or 0 if there was none.
+    pub fn gossip_revision(&self) -> Revision {
+        self.row.as_ref().map_or(Revision(0), |row| row.gossip_revision)
+    }
+
+    /// Whether a data node can authenticate with a certificate. One of an external CA needs no recorded key.
+    pub fn is_secured(&self, node: &NodeId) -> bool {
+        self.has_domain() || self.keys.contains(node)
+    }
+
+    /// Whether the cluster uses an external CA, or is moving to one.
+    pub(crate) fn has_domain(&self) -> bool {
+        self.trust().is_some_and(Trust::is_domain)
     }
 
     /// Whether roles are enforced.

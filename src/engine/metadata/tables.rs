@@ -12,7 +12,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Position, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Position, Revision, ShardId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,6 +24,7 @@ use super::members::MembersRow;
 use super::removals::RemovedStore;
 use super::rows::encoding::{Row, value};
 use super::rows::id::{RowId, TableKey};
+use super::security::DeniedRow;
 use super::splits::SplitRow;
 
 macro_rules! tables {
@@ -86,6 +87,10 @@ tables! {
     removed_stores: String => RemovedStore = "removed_store";
     /// The copies that data nodes have brought along, sorted by node. The shard may not exist.
     brought: ShardId => Vec<BroughtCopy> = "brought";
+    /// With an external CA: the names of removed nodes, such as `data/d1`, each with the revision of its removal.
+    removed_names: String => Revision = "removed_name";
+    /// With an external CA: the denied certificates, by the hexadecimal hash of their key.
+    denied_keys: String => Arc<DeniedRow> = "denied_key";
 }
 
 impl Tables {

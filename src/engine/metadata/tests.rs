@@ -5,6 +5,7 @@ mod batched_reports;
 mod bounds;
 pub(crate) mod collections;
 mod combined;
+mod external_ca;
 mod frozen;
 mod golden;
 mod integrity;

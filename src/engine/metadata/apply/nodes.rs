@@ -325,7 +325,7 @@ impl Tx<'_> {
         let removed = RemovedStore { node: id.clone(), at_ms: self.log_ms(), has_brought };
         self.remove_node(id);
         self.event("node_deleted", About { node: Some(id), ..About::default() }, format!("{id} was deleted"));
-        self.clear_key(id);
+        self.lock_out(id);
         self.remember_removal(&row, removed);
         Ok(())
     }

@@ -135,13 +135,21 @@ impl Tx<'_> {
         if self.state.recovery.secured {
             return Ok(());
         }
+        let is_built_in = self.state.security.trust().is_some_and(|trust| !trust.is_domain());
+        if is_built_in && first.trust.is_domain() {
+            // The backup is from before the move, and the leader no longer has the built-in CA.
+            self.begin_move(&first.trust)?;
+            self.finish_move()?;
+        }
         if !self.state.security.is_enforced() {
             self.begin_security(&first.clone().without_commanding())?;
             self.enforce(true);
         }
         let detail = "security is enforced, and admin and operator tokens from before the restore are void";
         let inherited = self.state.short_hashes().collect();
-        let uncompared = self.state.security.keys().map(|(node, _)| node.clone()).collect();
+        let security = &self.state.security;
+        let known = security.keys().map(|(node, _)| node).chain(self.state.nodes().map(|row| &row.id));
+        let uncompared = known.filter(|node| security.is_secured(node)).cloned().collect();
         let recovery = self.record("restore_secured", None, detail.to_owned());
         (recovery.secured, recovery.inherited, recovery.uncompared) = (true, inherited, uncompared);
         Ok(())

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::security::Digest;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::security::{Digest, NodeKind};
 
 use super::reject;
 use super::tx::{About, Tx};
@@ -15,15 +15,13 @@ use crate::engine::metadata::messages::Message;
 use crate::engine::metadata::outcome::Rejection;
 use crate::engine::metadata::outcome::RejectionCode::{Conflict, Invalid, NotFound};
 use crate::engine::metadata::rows::RowId;
-use crate::engine::metadata::security::{FirstTokens, SecurityChange, SecurityRow, TokenRow};
+use crate::engine::metadata::security::{FirstTokens, MAX_FORMER, SecurityChange, SecurityRow, TokenRow};
 use crate::engine::metadata::versions::REPLACES_EXPIRED_TOKENS;
 
 /// Bounded because each request is compared with all tokens.
 const MAX_TOKENS: usize = 1_000;
 /// Bounded because each data node holds all keys, at about 100 bytes each.
 const MAX_KEYS: usize = 10_000;
-/// Maximum number of former trust ids retained.
-const MAX_FORMER: usize = 64;
 
 impl Tx<'_> {
     pub(super) fn secure(&mut self, change: &SecurityChange) -> Result<(), Rejection> {
@@ -45,6 +43,11 @@ impl Tx<'_> {
             }
             SecurityChange::Enforce(enforced) => self.enforce(*enforced),
             SecurityChange::RetireBefore(generation) => self.retire_before(*generation),
+            SecurityChange::Move(domain) => self.begin_move(domain)?,
+            SecurityChange::FinishMove => self.finish_move()?,
+            SecurityChange::Deny(denied) => self.deny(denied)?,
+            SecurityChange::Readmit(kind, node) => self.readmit_name(*kind, node)?,
+            SecurityChange::ReplaceGossipKey => self.replace_gossip_key()?,
         }
         Ok(())
     }
@@ -61,10 +64,19 @@ impl Tx<'_> {
         self.rows.extend(old.tokens().map(|token| RowId::Token(token.name.clone())));
         self.rows.extend(old.tokens().filter_map(|token| self.state.tables.token_scopes.delete(&token.name)));
         self.rows.extend(old.keys().map(|(node, _)| RowId::NodeKey(node.clone())));
+        self.clear_bars();
         let former = old.row.iter().flat_map(|row| [&row.trust].into_iter().chain(&row.former));
         let former: Vec<_> = former.take(MAX_FORMER).cloned().collect();
         let count = if former.contains(&trust) { 0 } else { MAX_TOKENS };
-        let row = SecurityRow { trust, former, oldest_ca: 1, enforced: false, revision: self.revision };
+        let row = SecurityRow {
+            trust,
+            former,
+            oldest_ca: 1,
+            enforced: false,
+            revision: self.revision,
+            previous: None,
+            gossip_revision: Revision(0),
+        };
         self.state.security.row = Some(Arc::new(row));
         self.security_changed(
             RowId::Security,
@@ -121,7 +133,7 @@ impl Tx<'_> {
         self.security_changed(RowId::Token(token.name.clone()), "token_created", detail);
     }
 
-    fn revoke_token(&mut self, name: &String) -> Result<(), Rejection> {
+    pub(super) fn revoke_token(&mut self, name: &String) -> Result<(), Rejection> {
         self.state
             .security
             .tokens
@@ -162,8 +174,14 @@ impl Tx<'_> {
         }
     }
 
+    /// Refuses the certificates of a removed data node, whichever CA has issued them.
+    pub(super) fn lock_out(&mut self, node: &NodeId) {
+        self.clear_key(node);
+        self.bar_name(NodeKind::Data, node);
+    }
+
     /// Returns whether a key was recorded.
-    pub(super) fn clear_key(&mut self, node: &NodeId) -> bool {
+    fn clear_key(&mut self, node: &NodeId) -> bool {
         let was_recorded = self.state.security.keys.remove(node).is_some();
         if was_recorded {
             self.security_changed(
@@ -180,6 +198,10 @@ impl Tx<'_> {
             return;
         };
         Arc::make_mut(row).enforced = enforced;
+        if enforced {
+            // Until now, a follower may have forwarded the gossip key without TLS.
+            self.outdate_gossip_key();
+        }
         let (kind, detail) = match enforced {
             true => ("security_enforced", "TLS and roles are enforced"),
             false => ("security_relaxed", "TLS and roles are no longer enforced"),

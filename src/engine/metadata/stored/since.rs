@@ -13,11 +13,11 @@ use super::replayed::Replayed;
 use super::versions::{
     CHANGES_REPLICATION, CHANGES_TIMEOUT, COMPACTS_ON_REQUEST, FIRST_VERSION, KEEPS_CHECKPOINTS,
     KNOWS_ATTACHED, KNOWS_BALANCE_WINDOW, KNOWS_BROUGHT, KNOWS_COLLECTIONS, KNOWS_DAYTIME, KNOWS_DISPLACED,
-    KNOWS_FENCING, KNOWS_INTEGRITY, KNOWS_KINDS, KNOWS_LIMITS, KNOWS_MANAGERS, KNOWS_NODE_SETS,
-    KNOWS_PARTITIONS, KNOWS_POOLS, KNOWS_PREFERENCES, KNOWS_PROFILES, KNOWS_RECOVERY, KNOWS_RESTARTS,
-    KNOWS_SECURITY, KNOWS_SETTINGS, KNOWS_SHARD_MINIMUMS, KNOWS_SPLIT_AUTO, KNOWS_SPLITS, OWNS_LABELS,
-    QUEUES_MAINTENANCE, RECORDS_BACKUPS, RECORDS_MEMBERS, RECORDS_RESTORES, RECORDS_STOPS, RELEASES_DEFAULT,
-    RELEASES_LABELS, RESTORES_PURGES, SETS_ASIDE,
+    KNOWS_EXTERNAL_CA, KNOWS_FENCING, KNOWS_INTEGRITY, KNOWS_KINDS, KNOWS_LIMITS, KNOWS_MANAGERS,
+    KNOWS_NODE_SETS, KNOWS_PARTITIONS, KNOWS_POOLS, KNOWS_PREFERENCES, KNOWS_PROFILES, KNOWS_RECOVERY,
+    KNOWS_RESTARTS, KNOWS_SECURITY, KNOWS_SETTINGS, KNOWS_SHARD_MINIMUMS, KNOWS_SPLIT_AUTO, KNOWS_SPLITS,
+    OWNS_LABELS, QUEUES_MAINTENANCE, RECORDS_BACKUPS, RECORDS_MEMBERS, RECORDS_RESTORES, RECORDS_STOPS,
+    RELEASES_DEFAULT, RELEASES_LABELS, RESTORES_PURGES, SETS_ASIDE,
 };
 use crate::engine::metadata::checkpoints::RaiseCheckpoints;
 use crate::engine::metadata::collections::{CollectionCommand, NewCollection};
@@ -73,6 +73,7 @@ impl Command {
             Self::EditLabels(_) => RELEASES_LABELS,
             Self::RecordMembers(_) => RECORDS_MEMBERS,
             Self::Recovery(RecoveryCommand::Labels { node: _, values: _ }) => OWNS_LABELS,
+            Self::Recovery(RecoveryCommand::Secure(first)) => of_first_tokens(first).max(KNOWS_RECOVERY),
             Self::Recovery(_) => KNOWS_RECOVERY,
             Self::RaiseCheckpoints(raise) => of_checkpoints(raise),
             Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
@@ -288,11 +289,17 @@ fn of_security(change: &SecurityChange) -> u32 {
         | SecurityChange::ClearKey(_)
         | SecurityChange::RetireBefore(_)
         | SecurityChange::Enforce(_) => KNOWS_SECURITY,
+        SecurityChange::Move(_)
+        | SecurityChange::FinishMove
+        | SecurityChange::Deny(_)
+        | SecurityChange::Readmit(_, _)
+        | SecurityChange::ReplaceGossipKey => KNOWS_EXTERNAL_CA,
     }
 }
 
-fn of_first_tokens(FirstTokens { trust: _, tokens }: &FirstTokens) -> u32 {
-    tokens.iter().map(of_token).fold(KNOWS_SECURITY, u32::max)
+fn of_first_tokens(FirstTokens { trust, tokens }: &FirstTokens) -> u32 {
+    let of_trust = if trust.is_domain() { KNOWS_EXTERNAL_CA } else { KNOWS_SECURITY };
+    tokens.iter().map(of_token).fold(of_trust, u32::max)
 }
 
 fn of_token(TokenRow { name: _, role, sha256: _, expires_ms: _ }: &TokenRow) -> u32 {

@@ -42,6 +42,7 @@ pub const MIN_COMMAND_VERSION: u32 = 12;
 ///   The state has the setting `balance_window`. A token can have the role `manager`.
 ///   One command changes the intents of a set of data nodes, and such a set gets its turn in maintenance whole.
 ///   An operator can give a label back to its node, whose own value the state records.
+///   The trust id can be the domain of an external CA. The state then has the names of removed nodes, and denied keys.
 pub const COMMAND_VERSION: u32 = 13;
 
 /// From this command version on, a primary's move in `handing_over` ends only once the current primary has confirmed it, by a
@@ -157,6 +158,8 @@ pub(crate) const KNOWS_BALANCE_WINDOW: u32 = 13;
 pub(crate) const KNOWS_NODE_SETS: u32 = 13;
 /// The first command version with `IntegrityChange::Resolve`.
 pub(crate) const KNOWS_DISPLACED: u32 = 13;
+/// The first command version in which the trust id can be a domain.
+pub(crate) const KNOWS_EXTERNAL_CA: u32 = 13;
 /// The first command version with tokens of the role `manager`.
 pub(crate) const KNOWS_MANAGERS: u32 = 13;
 /// The first command version with the rule `prefer_primary`.

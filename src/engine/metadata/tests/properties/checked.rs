@@ -172,6 +172,8 @@ fn is_idempotent(command: &Command) -> bool {
             | IntegrityChange::Compact { .. }
             | IntegrityChange::Resolve { .. },
         ) => false,
+        // Each request replaces the key.
+        Command::Secure { change: SecurityChange::ReplaceGossipKey } => false,
         // A second drop restarts the grace period.
         Command::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,
         // Each request of an operator is an event.

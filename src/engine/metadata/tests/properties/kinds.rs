@@ -133,6 +133,11 @@ kinds! { SecurityKind of SecurityChange:
     ClearKey, 3 = SecurityChange::ClearKey(_),
     Enforce, 3 = SecurityChange::Enforce(_),
     RetireBefore, 3 = SecurityChange::RetireBefore(_),
+    Move, 13 = SecurityChange::Move(_),
+    FinishMove, 13 = SecurityChange::FinishMove,
+    Deny, 13 = SecurityChange::Deny(_),
+    Readmit, 13 = SecurityChange::Readmit(..),
+    ReplaceGossipKey, 13 = SecurityChange::ReplaceGossipKey,
 }
 
 kinds! { RecoveryKind of RecoveryCommand:

@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::hashing::{Cut, PartitionHash};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::security::{Digest, Role};
+use ruvector_cluster_protocol::wire::security::{Digest, NodeKind, Role, Trust};
 use ruvector_cluster_protocol::wire::{
     InSyncMember, InSyncProposal, Intent, PEER_AHEAD, RebalancePolicy, Report, SET_BACK, WithoutQuorum,
 };
@@ -19,11 +19,16 @@ use crate::engine::metadata::restarts::{Attempt, RecordStart};
 use crate::engine::metadata::slow_nodes::SlowNodeCommand;
 use crate::engine::metadata::timeout::SettleTimeout;
 use crate::engine::metadata::versions::{
-    CHANGES_TIMEOUT, KNOWS_BALANCE_WINDOW, KNOWS_RESTARTS, KNOWS_SECURITY, KNOWS_SHARD_MINIMUMS, SETS_ASIDE,
+    CHANGES_TIMEOUT, KNOWS_BALANCE_WINDOW, KNOWS_EXTERNAL_CA, KNOWS_RESTARTS, KNOWS_SECURITY,
+    KNOWS_SHARD_MINIMUMS, SETS_ASIDE,
 };
 use crate::engine::metadata::*;
 
 const WITHOUT_QUORUM: [WithoutQuorum; 2] = [WithoutQuorum::Serve, WithoutQuorum::Stop];
+
+fn domain() -> Trust {
+    Trust::domain("vec.example.com").unwrap()
+}
 
 /// Generates commands for one state.
 pub(super) struct Generator<'a> {
@@ -47,7 +52,7 @@ impl Generator<'_> {
     pub(super) fn operation(&mut self, kind: Kind) -> Command {
         match kind {
             Kind::Basic => {
-                // `Secure` stands for seven kinds.
+                // `Secure` stands for many kinds.
                 if self.version >= KNOWS_SECURITY && self.dice.one_in(4) {
                     return self.command(CommandKind::Secure);
                 }
@@ -290,6 +295,9 @@ impl Generator<'_> {
     }
 
     fn first_tokens(&mut self) -> FirstTokens {
+        if self.version >= KNOWS_EXTERNAL_CA && self.dice.one_in(3) {
+            return FirstTokens { trust: domain(), tokens: Vec::new() };
+        }
         let trust = format!("t{}", self.dice.below(2)).try_into().unwrap();
         FirstTokens { trust, tokens: vec![self.token()] }
     }
@@ -308,7 +316,44 @@ impl Generator<'_> {
             }
             SecurityKind::Enforce => SecurityChange::Enforce(self.dice.one_in(2)),
             SecurityKind::RetireBefore => SecurityChange::RetireBefore(self.dice.below(5) as u32),
+            SecurityKind::Move => SecurityChange::Move(domain()),
+            SecurityKind::FinishMove => SecurityChange::FinishMove,
+            SecurityKind::Deny => SecurityChange::Deny(DeniedRow {
+                key: Digest::of(&[self.dice.below(3) as u8]),
+                subject: "generated".to_owned(),
+                until_ms: self.dice.number(2_000),
+            }),
+            SecurityKind::Readmit => {
+                let name = self.dice.of(self.state.removed_names()).unwrap_or("data/a");
+                let (kind, node) = name.split_once('/').unwrap();
+                SecurityChange::Readmit(kind.parse::<NodeKind>().unwrap(), NodeId::new(node).unwrap())
+            }
+            SecurityKind::ReplaceGossipKey => SecurityChange::ReplaceGossipKey,
         }
+    }
+
+    /// Returns the next step toward an external CA, or a change under it. Without this, few sequences would readmit a name.
+    pub(super) fn external_ca(&mut self) -> Command {
+        let state = self.state;
+        let kind = if state.security.trust().is_none() {
+            SecurityKind::Begin
+        } else if !state.security.has_domain() {
+            SecurityKind::Move
+        } else if self.dice.one_in(2) {
+            self.dice
+                .of([SecurityKind::FinishMove, SecurityKind::Deny, SecurityKind::ReplaceGossipKey])
+                .unwrap()
+        } else if state.removed_names().next().is_some() {
+            SecurityKind::Readmit
+        } else {
+            // Add control nodes, or remove them so that their names are barred.
+            let mut command = self.members();
+            if state.members().is_some_and(|row| row.seen.members.len() > 1) {
+                command.seen.members.truncate(1);
+            }
+            return Command::RecordMembers(command);
+        };
+        Command::Secure { change: self.security(kind) }
     }
 
     fn members(&mut self) -> RecordMembers {

@@ -10,7 +10,7 @@ use super::dice::Dice;
 use super::kinds::{ChangeKind, CollectionKind, CommandKind, Kind, SplitKind};
 use super::operations::Generator;
 use crate::engine::metadata::versions::{
-    KNOWS_COLLECTIONS, KNOWS_PARTITIONS, KNOWS_POOLS, KNOWS_PROFILES, KNOWS_RECOVERY,
+    KNOWS_COLLECTIONS, KNOWS_EXTERNAL_CA, KNOWS_PARTITIONS, KNOWS_POOLS, KNOWS_PROFILES, KNOWS_RECOVERY,
 };
 use crate::engine::metadata::*;
 
@@ -101,6 +101,7 @@ impl Generator<'_> {
             (false, 6 | 7) if state.storage_of(CollectionId::DEFAULT).is_some() => self.take_over(),
             (false, 3) => commands::command(state, self.dice),
             (false, 4 | 5) => self.command(CommandKind::Coordinate),
+            _ if self.version >= KNOWS_EXTERNAL_CA && self.dice.one_in(16) => self.external_ca(),
             _ => {
                 let kinds =
                     Kind::up_to(self.version).flat_map(|kind| std::iter::repeat_n(kind, weight(kind)));
