@@ -77,8 +77,7 @@ impl Survey {
         let without: BTreeSet<NodeId> = options.without.iter().cloned().collect();
         // A node that has reported may have lost its key since, along with the token that authorized its signing.
         let is_keyless = |node: &NodeId| {
-            state.security().key_of(node).is_none()
-                && refusals.iter().any(|finding| finding.nodes.contains(node))
+            !state.security().is_secured(node) && refusals.iter().any(|finding| finding.nodes.contains(node))
         };
         let wrong_disks = restore::wrong_disks(state, &leader_view);
         let has_wrong_disk = |node: &NodeId| wrong_disks.iter().any(|finding| finding.nodes.contains(node));

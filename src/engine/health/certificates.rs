@@ -20,7 +20,7 @@ use crate::engine::text::{duration, some};
 pub(crate) struct TlsReport {
     /// Its wall-clock time.
     pub(crate) clock_ms: u64,
-    /// The generation of the CA that it signs with.
+    /// The generation of the CA that it signs with, or 0 if it uses only an external CA.
     pub(crate) ca_generation: u32,
     pub(crate) ca_sha256: Digest,
     /// The control nodes with which a new TLS handshake fails, on either side, and why.
@@ -42,6 +42,12 @@ pub(crate) fn compare<'a>(
             links.entry((id.min(other), id.max(other))).or_insert(why);
         }
     }
+    let advice = if reports.values().any(|report| report.ca_generation == 0) {
+        "Correct the wrong clock. If all clocks are right, replace the certificate files that the reason refers to. Then"
+    } else {
+        "Correct the wrong clock; the node then renews its certificate automatically. If all clocks are right, copy one \
+         security directory to all control nodes. Then"
+    };
     let (mut findings, mut refused) = (Vec::new(), Vec::new());
     // Each round blames the member with the most refused links. The members that remain all accept each other.
     loop {
@@ -59,11 +65,11 @@ pub(crate) fn compare<'a>(
         let detail = format!(
             "{skew}new connections between control node {id} and {others} are refused, which can block an election: {why}"
         );
-        findings.push(Issue::new(Code::CertificateRefused, Degraded, detail).about([id]).remedy(
-            "Correct the wrong clock; the node then renews its certificate automatically. If all clocks are right, copy one \
-             security directory to all control nodes. Then",
-            Remedy::WaitUntilHealthy,
-        ));
+        findings.push(
+            Issue::new(Code::CertificateRefused, Degraded, detail)
+                .about([id])
+                .remedy(advice, Remedy::WaitUntilHealthy),
+        );
         refused.push(member);
     }
     let tolerated = skews.into_iter().filter(|(id, _)| refused.iter().all(|member| member.id != **id));
@@ -124,6 +130,10 @@ pub(crate) fn data_node_clock(
 /// Detects that `security rotate` was run in more than one copy of the directory.
 fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Issue> {
     let generation = reports.values().map(|report| report.ca_generation).max()?;
+    // An external CA may have several roots in use at once.
+    if generation == 0 {
+        return None;
+    }
     let newest = reports.iter().filter(|(_, report)| report.ca_generation == generation);
     let keys: BTreeSet<String> = newest.clone().map(|(_, report)| report.ca_sha256.into()).collect();
     let nodes = newest.map(|(id, _)| *id);
@@ -210,6 +220,7 @@ mod tests {
             ..report(1, &[])
         };
         assert!(compared(&[with_ca(1, b"a"), with_ca(2, b"b"), with_ca(2, b"b")]).0.is_empty());
+        assert!(compared(&[with_ca(0, b"a"), with_ca(0, b"b")]).0.is_empty(), "two external roots");
         let (lines, _) = compared(&[with_ca(1, b"a"), with_ca(2, b"b"), with_ca(2, b"c")]);
         assert!(lines[0].starts_with("cas_differ: control nodes n2, n3 have 2 different CAs"), "{lines:?}");
     }

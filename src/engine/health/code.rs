@@ -28,6 +28,7 @@ codes! {
     AddressUnreachable = "address_unreachable",
     BalancingOff = "balancing_off",
     BelowMinInSync = "below_min_in_sync",
+    CaMoveUnfinished = "ca_move_unfinished",
     CaNotYetValid = "ca_not_yet_valid",
     CasDiffer = "cas_differ",
     CertificateEnds = "certificate_ends",

@@ -43,6 +43,8 @@ pub(crate) enum Remedy {
     RotateCa,
     FinishRotation,
     EnforceSecurity,
+    MoveCa,
+    FinishMove,
     /// Has the id of the other cluster.
     Adopt(String),
     /// The revision makes the token's name unique.
@@ -55,6 +57,7 @@ pub(crate) enum Remedy {
     },
     ShowNode(NodeId),
     Rekey(NodeId),
+    ReadmitDataNode(NodeId),
     SetLocation {
         node: NodeId,
         zone: Option<String>,
@@ -104,7 +107,7 @@ impl Remedy {
             Self::RemoveMember(_) | Self::ReplaceVoter { .. } | Self::RemoveNodes(_) | Self::RemoveDeadNodes
             | Self::Adopt(_) | Self::ResumeCluster | Self::FinishUpgrade | Self::RotateCa | Self::FinishRotation
             | Self::EnforceSecurity | Self::Rekey(_) | Self::SplitShard(_) | Self::RestoreDisplaced
-            | Self::RemoveRules(_) => true,
+            | Self::RemoveRules(_) | Self::MoveCa | Self::FinishMove | Self::ReadmitDataNode(_) => true,
             // Another build's command may do anything.
             Self::Verbatim(_) => true,
             // These only show or save something.
@@ -164,9 +167,11 @@ impl fmt::Display for Remedy {
             Self::ListDroppedCollections => f.write_str("collections list --dropped"),
             Self::ListDamageEvents => f.write_str("events --kind damage"),
             Self::ShowSecurity => f.write_str("security status"),
-            Self::RotateCa => f.write_str("security rotate --security-dir control"),
-            Self::FinishRotation => f.write_str("security rotate --finish --security-dir control"),
+            Self::RotateCa => f.write_str("security rotate --security-dir sec/control"),
+            Self::FinishRotation => f.write_str("security rotate --finish --security-dir sec/control"),
             Self::EnforceSecurity => f.write_str("security enforce"),
+            Self::MoveCa => f.write_str("security move"),
+            Self::FinishMove => f.write_str("security move --finish"),
             Self::Adopt(cluster_id) => write!(f, "cluster adopt {}", quoted(cluster_id)),
             Self::CreateJoinToken(revision) => {
                 write!(f, "tokens create rejoin-{revision} --role join --expires 24h")
@@ -179,6 +184,7 @@ impl fmt::Display for Remedy {
             Self::ReplaceVoter { voter, spare } => write!(f, "members add {spare} --replaces {voter}"),
             Self::ShowNode(node) => write!(f, "nodes show {}", operands([node])),
             Self::Rekey(node) => write!(f, "nodes rekey {}", operands([node])),
+            Self::ReadmitDataNode(node) => write!(f, "security readmit data {}", operands([node])),
             Self::SetLocation { node, zone, rack } => {
                 write!(
                     f,
@@ -250,6 +256,8 @@ mod tests {
             Remedy::RotateCa,
             Remedy::FinishRotation,
             Remedy::EnforceSecurity,
+            Remedy::MoveCa,
+            Remedy::FinishMove,
             Remedy::RestoreDisplaced,
             Remedy::Verbatim("ruvector-cluster members remove n3".to_owned()),
         ];

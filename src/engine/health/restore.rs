@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::security::NodeKind;
 
 use super::Remedy;
 use super::code::Code;
@@ -92,6 +93,9 @@ fn progress(state: &Metadata, missing: &[NodeId]) -> Issue {
 /// Reports data nodes that have a certificate of the cluster's CA, but whose keys are not in the backup.
 pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Issue> {
     nodes.first()?;
+    if state.security().has_domain() {
+        return Some(refused_with_external_ca(state, nodes));
+    }
     let detail = format!(
         "the keys of these data nodes were signed after the backup, so the nodes are rejected: {}",
         some(nodes)
@@ -108,6 +112,23 @@ pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Issue> {
             Remedy::CreateJoinToken(state.revision()),
         ),
     })
+}
+
+/// Like [`refused`], for an external CA. Its certificates need no recorded key, so neither a rekey nor a join token would help.
+fn refused_with_external_ca(state: &Metadata, nodes: &[NodeId]) -> Issue {
+    let detail = format!("the certificates of these data nodes are rejected: {}", some(nodes));
+    let finding = Issue::new(Code::DataNodesRefused, Unavailable, detail).about(nodes);
+    let removed: BTreeSet<&str> = state.removed_names().collect();
+    match nodes.iter().find(|node| removed.contains(NodeKind::Data.qualified(node.as_str()).as_str())) {
+        Some(node) => finding.remedy(
+            &format!("{node} was removed before the backup. If it has rejoined since, accept its name again"),
+            Remedy::ReadmitDataNode(node.clone()),
+        ),
+        None => finding.remedy(
+            "Give each of them a certificate of the external CA, for a key that is not denied. Then check",
+            Remedy::ShowSecurity,
+        ),
+    }
 }
 
 /// Reports data nodes that belong to another, apparently later, restore of this cluster.

@@ -1,21 +1,25 @@
 //! Finds the security problems of single nodes, such as a certificate that expires soon. [`certificates`] compares nodes.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus;
-use ruvector_cluster_protocol::wire::security::{NodeSecurityStatus, SecurityReport, Stage};
+use ruvector_cluster_protocol::wire::security::{
+    CertificateEnd, ExternalReport, NodeSecurityStatus, SecurityReport, Stage,
+};
 
 use super::code::Code;
 use super::issue::Issue;
 use super::message::Message;
 use super::{Remedy, certificates};
 use crate::engine::metadata::view;
+use crate::engine::text::some;
 
-/// Health reports certificates that expire within this time.
-const EXPIRES_SOON_MS: u64 = 14 * 86_400_000;
+/// Health reports certificates that expire within this time, unless they have a warning time of their own.
+const EXPIRES_SOON_MS: i64 = 14 * 86_400_000;
 /// The maximum number of findings about data nodes.
 const MAX_LISTED: usize = 8;
 
@@ -24,6 +28,8 @@ pub(crate) struct ControlSecurity {
     pub(crate) stage: Stage,
     pub(crate) ca_valid_from_ms: u64,
     pub(crate) is_enforced: bool,
+    /// The node has certificates of both the built-in and an external CA, and the move is not finished.
+    pub(crate) is_moving: bool,
 }
 
 /// Returns the findings of the control node `name` about itself.
@@ -37,8 +43,8 @@ pub(crate) fn of_control_node(
     if !setup.stage.finished {
         let detail = format!("control node {name} still trusts the old CA");
         reasons.push(notice(Code::RotationUnfinished, detail).remedy(
-            "Once all access files are refreshed, run this in the directory where you ran `security init`, and \
-             copy `control` to each control node",
+            "Once all access files are refreshed, run this with the path of your copy of the security directory, and \
+             then copy that directory to each control node",
             Remedy::FinishRotation,
         ));
     }
@@ -49,9 +55,13 @@ pub(crate) fn of_control_node(
             view::time(setup.ca_valid_from_ms).to_rfc3339_opts(SecondsFormat::Secs, true)
         );
         reasons.push(notice(Code::CaNotYetValid, detail).remedy(
-            "If that clock is right, the CA was created with a wrong clock. Create a new CA in the directory where you ran `security init`",
+            "If that clock is right, the CA was created with a wrong clock. Create a new CA, with the path of your copy of \
+             the security directory",
             Remedy::RotateCa,
         ));
+    }
+    if setup.is_moving {
+        reasons.push(unfinished_move(report));
     }
     if !setup.is_enforced {
         let detail = "security is not enforced: unauthorized requests are still served".to_owned();
@@ -61,6 +71,43 @@ pub(crate) fn of_control_node(
         );
     }
     reasons
+}
+
+fn unfinished_move(report: &SecurityReport) -> Issue {
+    if report.phase.is_built_in() {
+        let detail = "the move to the external CA has not begun: nodes still use the built-in CA".to_owned();
+        return notice(Code::CaMoveUnfinished, detail)
+            .remedy("Once all nodes run with --trust and their certificate files", Remedy::MoveCa);
+    }
+    let detail = "the move to the external CA is not finished: nodes still accept the built-in CA".to_owned();
+    notice(Code::CaMoveUnfinished, detail)
+        .remedy("Once all access files are refreshed and handed out", Remedy::FinishMove)
+}
+
+/// Reports a root of an external CA that one node's certificate leads to, and that another node doesn't trust. Each report comes
+/// with the name of its node.
+pub(crate) fn of_roots<'a>(reports: impl Iterator<Item = (&'a str, &'a ExternalReport)>) -> Option<Issue> {
+    let reports: Vec<(&str, &ExternalReport)> = reports.collect();
+    // A root that passes is in every node's file, which has at most 64. That bounds the number of scans.
+    let mut checked = BTreeSet::new();
+    for root in reports.iter().map(|(_, report)| report.root_sha256) {
+        if !checked.insert(String::from(root)) {
+            continue;
+        }
+        let lacking = reports.iter().filter(|(_, report)| !report.roots.contains(&root));
+        let lacking: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+        if lacking.is_empty() {
+            continue;
+        }
+        let users = reports.iter().filter(|(_, report)| report.root_sha256 == root).map(|(name, _)| *name);
+        let detail =
+            format!("the root CA of {} is missing from the --ca-file of {}", some(users), some(lacking));
+        return Some(notice(Code::CasDiffer, detail).remedy(
+            "Add that root to the --ca-file of every node, or new connections between them fail. Then check",
+            Remedy::ShowSecurity,
+        ));
+    }
+    None
 }
 
 /// Returns the worst findings about data nodes. `validity_ms` is that of the certificate of the `leader`.
@@ -98,18 +145,28 @@ pub(crate) fn status_findings(node: &NodeSecurityStatus) -> Vec<String> {
 }
 
 fn reasons(node: &str, report: &SecurityReport, day_ms: u64) -> Vec<Issue> {
-    let soon_ms = i64::try_from(day_ms + EXPIRES_SOON_MS).unwrap_or(i64::MAX);
     let expiring =
-        report.certificates.iter().filter(|end| end.expires_at.timestamp_millis() < soon_ms).map(|end| {
+        report.certificates.iter().filter(|end| ends_soon(end, day_ms)).map(|end| {
             let (what, advice, remedy) = match end.kind.as_str() {
                 "ca" => (
                     "the CA",
-                    "Create a new CA in the directory where you ran `security init`",
+                    "Create a new CA, with the path of your copy of the security directory",
                     Remedy::RotateCa,
                 ),
                 "own" => (
                     "your own certificate",
                     "Replace the files of --tls-cert and --tls-key. Then check",
+                    Remedy::ShowSecurity,
+                ),
+                "external" => (
+                    "the certificate",
+                    "Have its issuer renew it, and replace the files of --cert-file and --key-file. Then check",
+                    Remedy::ShowSecurity,
+                ),
+                "issuer" => (
+                    "a CA in the certificate chain",
+                    "Have the issuer replace that CA and the certificate. Add a new root to each --ca-file and access file \
+                     before it is used. Then check",
                     Remedy::ShowSecurity,
                 ),
                 _ => (
@@ -129,6 +186,14 @@ fn reasons(node: &str, report: &SecurityReport, day_ms: u64) -> Vec<Issue> {
             .remedy("Fix the files. Then check", Remedy::ShowSecurity)
     });
     expiring.chain(fault).collect()
+}
+
+fn ends_soon(end: &CertificateEnd, day_ms: u64) -> bool {
+    let warn_ms = match end.warn_at {
+        Some(warn_at) => warn_at.timestamp_millis(),
+        None => end.expires_at.timestamp_millis().saturating_sub(EXPIRES_SOON_MS),
+    };
+    warn_ms < i64::try_from(day_ms).unwrap_or(i64::MAX)
 }
 
 fn notice(code: Code, detail: impl Into<Message>) -> Issue {

@@ -11,6 +11,7 @@ mod node_sets;
 mod other_builds;
 mod pools;
 mod preferences;
+mod security;
 mod shard_status;
 mod slow_nodes;
 mod time_left;

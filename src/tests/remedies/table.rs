@@ -171,6 +171,7 @@ pub(super) fn proof(code: Code) -> Proof {
 
         // Security.
         Code::SecurityNotEnforced | Code::RotationUnfinished => Processes(SECURITY, "printed_commands_enforce_security_and_finish_a_rotation"),
+        Code::CaMoveUnfinished => Processes("security/external_moves.rs", "built_in_cluster_moves_without_failed_requests"),
         Code::CertificateEnds => Processes(SECURITY, "printed_command_replaces_a_ca_that_ends"),
         Code::CaNotYetValid => NoCommand("only 0.1.0 created such a CA; its command is that of `certificate_ends`"),
         Code::ClockDiffers | Code::CasDiffer | Code::SecurityFiles => NoCommand(ONLY_SHOWS),
