@@ -63,6 +63,7 @@ Common tasks:
   back up                        ruvector-cluster snapshot save backup.snapshot
   restore                        ruvector-cluster snapshot restore --help
   TLS, tokens and roles          ruvector-cluster security init --out sec --url HOST:PORT,...
+  the same, with your own CA     ruvector-cluster security request control n1 --trust DOMAIN
 
 Three control nodes on one machine:
   for i in 1 2 3; do
@@ -327,7 +328,7 @@ mod tests {
     fn security_dir_is_part_of_the_config() {
         let parsed = parsed(&["dev", "--listen", "10.0.0.1:7001", "--security-dir", "sec"]);
         let Ok(Action::Dev { config }) = parsed else { panic!("{parsed:?}") };
-        assert_eq!(config.security.unwrap().dir, PathBuf::from("sec"));
+        assert_eq!(config.security.unwrap().dir, Some(PathBuf::from("sec")));
     }
 
     #[test]

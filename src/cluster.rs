@@ -113,8 +113,8 @@ impl Cluster {
         Self::with(config, None).await
     }
 
-    /// Like [`Cluster::new`], with TLS, tokens and roles (docs/operating/security.md). Each process has the security directory,
-    /// and therefore all permissions.
+    /// Like [`Cluster::new`], with TLS, tokens and roles (docs/operating/security.md). Each process has the security directory
+    /// or a control node's certificate, and therefore all permissions.
     ///
     /// # Errors
     /// The same as for `new`. Also [`ClusterError::Config`] if a file of `security` is unusable.

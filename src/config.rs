@@ -105,10 +105,14 @@ impl Config {
         let advertise = advertised_address(&values, "advertise", "listen", listen)?;
         let peer_advertise = peer_advertise(&values, peer_listen, advertise.as_deref())?;
         let audience = if values.switch("insecure-listen")? { Audience::Anyone } else { Audience::Loopback };
-        if values.text("security-dir").is_none() {
+        if !security::is_requested(&values) {
             for (key, addr) in [("listen", listen), ("peer-listen", peer_listen)] {
-                let refuse =
-                    |why| values.refuse(key, format!("{why}, or else --security-dir (see `security init`)"));
+                let refuse = |why| {
+                    values.refuse(
+                        key,
+                        format!("{why}, or else --security-dir (see `security init`) or --trust"),
+                    )
+                };
                 audience.check_listener(addr).map_err(refuse)?;
             }
         }
@@ -236,8 +240,10 @@ fn advertised_address(
 
 /// Extracts the `HOST:PORT` of an address or URL. Rejects an `https` URL on a node without TLS, since it would be misleading.
 fn node_address<'t>(values: &Values, key: &'static str, text: &'t str) -> Result<&'t str, ConfigError> {
-    if is_https(text) && values.text("security-dir").is_none() {
-        return Err(values.refuse(key, format!("{text} needs TLS: pass --security-dir, or use HOST:PORT")));
+    if is_https(text) && !security::is_requested(values) {
+        return Err(
+            values.refuse(key, format!("{text} needs TLS: pass --security-dir or --trust, or use HOST:PORT"))
+        );
     }
     let address = host_port(text);
     check_host_port(address).map(|()| address).map_err(|why| values.refuse(key, why))

@@ -124,3 +124,4 @@ pub use ruvector_cluster_client as client;
 pub use ruvector_cluster_data_node::handler::ShardHandler;
 pub use ruvector_cluster_protocol::ids::ShardId;
 pub use ruvector_cluster_protocol::wire::{Health as ClusterHealth, HealthStatus, NodeStatus, ShardStatus};
+pub use ruvector_cluster_security::CertificateFiles;

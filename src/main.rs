@@ -155,10 +155,9 @@ fn restore(args: &[OsString], from: &Path, config: &Config) -> Result<(), Failur
     }
     owner.iter().try_for_each(unstable::Owner::take_all).context("the restore is unfinished")?;
     let Restored { cluster_id, generation, revision, raft_id } = restored;
-    let security_dir = config.security.as_ref().map(|security| security.dir.as_path());
     let url = config.client_url(config.listen);
-    let steps = unstable::unit_steps(config, &url, security_dir)
-        .unwrap_or_else(|| restore::next_steps(args, from, &url, security_dir));
+    let steps = unstable::unit_steps(config, &url)
+        .unwrap_or_else(|| restore::next_steps(args, from, &url, config.security.as_ref()));
     let mut stdout = std::io::stdout();
     writeln!(
         stdout,
@@ -181,8 +180,7 @@ fn start(config: Config, announce: Announce, log: &Log, unknown: &[String]) -> R
             "collections are degraded with fewer than {copies} data nodes: to use only one, start with --replication-factor 1"
         );
     }
-    let security = config.security.as_ref().map(|security| Security::open(&config.node_id, security));
-    let security = security.transpose().map_err(|error| Failure::Usage(error.to_string()))?.map(Arc::new);
+    let security = open_security(&config)?;
     raise_open_files();
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     // On two cores, a second thread costs more in wakeups than it gains.
@@ -194,6 +192,16 @@ fn start(config: Config, announce: Announce, log: &Log, unknown: &[String]) -> R
     // Dropping the runtime would wait forever for a call to a hung disk.
     control.shutdown_timeout(std::time::Duration::from_secs(1));
     Ok(ran?)
+}
+
+fn open_security(config: &Config) -> Result<Option<Arc<Security>>, Failure> {
+    let Some(options) = &config.security else { return Ok(None) };
+    match Security::open(&config.node_id, options) {
+        Ok(security) => Ok(Some(Arc::new(security))),
+        // A supervisor doesn't retry after a usage error, but the issuer may still deliver the files.
+        Err(error) if options.certificates.is_some() => Err(Failure::Run(error.into())),
+        Err(error) => Err(Failure::Usage(error.to_string())),
+    }
 }
 
 fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {

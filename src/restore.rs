@@ -10,12 +10,13 @@ use bytes::Bytes;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::{Beginning, RestoreDirectoryError, restore_directory};
+use ruvector_cluster_security::{Expected, NodeKind, SecurityError};
 use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
 
 use crate::backup::{self, Backup, BackupError};
 use crate::config::Config;
-use crate::engine::metadata::RowsError;
-use crate::security::enforcement::Marker;
+use crate::engine::metadata::{Metadata, RowsError};
+use crate::security::enforcement::{self, Marker};
 
 pub use steps::next_steps;
 
@@ -38,6 +39,9 @@ pub enum RestoreError {
     /// The backup file is unusable.
     #[error("the backup cannot be used")]
     Backup(#[from] BackupError),
+    /// The restored node could not start with its certificate of an external CA.
+    #[error(transparent)]
+    Certificates(#[from] SecurityError),
     /// The new state could not be built, which is a bug.
     #[error("cannot build the new cluster's state from the backup")]
     State(#[from] RowsError),
@@ -65,12 +69,29 @@ pub async fn restore(from: &Path, config: &Config) -> Result<Restored, RestoreEr
         options: OpenOptions::new(config.node_id.as_str()),
     };
     let backup = backup::read(from)?;
+    check_certificates(config, &backup.state)?;
     let random = getrandom::u32().map_err(|error| RestoreError::Random(error.to_string()))?;
     let cluster_id = backup.state.restored_id(SystemClock.wall_ms().saturating_mul(1_000), random);
     restore_into(target, backup, config, cluster_id.ok_or(RestoreError::NotFounded)?).await
 }
 
-/// Makes a restored directory refuse to start without a security directory, as that of a secure cluster does.
+/// Checks that the node's certificate of an external CA, if it has one, can secure a cluster with this state.
+fn check_certificates(config: &Config, state: &Metadata) -> Result<(), SecurityError> {
+    let Some(options) = &config.security else { return Ok(()) };
+    let Some(files) = &options.certificates else { return Ok(()) };
+    files.read(Expected::Node(NodeKind::Control, config.node_id.as_str()), SystemClock.wall_ms())?;
+    if options.dir.is_none() && !state.can_use_external_ca() {
+        return Err(SecurityError::new(format!(
+            "the backup has command version {}, which is too old for --trust: restore it with the security options that its \
+             cluster had, run `ruvector-cluster cluster upgrade`, and then move to the external CA",
+            state.command_version()
+        )));
+    }
+    // The backup's other control nodes are no members of the new cluster.
+    enforcement::check_ids(state, &[])
+}
+
+/// Makes a restored directory refuse to start without security, as that of a secure cluster does.
 ///
 /// # Errors
 /// If the directory can't be written.

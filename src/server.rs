@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use axum::Router;
 use futures::FutureExt;
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join3};
 use ruvector_cluster_process::serving::{self, Bounds, Classes, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
@@ -42,7 +42,7 @@ use crate::engine::metadata::{COMMAND_VERSION, Metadata, Settings};
 use crate::gossip;
 use crate::metrics::Metrics;
 use crate::security::enforcement::{self, Marker};
-use crate::security::{Security, handshakes};
+use crate::security::{Security, handshakes, sync};
 use crate::state_machine::{self, LogClock, Machine};
 pub(crate) use error::ServerError;
 use forwarding::Forwarding;
@@ -188,13 +188,18 @@ fn start_wakeups(
     wakeups
 }
 
-/// Stops the node if its cluster enforces security, and it has none.
+/// Stops the node if its security options don't fit its cluster.
 async fn check_enforcement(
     node: &Node,
     security: Option<&Security>,
     state: &watch::Receiver<Arc<Metadata>>,
 ) -> Result<(), ServerError> {
-    let checked = enforcement::check(security, &state.borrow());
+    let state = state.borrow().clone();
+    let mut checked = enforcement::check(security, &state);
+    if checked.is_ok() && security.is_some_and(Security::has_certificates) {
+        let members: Vec<String> = node.members().into_iter().map(|member| member.info.name).collect();
+        checked = enforcement::check_ids(&state, &members);
+    }
     if checked.is_err() {
         node.shutdown().await;
     }
@@ -204,7 +209,7 @@ async fn check_enforcement(
 /// Fails rather than run without the security that the operator has configured.
 fn setup(config: &Config, security: Option<&Security>, gate: &Gate) -> Result<Setup, ServerError> {
     if config.security.is_some() && security.is_none() {
-        return Err(ServerError::Setup("--security-dir is set, but its directory was not opened".into()));
+        return Err(ServerError::Setup("security is configured, but its files were not opened".into()));
     }
     Ok(Setup {
         data_dir: config.data_dir.clone(),
@@ -287,7 +292,8 @@ impl Running {
         let serving = CancellationToken::new();
         let tls = self.security.as_ref().map(|security| Tls::ForClients(security.credentials().clone()));
         let maintenance = OptionFuture::from(self.security.clone().map(|security| {
-            futures::future::join(security.clone().follow_files(), handshakes::run(security, node.clone()))
+            let syncing = sync::run(security.clone(), node.clone(), self.state.clone());
+            join3(security.clone().follow_files(), handshakes::run(security, node.clone()), syncing)
         }));
         let bounds = Bounds { classes: self.classes.clone(), streams: MAX_STREAMS };
         let accepting = serving::serve_with(listener, self.router.clone(), bounds, tls, serving.clone());

@@ -185,7 +185,7 @@ impl App {
     pub(crate) fn security(&self) -> Result<&Security, HttpError> {
         self.security.as_deref().ok_or_else(|| {
             let detail = format!(
-                "control node {} runs without security: restart it with --security-dir",
+                "control node {} runs without security: restart it with --security-dir or --trust",
                 self.node.name()
             );
             HttpError::new(ErrorCode::Conflict, detail)
@@ -205,11 +205,15 @@ impl App {
         if state.awaits_security() {
             return Err(HttpError::new(
                 ErrorCode::Unready,
-                "the leader of the restored cluster has not loaded its --security-dir yet; retry shortly",
+                "the leader of the restored cluster has not loaded its security files yet; retry shortly",
             ));
         }
         if state.security().trust().is_none() {
-            let detail = "security is not set up yet: restart all control nodes with --security-dir";
+            if let Some(why) = security.trust_mismatch(&state) {
+                return Err(HttpError::new(ErrorCode::Conflict, why));
+            }
+            let detail =
+                "security is not set up yet: restart all control nodes with --security-dir or --trust";
             return Err(HttpError::new(
                 if self.leads() { ErrorCode::Unready } else { ErrorCode::Conflict },
                 detail,

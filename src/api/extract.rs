@@ -20,6 +20,7 @@ use percent_encoding::percent_decode_str;
 use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::json::{Fault, Limits, parse_body};
+use ruvector_cluster_security::{Peer, Proof};
 use serde::de::DeserializeOwned;
 
 use crate::api::app::App;
@@ -142,6 +143,12 @@ impl Extract for Params {
 impl Extract for HeaderMap {
     fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Ok(request.parts.headers.clone())
+    }
+}
+
+impl Extract for Proof {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
+        Ok(Peer::proof(&request.parts.headers, &request.parts.extensions))
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod dashboard;
 pub(crate) mod data_backups;
 pub(crate) mod events;
 pub(crate) mod explain;
+pub(crate) mod external_ca;
 pub(crate) mod health;
 pub(crate) mod hotspots;
 pub(crate) mod map;

@@ -13,8 +13,8 @@ use axum::routing::MethodFilter;
 use http::header;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, DebugReport, HealthReport, NodeDetails};
 use ruvector_cluster_protocol::wire::security::{
-    CertificateRequest, CreateTokenRequest, EnforceRequest, RosterResponse, SecurityReport, SecurityStatus,
-    TokenInfo,
+    CertificateRequest, CreateTokenRequest, DenyRequest, EnforceRequest, MoveRequest, ReadmitRequest,
+    RosterResponse, SecurityReport, SecurityStatus, SyncRequest, TokenInfo,
 };
 use ruvector_cluster_protocol::wire::{
     self, AddMemberRequest, AliasesRequest, AliasesResponse, AppliedFile, AssignmentsResponse, BackupReport,
@@ -35,9 +35,9 @@ use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, cluster_file, collections, dashboard, data_backups, events,
-    explain, health, hotspots, map, members, migrations, node_sets, nodes, probes, rebalance, reports,
-    resources, resume, row_views, scrape, security, settings, shards, splits, status, statuses, tokens,
-    upgrade, vector_count, verifications, watch,
+    explain, external_ca, health, hotspots, map, members, migrations, node_sets, nodes, probes, rebalance,
+    reports, resources, resume, row_views, scrape, security, settings, shards, splits, status, statuses,
+    tokens, upgrade, vector_count, verifications, watch,
 };
 use crate::api::limits::PermitKind::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -242,6 +242,14 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/security",                  Admin,    Leader(LeaderRead),   NOTHING, () => SecurityStatus, security::status;
     /// Starts or stops denying unauthorized requests; returns `{enforced, revision}`
     POST   "/v1/security/enforce",          Admin,    Leader(Write),        NOTHING, EnforceRequest => Value, security::enforce;
+    /// Begins or finishes the move from the built-in CA to an external one; returns `{revision}`
+    POST   "/v1/security/move",             Admin,    Leader(Write),        NOTHING, MoveRequest => Value, external_ca::move_ca;
+    /// Refuses the key of an external CA's certificate until that expires; returns `{revision}`
+    POST   "/v1/security/deny",             Admin,    Leader(Write),        NOTHING, DenyRequest => Value, external_ca::deny;
+    /// Accepts an external CA's certificates for a removed node's name again; returns `{revision}`
+    POST   "/v1/security/readmit",          Admin,    Leader(Write),        NOTHING, ReadmitRequest => Value, external_ca::readmit;
+    /// Replaces the gossip key of a cluster with an external CA; returns `{revision}`
+    POST   "/v1/security/gossip-key",       Admin,    Leader(Write),        NOTHING, () => Value, external_ca::replace_gossip_key;
     /// Issues a certificate for a data node's key
     POST   "/v1/nodes/{id}/certificate",    Joiner,   Leader(Registration), NOTHING, CertificateRequest => Issued, certificates::sign;
     /// Returns the tokens and keys that a data node should accept
@@ -251,6 +259,7 @@ pub const ROUTES: &[Route] = routes! {
 
     // Called by other control nodes.
     POST   "/v1/security/report",           Control,  Peers,                Ignored, () => SecurityReport, security::report;
+    POST   "/v1/security/sync",             Control,  Any,                  NOTHING, SyncRequest => RosterResponse, external_ca::sync;
     POST   "/v1/self",                      Control,  Peers,                Ignored, () => Value, self_report::get;
     GET    "/v1/hello",                     Reader,   Any,                  NOTHING, () => Value, cluster::hello;
     GET    "/v1/troubles",                  Reader,   Leader(LeaderRead),   READ,    () => Value, leader_report::get;

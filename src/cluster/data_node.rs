@@ -92,7 +92,7 @@ impl DataNode {
     }
 }
 
-/// Keeps [`NO_KEY_PEM`] recorded for this process's name. Never returns.
+/// Keeps [`NO_KEY_PEM`] recorded for this process's name, which marks its data node as embedded. Never returns.
 async fn reserve_name(node: NodeId, control: ControlClient, state: watch::Receiver<Arc<Metadata>>) {
     let request = CertificateRequest { public_key_pem: NO_KEY_PEM.to_owned() };
     let reserve = async || {

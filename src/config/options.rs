@@ -119,6 +119,20 @@ pub const OPTIONS: &[OptionSpec] = &[
         "The `control` directory that `security init` created; enables TLS, tokens and roles",
     ),
     option(
+        "trust",
+        "DOMAIN",
+        None,
+        "The domain under which your own CA names the nodes; with the next three options, enables TLS, tokens and roles",
+    ),
+    option("ca-file", "FILE", None, "The PEM root certificates of your own CA"),
+    option(
+        "cert-file",
+        "FILE",
+        None,
+        "This node's PEM certificate from that CA, followed by its intermediates; reloaded when it changes",
+    ),
+    option("key-file", "FILE", None, "The PEM private key for --cert-file"),
+    option(
         "tls-cert",
         "FILE",
         None,

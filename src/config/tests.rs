@@ -244,3 +244,45 @@ fn only_an_unset_election_timeout_follows_the_network() {
     assert_eq!(explicit.election_max_ms, 150);
     assert_ne!(explicit, Timing::default());
 }
+
+const CERTIFICATE_FLAGS: [(&str, &str); 4] =
+    [("trust", "vec.test"), ("ca-file", "ca.pem"), ("cert-file", "tls.crt"), ("key-file", "tls.key")];
+
+#[test]
+fn certificate_options_come_from_any_source_and_allow_any_listener() {
+    let flags = [("trust", " Vec.Test. "), ("listen", "10.0.0.1:7000"), ("seeds", "https://a:1")];
+    let environment = [("RUVECTOR_CLUSTER_CA_FILE", "ca.pem")];
+    let file = "cert_file = 'tls.crt'\nkey_file = 'tls.key'";
+    let config = Config::from_sources(&sources(&flags, &environment, Some(file))).unwrap();
+    let files = ruvector_cluster_security::CertificateFiles::new("vec.test", "ca.pem", "tls.crt", "tls.key");
+    assert_eq!(config.security, Some(SecurityOptions::with_certificates(files.unwrap())));
+}
+
+#[test]
+fn certificate_options_combine_with_a_directory_and_an_own_certificate() {
+    let mut flags = CERTIFICATE_FLAGS.to_vec();
+    flags.extend([("tls-cert", "own.crt"), ("tls-key", "own.key")]);
+    let options = Config::from_sources(&sources(&flags, &[], None)).unwrap().security.unwrap();
+    assert!(options.own_certificate.is_some() && options.dir.is_none());
+    flags.push(("security-dir", "sec"));
+    let options = Config::from_sources(&sources(&flags, &[], None)).unwrap().security.unwrap();
+    assert!(options.certificates.is_some() && options.dir.is_some());
+}
+
+#[test]
+fn wrong_certificate_options_are_named() {
+    let incomplete =
+        refused(&[CERTIFICATE_FLAGS[1], CERTIFICATE_FLAGS[2], ("listen", "10.0.0.1:7000")], &[], None);
+    assert_eq!(incomplete.key, "--ca-file");
+    assert!(incomplete.why.ends_with("also pass --trust and --key-file"), "{incomplete}");
+    for (key, value, why) in
+        [("trust", "acme", "is not a domain"), ("node-id", "N_1", "lower-case DNS label")]
+    {
+        let mut flags = CERTIFICATE_FLAGS.to_vec();
+        flags.retain(|(other, _)| *other != key);
+        flags.push((key, value));
+        let error = refused(&flags, &[], None);
+        assert_eq!(error.key, format!("--{key}"));
+        assert!(error.why.contains(why), "{error}");
+    }
+}

@@ -3,9 +3,9 @@
 //!
 //! The replicated state says whether access control is enforced. But a node starts with an old state or with none, and may replay
 //! log entries that predate enforcement. To avoid being unprotected during that time, the node keeps a marker file in its data
-//! directory. While the marker exists, the node enforces access control, and refuses to start without `--security-dir`.
+//! directory. While the marker exists, the node enforces access control, and refuses to start without security.
 //!
-//! - The node creates the marker when it first starts with `--security-dir` and an empty data directory.
+//! - The node creates the marker when it first starts with security and an empty data directory.
 //! - The node also creates the marker when the replicated state says that enforcement is on.
 //! - The node removes the marker only after a linearizable read has shown that enforcement is off.
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_raft::Node;
-use ruvector_cluster_security::SecurityError;
+use ruvector_cluster_security::{SecurityError, check_label};
 use ruvector_cluster_storage::OpenMode;
 use ruvector_cluster_storage::{Disk, OpenError, Storage};
 use tokio::sync::watch;
@@ -65,11 +65,12 @@ impl Marker {
     }
 }
 
-/// Returns the error for a node that has no security directory although its cluster enforces security.
+/// Returns the error for a node that has no security although its cluster enforces security.
 pub(crate) fn required() -> SecurityError {
     SecurityError::new(
-        "this node's cluster enforces security: start the node with --security-dir; to disable security, run \
-         `ruvector-cluster security enforce --off` while the node is running with that directory",
+        "this node's cluster enforces security: start the node with --security-dir, or with --trust, --ca-file, --cert-file \
+         and --key-file; to disable security, run `ruvector-cluster security enforce --off` while the node is running with those \
+         options",
     )
 }
 
@@ -80,8 +81,20 @@ pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(),
     let Some(security) = security else {
         return if committed.is_enforced() { Err(required()) } else { Ok(()) };
     };
-    let authority = &security.dir().authority;
-    if authority.stage().generation < committed.oldest_ca() && committed.trust() == Some(authority.trust()) {
+    // Without enforcement, a cluster may return to a built-in CA.
+    if let Some(trust) = committed.trust()
+        && trust.is_domain()
+        && committed.is_enforced()
+        && !security.has_certificates()
+    {
+        return Err(SecurityError::new(format!(
+            "this node's cluster uses an external CA: start the node with --trust {trust}, --ca-file, --cert-file and --key-file"
+        )));
+    }
+    let Some(dir) = security.dir() else { return Ok(()) };
+    let authority = &dir.authority;
+    let is_of_cluster = [committed.trust(), committed.previous_trust()].contains(&Some(authority.trust()));
+    if is_of_cluster && authority.stage().generation < committed.oldest_ca() {
         return Err(SecurityError::new(format!(
             "this node's --security-dir has CA {}, which a rotation has replaced with CA {}: give the node the up-to-date \
              security directory",
@@ -90,6 +103,19 @@ pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(),
         )));
     }
     Ok(())
+}
+
+/// Checks that an external CA could name the control nodes `members` and all data nodes, unless the cluster has one already.
+pub(crate) fn check_ids(state: &Metadata, members: &[String]) -> Result<(), SecurityError> {
+    if !state.security().phase().is_built_in() {
+        return Ok(());
+    }
+    let mut ids = members.iter().map(String::as_str).chain(state.nodes().map(|node| node.id.as_str()));
+    ids.try_for_each(check_label).map_err(|why| {
+        SecurityError::new(format!(
+            "{why}: run without --trust until that node is replaced by one with another id"
+        ))
+    })
 }
 
 /// Returns the task that keeps the roster and marker in sync with the state. The task never ends.

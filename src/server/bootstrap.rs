@@ -2,7 +2,7 @@
 //!
 //! The *command version* determines which commands the cluster may use. If all control nodes support the latest version that this
 //! build knows, the cluster starts at that version. Otherwise it starts at the minimum version, and `upgrade.rs` raises the version
-//! later.
+//! later. A cluster with an external CA always starts at the latest version, since no older build can be a member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::engine::metadata::{Command, FirstTokens, LogEntry, Metadata, Settings};
+use crate::engine::metadata::{COMMAND_VERSION, Command, FirstTokens, LogEntry, Metadata, Settings};
 use crate::proposer::upgrade::{Blocker, Holds, plan_minimum, plan_newest, upgrade};
 
 /// The retry interval while neither the state nor the leadership changes.
@@ -71,8 +71,12 @@ async fn attempt(
     command: Command,
     deadline: Instant,
 ) -> Result<(), Blocker> {
+    let is_external =
+        matches!(&command, Command::Bootstrap { first_tokens: Some(first), .. } if first.trust.is_domain());
     let plan = |members: &[MemberVersion]| match plan_newest(members, Holds::Ignored) {
         Err(silent @ Blocker::Unresponsive(_)) if Instant::now() < deadline => Err(silent),
+        Err(Blocker::Unresponsive(_)) if is_external => plan_minimum(members).map(|_| COMMAND_VERSION),
+        Err(older) if is_external => Err(older),
         Err(_) => plan_minimum(members),
         Ok(version) => Ok(version),
     };

@@ -119,11 +119,12 @@ impl Host for ControlNode {
 }
 
 fn directory(security: &Security) -> SecurityDirectory {
-    let authority = &security.dir().authority;
-    let stage = authority.stage();
+    let dir = security.dir();
+    let stage = dir.as_ref().map(|dir| dir.authority.stage());
     SecurityDirectory {
         first: security.first_tokens(),
-        made_ms: authority.made_ms(),
-        only_ca: stage.finished.then_some(stage.generation),
+        made_ms: dir.as_ref().map_or(0, |dir| dir.authority.made_ms()),
+        only_ca: stage.filter(|stage| stage.finished).map(|stage| stage.generation),
+        external: security.credentials().external().map(|external| external.trust),
     }
 }

@@ -331,3 +331,18 @@ async fn verifications(served: &Served) {
     has(&started, "", fields);
     has(&get(served, &format!("/v1/verifications/{}?wait_ms=30000", started.body["id"])).await, "", fields);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn routes_for_an_external_ca_take_their_documented_bodies_and_need_security() {
+    let served = Served::start().await;
+    for (path, body) in [
+        ("/v1/security/move", json!({"finish": true, "anyway": true})),
+        ("/v1/security/deny", json!({"certificate_pem": "", "anyway": true})),
+        ("/v1/security/readmit", json!({"kind": "data", "id": "d1"})),
+        ("/v1/security/gossip-key", json!({})),
+        ("/v1/security/sync", json!({"roster_revision": 0})),
+    ] {
+        let refused = call(&served.api, "POST", path, Some(body), 409).await;
+        assert!(refused.body["detail"].as_str().unwrap().contains("--trust"), "{path}: {}", refused.body);
+    }
+}

@@ -9,10 +9,11 @@ use tokio::net::TcpStream;
 
 use crate::api::{Served, call};
 
-/// Bodies of data nodes: what a newer one adds to them is passed over (docs/reference/api.md, "Conventions").
-const LENIENT: [&str; 7] = [
+/// Bodies of nodes: what a newer one adds to them is passed over (docs/reference/api.md, "Conventions").
+const LENIENT: [&str; 8] = [
     "CertificateRequest",
     "SecurityReport",
+    "SyncRequest",
     "FullRegistration",
     "HeartbeatRequest",
     "ReportsRequest",
@@ -113,7 +114,8 @@ async fn the_openapi_document_describes_each_route_and_each_parameter() {
     let served = Served::start().await;
     let document = call(&served.api, "GET", "/openapi.json", None, 200).await.body;
     let is_public = |route: &&Route| {
-        route.path.starts_with("/v1/") && !["/v1/hello", "/v1/troubles", "/v1/statuses"].contains(&route.path)
+        route.path.starts_with("/v1/")
+            && !["/v1/hello", "/v1/troubles", "/v1/statuses", "/v1/security/sync"].contains(&route.path)
     };
     for route in clients().filter(is_public) {
         let parameters = document["paths"][route.path][route.method.to_lowercase()]["parameters"].as_array();

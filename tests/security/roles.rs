@@ -105,8 +105,13 @@ const CONTROL_NODE: &str = "
     DELETE /v1/tokens/{id}                admin control
     GET    /v1/security                   admin control
     POST   /v1/security/enforce           admin control
+    POST   /v1/security/move              admin control
+    POST   /v1/security/deny              admin control
+    POST   /v1/security/readmit           admin control
+    POST   /v1/security/gossip-key        admin control
     POST   /v1/nodes/{id}/rekey           admin control
     POST   /v1/security/report            control
+    POST   /v1/security/sync              control
     POST   /v1/self                       control
     POST   /v1/vector-count               control
     POST   /v1/lowered                    control

@@ -140,6 +140,7 @@ async fn run_check(app: &Arc<App>) -> HealthCheck {
     let tls = responses().filter_map(|(id, report)| Some((id, report.tls.as_ref()?))).collect();
     let mut findings = self_report::local(app).findings;
     findings.extend(responses().flat_map(|(_, report)| report.findings.clone()));
+    findings.extend(security::roots_finding(responses().flat_map(|(_, report)| &report.roots)));
     findings.extend(leader.as_ref().ok().and_then(|leader| unheard::of_control_nodes(leader, &members)));
     let of_leader = responses().find(|(id, _)| leader.as_ref().is_ok_and(|leader| leader == *id));
     let replacement = of_leader.and_then(|(_, report)| report.replacement);
@@ -158,8 +159,9 @@ pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, Assessment) {
     let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &links));
     let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
     let tls = own.iter().map(|(id, report)| (id, report)).collect();
-    let (members, SelfReport { mut findings, replacement, .. }) =
+    let (members, SelfReport { mut findings, replacement, roots, .. }) =
         (members::members(app), self_report::local(app));
+    findings.extend(security::roots_finding(roots.iter()));
     let as_leader = leader.as_ref().ok().filter(|leader| leader.as_str() == app.node.name());
     findings.extend(as_leader.and_then(|leader| unheard::of_control_nodes(leader, &members)));
     let replacement = as_leader.and(replacement);

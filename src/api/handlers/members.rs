@@ -17,6 +17,7 @@ use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
 use ruvector_cluster_protocol::wire::{AddMemberRequest, LeaderInfo, Member, MemberRole, TransferRequest};
 use ruvector_cluster_raft as raft;
+use ruvector_cluster_security::NodeKind;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -260,6 +261,7 @@ async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<()
         return Ok(());
     }
     admission::check_role(body)?;
+    check_not_removed(app, &body.id)?;
     let replaced = body.replaces.as_ref().map(|name| raft_id(app, name)).transpose()?;
     let role = match replaced {
         Some(raft_id) => raft::Seat::InsteadOf(raft_id),
@@ -292,6 +294,19 @@ async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<()
     }
     record(app, caller, newcomer.changes(body, &members(app))).await;
     Ok(app.node.add_member(info, hello.command_version, role).await?)
+}
+
+/// Refuses a name whose certificates of an external CA are barred. The handshake would fail too, but as if the URL were wrong.
+fn check_not_removed(app: &App, id: &NodeId) -> Result<(), HttpError> {
+    let name = NodeKind::Control.qualified(id.as_str());
+    if app.published().removed_names().all(|removed| removed != name) {
+        return Ok(());
+    }
+    let detail = format!(
+        "control node {id} was removed from the cluster: to accept its name again, run `ruvector-cluster security readmit \
+         control {id}`"
+    );
+    Err(HttpError::new(ErrorCode::Conflict, detail))
 }
 
 /// Returns whether this request retries a completed replacement.

@@ -7,11 +7,11 @@ use axum::extract::{Path, State};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Time;
-use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, Role, TokenInfo};
+use ruvector_cluster_protocol::wire::security::{CaPhase, CreateTokenRequest, Role, TokenInfo};
 use serde_json::json;
 
 use crate::api::app::App;
-use crate::api::error::HttpError;
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult, Page};
@@ -40,7 +40,12 @@ pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateToken
             "field `expires_in_ms`: a token's lifetime must be between 1 ms and 100 years",
         ));
     }
-    let (_, security) = app.read_secure().await?;
+    let (state, security) = app.read_secure().await?;
+    if role == Role::Join && state.security().phase() == CaPhase::External {
+        let detail = "the cluster has an external CA, so a data node needs no join token: start it with --trust, --ca-file, \
+                      --cert-file and --key-file";
+        return Err(HttpError::new(ErrorCode::Conflict, detail));
+    }
     let token =
         TokenRow { name, role, sha256, expires_ms: expires_in_ms.map(|life_ms| security.now_ms() + life_ms) };
     let command = match collections.clone() {

@@ -8,6 +8,8 @@
 //!   key may have just been created.
 //! - A permission may be revoked while a request waits. So a read is authorized again when its response is ready. A long poll or
 //!   a stream is also authorized again while it is open.
+//! - A certificate of an external CA may live for minutes, and its connection may outlast a renewal. So it is verified only when a
+//!   request arrives, and a request in flight fails only if the certificate is barred. A stream also ends at the expiry.
 //! - A write is authorized again once its body has arrived and a leader is known. After that check, the write completes even if
 //!   the caller loses the permission.
 //! - The routes for tokens, keys and security settings are protected even while access control is not yet enforced for the other
@@ -32,12 +34,12 @@ use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::route::Route;
-use crate::security::{Security, enforcement};
+use crate::security::{Security, enforcement, placeholder_flags};
 
 /// How often an open stream is checked for token expiry.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// Rejects all requests except liveness probes if this node's security directory is missing or outdated.
+/// Rejects all requests except liveness probes if this node's security files are missing or outdated.
 pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpError> {
     let checked = enforcement::check(app.security.as_ref().map(Arc::as_ref), &app.state.borrow());
     match checked {
@@ -90,6 +92,8 @@ pub(super) struct Authorization {
     is_forwarded: bool,
     /// Whether the caller must authenticate even while security is not enforced.
     is_outsider: bool,
+    /// Whether the response has begun as a stream, which nothing else bounds.
+    is_streaming: bool,
 }
 
 impl Authorization {
@@ -113,6 +117,7 @@ impl Authorization {
             node,
             is_forwarded: request.is_forwarded(),
             is_outsider: outsider(request.app, parts).is_some(),
+            is_streaming: false,
         })
     }
 
@@ -141,7 +146,7 @@ impl Authorization {
 
     /// Runs a read, and aborts it or ends its stream when the caller loses its permission.
     pub(super) async fn guard_read(
-        self,
+        mut self,
         read: impl Future<Output = Result<Response, HttpError>>,
     ) -> Result<Response, HttpError> {
         let limited = LimitedToken::of(&self.app, &self.security, &self.proof, self.route.path);
@@ -159,6 +164,7 @@ impl Authorization {
         if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != "text/event-stream") {
             return Ok(response);
         }
+        self.is_streaming = true;
         let denied = async move { self.until_denied().await };
         Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(denied))))
     }
@@ -175,10 +181,12 @@ impl Authorization {
             return error;
         }
         if self.proof.token.is_some() {
-            error.detail += ". The cluster was restored from a backup, which invalidates admin, manager and operator \
-                tokens, and all tokens created after the backup. Create a new one with \
-                `ruvector-cluster tokens create NAME --role ROLE --security-dir DIR`, where DIR is a control node's \
-                security directory";
+            error.detail += &format!(
+                ". The cluster was restored from a backup, which invalidates admin, manager and operator tokens, and all \
+                 tokens created after the backup. Create a new one with `ruvector-cluster tokens create NAME --role ROLE {}`, \
+                 using the paths of a control node",
+                placeholder_flags(state.security().trust())
+            );
         } else if let Some(Ok(Identity::Node(name))) = &self.proof.certificate
             && let Ok(node) = NodeId::new(name)
         {
@@ -189,8 +197,12 @@ impl Authorization {
 
     fn check(&self) -> Result<Identity, Denied> {
         let roster = self.security.roster(&self.app.published());
-        let renewed = self.peer.as_ref().filter(|_| self.proof.certificate.is_some());
-        let renewed = renewed.map(|peer| peer.proof_with(self.proof.token));
+        let verifies_again =
+            self.proof.certificate.is_some() && (self.is_streaming || !self.proof.is_external);
+        let renewed = match &self.peer {
+            Some(peer) if verifies_again => Some(peer.proof_with(self.proof.token)),
+            Some(_) | None => None,
+        };
         // A control node has no collection's data, so a scope denies nothing. `LimitedToken` hides the ids in diagnoses.
         roster.judge_in(
             None,
@@ -211,8 +223,11 @@ impl Authorization {
     async fn catch_up(&self) -> Result<(), HttpError> {
         // No token can be checked yet. The seeds are named only to a caller with a certificate, who needs no catching up.
         if self.app.published().founded().is_none() && self.app.node.cluster_id().is_none() {
-            let detail = "the cluster awaits its bootstrap, and can't check tokens until then. Check that all control nodes in \
-                          --seeds run and reach each other. `status --security-dir DIR` names the missing ones";
+            let detail = format!(
+                "the cluster awaits its bootstrap, and can't check tokens until then. Check that all control nodes in --seeds \
+                 run and reach each other. `status {}` names the missing ones",
+                placeholder_flags(Some(&self.security.first_tokens().trust))
+            );
             return Err(HttpError::new(ErrorCode::Unready, detail));
         }
         let _permit = self.app.limits.unknown_caller()?;

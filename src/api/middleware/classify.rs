@@ -26,7 +26,7 @@ pub(super) fn class_of(app: &App, route: &Route, parts: &Parts) -> Class {
         _ if route.answered_by == AnsweredBy::Peers && parts.extensions.get::<Forwarded>().is_some() => {
             return Class::Cluster;
         }
-        Need::OwnNode | Need::Joiner => Class::Cluster,
+        Need::OwnNode | Need::Joiner | Need::Control => Class::Cluster,
         Need::Operator | Need::Manager | Need::Admin => Class::Operator,
         _ if MONITORING.contains(&route.path) => Class::Monitoring,
         Need::Routing if parts.headers.contains_key(NODE_ID) => Class::Cluster,

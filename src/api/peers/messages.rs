@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::Member;
-use ruvector_cluster_protocol::wire::security::CertificateEnd;
+use ruvector_cluster_protocol::wire::security::{CertificateEnd, ExternalReport};
 use serde::{Deserialize, Serialize};
 
 use crate::api::local::read_queue::{Row, RowView};
@@ -24,6 +24,8 @@ pub(crate) struct SelfReport {
     pub(crate) last_backup_ms: Option<u64>,
     pub(crate) findings: Vec<Issue>,
     pub(crate) tls: Option<TlsReport>,
+    /// The roots of an external CA, by node. The leader includes those of data nodes.
+    pub(crate) roots: Vec<(String, ExternalReport)>,
     pub(crate) round_trips: RoundTrips,
     /// What this node does about a failed voter while it leads.
     pub(crate) replacement: Option<crate::engine::health::control_nodes::Replacement>,

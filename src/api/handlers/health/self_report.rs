@@ -45,6 +45,7 @@ pub(crate) fn local(app: &App) -> SelfReport {
         last_backup_ms: app.metrics.last_backup_ms(),
         findings: findings.chain(pending).chain(security::own_findings(app)).collect(),
         tls: security::tls_report(app),
+        roots: security::roots(app),
         round_trips: round_trips(app),
     }
 }

@@ -113,9 +113,10 @@ pub(crate) fn returns(app: &App, state: &Metadata) -> Returns {
         let led_for = Duration::from_millis(app.coordinator.led_for_ms().unwrap_or(0));
         // The data node of an embedded cluster has the credentials of its control node.
         let embedded = no_key();
-        let has_key =
-            |node: &&NodeId| state.security().key_of(node).is_some_and(|key| Some(*key) != embedded);
-        for node in state.nodes().map(|row| &row.id).filter(has_key) {
+        let has_roster = |node: &&NodeId| {
+            state.security().is_secured(node) && state.security().key_of(node) != embedded.as_ref()
+        };
+        for node in state.nodes().map(|row| &row.id).filter(has_roster) {
             let reported = security.report_of(node).map(|report| Revision(report.roster_revision));
             let known_for = app.arrivals.registered_for(node).map_or(led_for, |since| since.min(led_for));
             returns.rosters.insert(node.clone(), RosterProgress { reported, known_for });
