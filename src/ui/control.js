@@ -8,7 +8,7 @@ import { count, duration, option, UNKNOWN } from "./format.js";
 import { byName } from "./model.js";
 import { badge, command, heading, prose, table } from "./parts.js";
 
-/** The same threshold as the health reason `certificate_ends`. */
+/** The same threshold as the health reason `certificate_ends`, for a certificate without `warn_at`. */
 const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
 
 /** @param {ControlNode} node */
@@ -47,14 +47,17 @@ function state(node, status) {
   return badge("idle", node.learner_only === false ? "spare" : node.role);
 }
 
-/** The certificate that expires first. @param {ControlNode} node @param {number} now */
+/** The certificate that expires first, preferring those that need a warning. @param {ControlNode} node @param {number} now */
 function certificates(node, now) {
-  const [first] = [...node.certificates].sort((a, b) => Date.parse(a.expires_at) - Date.parse(b.expires_at));
+  const byExpiry = [...node.certificates].sort((a, b) => Date.parse(a.expires_at) - Date.parse(b.expires_at));
+  const ending = byExpiry.find(({ expires_at, warn_at }) =>
+    now > (warn_at ? Date.parse(warn_at) : Date.parse(expires_at) - CERTIFICATE_WARNING_MS));
+  const first = ending ?? byExpiry[0];
   if (!first) return node.answers ? "none" : UNKNOWN;
   const leftMs = Date.parse(first.expires_at) - now;
   if (leftMs <= 0) return badge("bad", `${first.kind} has expired`);
   const text = `${first.kind} expires in ${duration(leftMs)}`;
-  return leftMs < CERTIFICATE_WARNING_MS ? badge("warn", text) : text;
+  return ending ? badge("warn", text) : text;
 }
 
 /** @param {Model} model @param {Status} status */

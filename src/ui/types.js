@@ -7,7 +7,8 @@
  *   shards: Record<string, number>, failures_tolerated: number}} Health
  *
  * @typedef {{id: string, role: string, client_url: string, leads: boolean, answers: boolean, version: string | null,
- *   zone?: string, learner_only?: boolean, lag_entries: number | null, certificates: {kind: string, expires_at: string}[]}} ControlNode
+ *   zone?: string, learner_only?: boolean, lag_entries: number | null,
+ *   certificates: {kind: string, expires_at: string, warn_at?: string}[]}} ControlNode
  *
  * @typedef {{cluster_id: string | null, revision: number, answered_by: string, from_leader: boolean, now: string,
  *   changed_at: string | null, num_shards: number, replication_factor: number, paused: boolean, health: Health,
