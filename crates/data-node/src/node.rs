@@ -70,7 +70,7 @@ use crate::copies::CopySize;
 use crate::replica::input::ClientWrite;
 use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
-pub use crate::security::SecurityConfig;
+pub use crate::security::{CertificateFiles, SecurityConfig};
 
 pub use crate::disk::sectors::read_around_bad_sectors;
 use crate::gateway::Gateway;

@@ -1,6 +1,6 @@
 //! Manages a data node's credentials in a secure cluster. When the node joins, it obtains a certificate for its key. The node
 //! then renews that certificate, caches the roster (the cluster's list of hashes of tokens and keys), and authorizes its own
-//! clients.
+//! clients. With an external CA, the node obtains no certificate: it reloads the files that the issuer delivers.
 //!
 //! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node may instead be built directly on the
 //! module [`agent`](crate::agent). Such a node calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes
@@ -19,10 +19,13 @@
 mod refresh;
 mod revocations;
 mod stored;
+#[cfg(test)]
+mod tests;
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -34,11 +37,13 @@ use ruvector_cluster_protocol::control::{
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_protocol::wire::security::SECURITY_VERSION;
+pub use ruvector_cluster_security::CertificateFiles;
 use ruvector_cluster_security::{
-    Credentials, Denied, Identity, Need, OwnCertificate, Proof, REREAD_EVERY, SecurityError, now_ms,
+    Credentials, Denied, Identity, Need, OwnCertificate, Proof, REREAD_EVERY, SecurityError, Trust, now_ms,
 };
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::authority::{Authority, Unauthorized};
 use crate::control_thread::ControlThread;
@@ -53,6 +58,8 @@ const MAX_WAITING: usize = 128;
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// The report interval while nothing changes. Until security is enforced, the node reports every second, for `security status`.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// How soon the node notices that its certificate files were installed or refused.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
 
 /// A data node's security files.
 #[derive(Clone, Debug, Default)]
@@ -62,12 +69,23 @@ pub struct SecurityConfig {
     pub access: Option<PathBuf>,
     /// The certificate for clients that request a server name other than the cluster's.
     pub own_certificate: Option<OwnCertificate>,
+    /// The node's files from an external CA. It needs no access file then.
+    pub certificates: Option<CertificateFiles>,
 }
 
 impl SecurityConfig {
     /// Creates a configuration with this access file.
     pub fn new(access: impl Into<PathBuf>) -> Self {
-        Self { access: Some(access.into()), own_certificate: None }
+        Self { access: Some(access.into()), ..Self::default() }
+    }
+
+    /// Creates a configuration for a cluster with an external CA. The node reloads the files when they change.
+    pub fn with_certificates(files: CertificateFiles) -> Self {
+        Self { certificates: Some(files), ..Self::default() }
+    }
+
+    fn domain(&self) -> Option<&Trust> {
+        self.certificates.as_ref().map(|files| &files.trust)
     }
 }
 
@@ -85,11 +103,14 @@ pub struct NodeSecurity {
     waiting: Semaphore,
     /// The revision of the last roster that withdrew a permission, or else that of the stored one.
     narrowed_at: Arc<AtomicU64>,
+    certificates: Option<CertificateFiles>,
+    /// The task that reloads `certificates`, once it is started.
+    reloading: OnceLock<AbortOnDropHandle<Infallible>>,
 }
 
 impl NodeSecurity {
-    /// Reads the access file and the node's stored state in the existing directory `dir`. Returns `None` if there is neither: the
-    /// node then runs without security. If `coordinators` is empty, the access file's are used.
+    /// Reads the files of `config`, and the node's stored state in the existing directory `dir`. Returns `None` if there are none:
+    /// the node then runs without security. If `coordinators` is empty, the access file's are used.
     ///
     /// # Errors
     /// If a file can't be used.
@@ -100,11 +121,11 @@ impl NodeSecurity {
         coordinators: &[String],
     ) -> Result<Option<Self>, SecurityError> {
         let mut stored = Stored::read(dir)?;
-        let Some(credentials) = stored.credentials(config.access.as_deref())? else {
+        let Some(credentials) = stored.credentials(&config, node)? else {
             let needs_access = |own: OwnCertificate| {
                 Err(SecurityError::of_file(
                     &own.certificate,
-                    "can only be used in a secure cluster: pass --access",
+                    "can only be used in a secure cluster: pass --access, or --trust with its files",
                 ))
             };
             return config.own_certificate.map_or(Ok(None), needs_access);
@@ -120,6 +141,7 @@ impl NodeSecurity {
             wanted: wanted.clone(),
         };
         let control = ControlClient::over(options, Arc::new(transport)).map_err(SecurityError::new)?;
+        let certificates = config.certificates.clone();
         let refresher = Refresher::new(node.clone(), config, stored, credentials.clone(), control.clone());
         Ok(Some(Self {
             credentials,
@@ -130,6 +152,8 @@ impl NodeSecurity {
             fetched_at: watch::Sender::new(Instant::now()),
             has_failed: AtomicBool::new(false),
             waiting: Semaphore::new(MAX_WAITING),
+            certificates,
+            reloading: OnceLock::new(),
         }))
     }
 
@@ -137,7 +161,7 @@ impl NodeSecurity {
     /// authentication.
     pub(crate) fn check_open(dir: &Path) -> Result<(), SecurityError> {
         let why = "belongs to a secure cluster: open it with `DataNode::open_secure`";
-        Stored::read(dir)?.current.map_or(Ok(()), |_| Err(SecurityError::of_file(dir, why)))
+        if Stored::read(dir)?.has_identity() { Err(SecurityError::of_file(dir, why)) } else { Ok(()) }
     }
 
     /// Returns the node's credentials, for its listener and its gossip.
@@ -153,6 +177,7 @@ impl NodeSecurity {
     /// Returns once the node has a certificate and a roster. On the node's first start, logs each failure and retries
     /// indefinitely.
     pub async fn join(&self) {
+        self.start_reloading();
         let (mut refresher, mut backoff) = (self.refresher.lock().await, Backoff::new(100, 2_000));
         // Update once even if the node has both: security may have been enforced while it was offline.
         while refresher.update().await == Round::Failed && !refresher.has_joined() {
@@ -162,6 +187,7 @@ impl NodeSecurity {
 
     /// Keeps certificate and roster up to date. Never returns.
     pub async fn run(&self) {
+        self.start_reloading();
         loop {
             let begun = Instant::now();
             let revision = self.credentials.roster().revision;
@@ -179,6 +205,22 @@ impl NodeSecurity {
             };
             timeout(pause, self.wanted.notified()).await.unwrap_or_default();
         }
+    }
+
+    /// Starts to reload the files of an external CA. That has its own task, since a certificate may expire while a round waits for
+    /// the control nodes, or while the node opens its copies.
+    fn start_reloading(&self) {
+        let Some(files) = &self.certificates else { return };
+        self.reloading.get_or_init(|| {
+            let following = files.clone().follow(self.credentials.clone());
+            let reporting = report_changes(self.credentials.clone(), self.wanted.clone());
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                tokio::select! {
+                    never = following => never,
+                    never = reporting => never,
+                }
+            }))
+        });
     }
 
     /// Triggers a roster fetch, and returns whether the roster is now at least as new as this call.
@@ -250,6 +292,22 @@ impl NodeSecurity {
     }
 }
 
+/// Triggers a report whenever certificate files are installed, refused or repaired.
+async fn report_changes(credentials: Credentials, wanted: Arc<Notify>) -> Infallible {
+    let mut version = credentials.version();
+    let mut had_fault = false;
+    loop {
+        sleep(WATCH_EVERY).await;
+        let current = credentials.version();
+        let has_fault = credentials.external_fault().is_some();
+        if current != version || has_fault != had_fault {
+            wanted.notify_one();
+        }
+        version = current;
+        had_fault = has_fault;
+    }
+}
+
 /// The transport to the control nodes. It triggers a security update when their heartbeat responses call for one.
 struct WatchingTransport {
     http: ControlThread,
@@ -274,46 +332,5 @@ impl Exchange for WatchingTransport {
             self.wanted.notify_one();
         }
         Ok(answer)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::FutureExt;
-    use ruvector_cluster_security::{Digest, Roster, SecurityDir};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn served_requests_never_wait_for_unreachable_control_nodes() {
-        let (dir, silent) =
-            (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-        let urls = [format!("https://{}", silent.local_addr().unwrap())];
-        let mut roster = Roster::default();
-        roster.tokens = SecurityDir::init(dir.path(), &urls, now_ms()).unwrap().tokens;
-        let (config, node) = (SecurityConfig::new(dir.path().join("join.json")), NodeId::new("d1").unwrap());
-        let security = NodeSecurity::open(config, &node, dir.path(), &[]).unwrap().unwrap();
-        let proof = |token| {
-            let mut proof = Proof::default();
-            (proof.is_tls, proof.token) = (true, Some(token));
-            proof
-        };
-        let (admin, unknown) = (proof(roster.tokens[0].sha256), proof(Digest::of(b"unknown")));
-        let requests = async {
-            while !security.has_failed.load(Ordering::Relaxed) {
-                sleep(MIN_PAUSE).await;
-            }
-            security.credentials.set_roster(Arc::new(roster.clone()));
-            assert_eq!(security.admit(&unknown, Need::Writer).now_or_never(), Some(Ok(None)), "not enforced");
-            roster.enforced = true;
-            security.credentials.set_roster(Arc::new(roster.clone()));
-            assert!(matches!(security.admit(&admin, Need::Writer).now_or_never(), Some(Ok(Some(_)))));
-            let denied = security.admit(&unknown, Need::Writer).await.unwrap_err();
-            assert_eq!(denied.status(), http::StatusCode::SERVICE_UNAVAILABLE);
-        };
-        tokio::select! {
-            () = security.run() => unreachable!("it never returns"),
-            () = requests => {}
-        }
     }
 }

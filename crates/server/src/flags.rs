@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-use ruvector_cluster_data_node::node::{NodeConfig, NodeGossip};
+use ruvector_cluster_data_node::node::{NodeConfig, NodeGossip, SecurityConfig};
 use ruvector_cluster_process::arguments::{
     HAS_CREDENTIALS, duration_ms, host_port, listen_address, size_bytes, switch,
 };
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
+use ruvector_cluster_security::{CertificateFiles, OwnCertificate};
 
 use crate::startup::Settings;
 
@@ -37,10 +38,8 @@ pub struct NodeFlags {
     #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
     #[arg(aliases = ["seeds", "url"])]
     coordinators: Vec<String>,
-    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
-    /// needs no token, and stays secure without this flag.
-    #[arg(long, value_name = "FILE")]
-    access: Option<PathBuf>,
+    #[command(flatten)]
+    security: SecurityFlags,
     /// Your own TLS certificate (PEM), presented to clients that request a server name other than the cluster's.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
@@ -80,6 +79,64 @@ pub struct NodeFlags {
     slow_search_ms: Option<u64>,
 }
 
+/// The flags with which a data node authenticates.
+#[derive(Clone, Debug, clap::Args)]
+pub struct SecurityFlags {
+    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
+    /// needs no token, and stays secure without this flag.
+    #[arg(long, value_name = "FILE")]
+    access: Option<PathBuf>,
+    #[command(flatten)]
+    certificates: CertificateFlags,
+}
+
+impl SecurityFlags {
+    /// Converts the flags, without reading a file.
+    ///
+    /// # Errors
+    /// As [`CertificateFlags::files`].
+    pub fn into_config(self) -> Result<SecurityConfig, String> {
+        let mut config = SecurityConfig::default();
+        config.certificates = self.certificates.files()?;
+        config.access = self.access;
+        Ok(config)
+    }
+}
+
+/// The flags for a data certificate of an external CA.
+#[derive(Clone, Debug, clap::Args)]
+pub struct CertificateFlags {
+    /// The cluster's domain, if your own CA issues its certificates. Needs --ca-file, --cert-file and --key-file, which are
+    /// reloaded when they change.
+    #[arg(long, value_name = "DOMAIN")]
+    trust: Option<String>,
+    /// The root certificates (PEM) of your CA.
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// A certificate (PEM) with the DNS names data.DOMAIN and ID.data.DOMAIN, followed by its intermediates.
+    #[arg(long, value_name = "FILE")]
+    cert_file: Option<PathBuf>,
+    /// The private key (PEM) of --cert-file.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl CertificateFlags {
+    /// Returns the files, or `None` if none of the flags is given.
+    ///
+    /// # Errors
+    /// If only some are given, or `--trust` is not a domain.
+    pub fn files(&self) -> Result<Option<CertificateFiles>, String> {
+        let files = CertificateFiles::from_options(
+            self.trust.as_deref(),
+            self.ca_file.as_deref(),
+            self.cert_file.as_deref(),
+            self.key_file.as_deref(),
+        );
+        files.map_err(|error| error.to_string())
+    }
+}
+
 /// Whether a node gossips.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Gossip {
@@ -97,7 +154,7 @@ impl NodeFlags {
     /// Checks that the flags fit together, and converts them.
     ///
     /// # Errors
-    /// If the node has no address that others can connect to, or a label is repeated.
+    /// If the node has no address that others can connect to, a label is repeated, or the security flags are incomplete.
     pub fn into_settings(self) -> Result<Settings, String> {
         let addr = self.advertised()?;
         let mut config = NodeConfig::new(self.node_id, addr, self.coordinators, self.data_dir);
@@ -107,7 +164,10 @@ impl NodeFlags {
         config.gossip = (self.gossip == Gossip::On).then(|| NodeGossip::at(self.listen));
         config.accept_data_loss = self.accept_data_loss;
         config.insecure_listen = self.insecure_listen;
-        let mut settings = Settings::new(config, self.labels, self.access, self.tls_cert.zip(self.tls_key))?;
+        let mut security = self.security.into_config()?;
+        security.own_certificate =
+            self.tls_cert.zip(self.tls_key).map(|(certificate, key)| OwnCertificate { certificate, key });
+        let mut settings = Settings::new(config, self.labels, security)?;
         settings.slow_search_ms = self.slow_search_ms;
         Ok(settings)
     }
@@ -198,6 +258,29 @@ mod tests {
         assert_eq!(labels, [("disk".into(), "ssd".into()), ("query".into(), "a=b".into())]);
         for flags in ["--label ssd", "--label =ssd"] {
             assert!(parsed(flags).is_err(), "{flags}");
+        }
+    }
+
+    #[test]
+    fn certificate_flags_go_together_and_need_a_dns_label() {
+        let settings = |flags: &str| {
+            let line = format!("vector-node --coordinators a:1 --data-dir D {flags}");
+            parse(line.split_whitespace()).unwrap().into_settings()
+        };
+        let files = "--ca-file ca.pem --cert-file tls.crt --key-file tls.key";
+        let security = settings(&format!("--node-id d1 --trust Vec.Test. {files}")).unwrap().security;
+        assert_eq!(
+            security.certificates,
+            Some(CertificateFiles::new("vec.test", "ca.pem", "tls.crt", "tls.key").unwrap())
+        );
+        assert_eq!(settings("--node-id D_1").unwrap().security.certificates, None);
+        for (flags, cause) in [
+            (format!("--node-id d1 {files}"), "also pass --trust"),
+            (format!("--node-id d1 --trust vec {files}"), "is not a domain"),
+            (format!("--node-id D_1 --trust vec.test {files}"), "DNS label"),
+        ] {
+            let why = settings(&flags).err().unwrap();
+            assert!(why.contains(cause), "{flags}: {why}");
         }
     }
 

@@ -7,7 +7,7 @@
 mod sentences;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use axum::Router;
@@ -20,7 +20,7 @@ use ruvector_cluster_data_node::unstable::{report_classes, set_slow_search_ms};
 use ruvector_cluster_process::data_node::{StartingListener, classes, serve_classes};
 use ruvector_cluster_process::supervisor;
 use ruvector_cluster_protocol::control::ControlError;
-use ruvector_cluster_security::OwnCertificate;
+use ruvector_cluster_security::{Expected, NodeKind, SecurityError, check_label, now_ms};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
@@ -36,6 +36,9 @@ pub enum ServerError {
     /// The options don't fit together, or name a file that can't be used.
     #[error("{0}")]
     Options(String),
+    /// The files of an external CA can't be used.
+    #[error(transparent)]
+    Certificates(SecurityError),
     /// The address can't be listened on.
     #[error("cannot listen on {0}")]
     Listen(SocketAddr, #[source] std::io::Error),
@@ -50,6 +53,8 @@ impl ServerError {
     pub fn is_misconfiguration(&self) -> bool {
         match self {
             Self::Options(_) => true,
+            // The issuer may deliver or renew them a moment later.
+            Self::Certificates(_) => false,
             // The address may be free, or configured, a moment later.
             Self::Listen(..) => false,
             Self::Node(error) => is_misconfigured(error),
@@ -80,23 +85,23 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Completes `config`. `own` has the paths of the operator's certificate and its key.
+    /// Completes `config`.
     ///
     /// # Errors
-    /// If a label is repeated.
+    /// If a label is repeated, or the node's id can't be part of its certificate's name.
     pub fn new(
         mut config: NodeConfig,
         labels: Vec<(String, String)>,
-        access: Option<PathBuf>,
-        own: Option<(PathBuf, PathBuf)>,
+        security: SecurityConfig,
     ) -> Result<Self, String> {
         for (key, value) in labels {
             if config.labels.insert(key.clone(), value).is_some() {
                 return Err(format!("--label {key} is given twice, but a label has one value"));
             }
         }
-        let mut security = access.map(SecurityConfig::new).unwrap_or_default();
-        security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
+        if security.certificates.is_some() {
+            check_label(config.node_id.as_str()).map_err(|error| format!("--node-id: {error}"))?;
+        }
         Ok(Self { config, slow_search_ms: None, security })
     }
 }
@@ -158,6 +163,7 @@ pub async fn open<T>(
     security: &SecurityConfig,
     opening: impl Future<Output = Result<T, OpenError>>,
 ) -> Result<T, ServerError> {
+    check_certificates(config, security)?;
     has_to_join(config, security)?;
     supervisor::notify_ready();
 
@@ -173,7 +179,7 @@ pub async fn open<T>(
     match unless_stuck(opening, is_stuck).await {
         Some(Ok(opened)) => Ok(opened),
         Some(Err(OpenError::Node(error))) => Err(error.into()),
-        Some(Err(error)) => Err(ServerError::Options(error.to_string())),
+        Some(Err(error)) => Err(start_error(config, security, error.to_string())),
         None => {
             let why = format!(
                 "the node has not joined within {} s, and exits so that systemd restarts it with a new copy of its access file",
@@ -184,12 +190,24 @@ pub async fn open<T>(
     }
 }
 
+fn check_certificates(config: &NodeConfig, security: &SecurityConfig) -> Result<(), ServerError> {
+    let Some(files) = &security.certificates else { return Ok(()) };
+    let expected = Expected::Node(NodeKind::Data, config.node_id.as_str());
+    files.read(expected, now_ms()).map(drop).map_err(ServerError::Certificates)
+}
+
+/// Classifies an error about the security files. An issuer may have begun to replace its files since they were checked.
+fn start_error(config: &NodeConfig, security: &SecurityConfig, why: String) -> ServerError {
+    check_certificates(config, security).err().unwrap_or(ServerError::Options(why))
+}
+
 /// Reads the security files, and returns whether the node is secure and has no certificate yet.
 fn has_to_join(config: &NodeConfig, security: &SecurityConfig) -> Result<bool, ServerError> {
     let opened =
         NodeSecurity::open(security.clone(), &config.node_id, &config.data_dir, &config.coordinators);
-    let opened = opened.map_err(|error| ServerError::Options(error.to_string()))?;
-    Ok(opened.is_some_and(|security| security.credentials().validity().is_none()))
+    let opened = opened.map_err(|error| start_error(config, security, error.to_string()))?;
+    Ok(security.certificates.is_none()
+        && opened.is_some_and(|opened| opened.credentials().validity().is_none()))
 }
 
 /// Runs `opening` to its end, unless `is_stuck` holds after [`JOIN_WITHIN`].

@@ -125,7 +125,7 @@ fn settings(flags: AttachFlags) -> Result<Settings, String> {
         (flags.zone, flags.rack, flags.capacity, None);
     // In shared storage, a node's directory has nothing that could be lost.
     config.accept_data_loss = flags.accept_data_loss || flags.storage == AttachedStorage::Shared;
-    Settings::new(config, flags.labels, flags.access, None)
+    Settings::new(config, flags.labels, flags.security.into_config()?)
 }
 
 /// The handler's steps only wait, so a limit would let slow ones delay the others. It signals each new report, so the periodic

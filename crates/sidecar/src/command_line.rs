@@ -11,7 +11,9 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Thousandths};
 use ruvector_cluster_protocol::origin::AllowedOrigins;
 use ruvector_cluster_protocol::unstable::AttachedStorage;
 use ruvector_cluster_security::Audience;
-use ruvector_cluster_server::flags::{NodeFlags, advertised_address, coordinator, label};
+use ruvector_cluster_server::flags::{
+    CertificateFlags, NodeFlags, SecurityFlags, advertised_address, coordinator, label,
+};
 
 use crate::proxy::source::Source;
 
@@ -48,7 +50,7 @@ A SOURCE is header:NAME, query:NAME, or path:N for the path's Nth segment, count
 sets the filter for the log on stderr.
 
 Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
-running, 2 a bad flag, file or environment value.";
+running, or unusable certificate files, 2 a bad flag, access file or environment value.";
 
 const CHECK_HELP: &str = r#"Example:
   echo '{"values": [{"text": "red fox"}, {"text": "red hen"}], "queries": [{"match": "red"}]}' >samples.json
@@ -115,10 +117,8 @@ pub(crate) struct AttachFlags {
     // `--url` is no alias, since it could also mean the server.
     #[arg(alias = "seeds")]
     pub(crate) coordinators: Vec<String>,
-    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
-    /// needs no token, and stays secure without this flag.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) access: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) security: SecurityFlags,
     /// The directory for the node's identity and its list of assigned shards. No other node may use it.
     #[arg(long)]
     pub(crate) data_dir: PathBuf,
@@ -168,8 +168,10 @@ pub(crate) struct ProxyFlags {
     #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
     pub(crate) coordinators: Vec<String>,
     /// An access file with a reader's token, for a secure cluster. It also lists the control nodes. No server gets the token.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["trust", "ca_file", "cert_file", "key_file"])]
     pub(crate) access: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) certificates: CertificateFlags,
     /// The proxy's zone. Read-only copies in it are tried first.
     #[arg(long)]
     pub(crate) zone: Option<String>,

@@ -41,7 +41,9 @@ use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::unstable::{AttachedStorage, MapLease};
-use ruvector_cluster_security::{Access, Audience, Credentials};
+use ruvector_cluster_security::{
+    Access, Audience, CertificateFiles, Credentials, Expected, NodeKind, now_ms,
+};
 use ruvector_cluster_server::startup::{self, ServerError};
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -65,7 +67,13 @@ struct Node {
 pub(crate) async fn run(flags: ProxyFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
     let audience = if flags.insecure_listen { Audience::Anyone } else { Audience::Loopback };
     audience.check_listener(flags.listen).map_err(|why| ServerError::Options(format!("--listen {why}")))?;
-    let control = control_client(&flags).map_err(ServerError::Options)?;
+    let certificates = flags.certificates.files().map_err(ServerError::Options)?;
+    let control = match &certificates {
+        Some(files) => certified_client(files, &flags.coordinators)?,
+        None => control_client(&flags).map_err(ServerError::Options)?,
+    };
+    // A data certificate may not read a node's details. A cluster that accepts one has the storage in its map.
+    let reader = certificates.is_none().then_some(&control);
     let selector = flags.key.map(Selector::Key).or(flags.shard.map(Selector::Shard));
     let selector = selector.ok_or_else(|| ServerError::Options("pass --key or --shard".to_owned()))?;
     raise_open_files();
@@ -100,7 +108,7 @@ pub(crate) async fn run(flags: ProxyFlags, shutdown: CancellationToken) -> Resul
         served = requests => served,
         Some(served) = OptionFuture::from(probes) => served,
         () = deadline => Ok(()),
-        why = follow_collection(&control, &proxy) => return Err(ServerError::Options(why)),
+        why = follow_collection(reader, &proxy) => return Err(ServerError::Options(why)),
         never = upkeep::run(&proxy, &control) => match never {},
     };
     served.map_err(|error| NodeError::Serving(error).into())
@@ -117,11 +125,21 @@ fn control_client(flags: &ProxyFlags) -> Result<ControlClient, String> {
     ControlClient::secure(ControlOptions::new(coordinators), &credentials).map_err(|error| error.to_string())
 }
 
-/// Returns only if `--collection` is unusable, with the reason.
-async fn follow_collection(control: &ControlClient, proxy: &Proxy) -> String {
-    match &proxy.targets.followed {
-        Some(followed) => followed.watch(proxy.router.cache()).await,
-        None => match follow_storage(control, proxy).await {},
+/// Creates a client that presents a data certificate of any id, and reloads its files as long as the process runs.
+fn certified_client(files: &CertificateFiles, coordinators: &[String]) -> Result<ControlClient, ServerError> {
+    let external = files.read(Expected::Kind(NodeKind::Data), now_ms()).map_err(ServerError::Certificates)?;
+    let credentials = Credentials::of_external(external);
+    tokio::spawn(files.clone().follow(credentials.clone()));
+    ControlClient::secure(ControlOptions::new(coordinators.to_vec()), &credentials)
+        .map_err(|error| ServerError::Options(error.to_string()))
+}
+
+/// Returns only if `--collection` is unusable, with the reason. `reader` is a client that has a reader's permissions.
+async fn follow_collection(reader: Option<&ControlClient>, proxy: &Proxy) -> String {
+    match (&proxy.targets.followed, reader) {
+        (Some(followed), _) => followed.watch(proxy.router.cache()).await,
+        (None, Some(control)) => match follow_storage(control, proxy).await {},
+        (None, None) => std::future::pending().await,
     }
 }
 

@@ -48,3 +48,30 @@ fn attach_usage_errors_name_their_cause() {
         assert!(output.status.code() == Some(2) && log.contains(cause), "{flags}: {}: {log}", output.status);
     }
 }
+
+#[test]
+fn missing_certificate_files_exit_with_1_and_wrong_flags_with_2() {
+    let dir = tempfile::tempdir().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = silent.local_addr().unwrap();
+    let shared = format!("--coordinators {addr} --listen 127.0.0.1:0 --ca-file ca.pem --cert-file tls.crt");
+    let attach = format!("attach {shared} --node-id d1 --data-dir d1 --storage local --advertise {addr}");
+    let proxy = format!("proxy {shared} --key header:x-tenant");
+    let rest = "--trust vec.test --key-file tls.key";
+    for (flags, code, cause) in [
+        (format!("{attach} {rest}"), 1, "tls.crt: can't be read"),
+        (format!("{proxy} {rest}"), 1, "tls.crt: can't be read"),
+        (attach.clone(), 2, "also pass --trust and --key-file"),
+        (proxy.clone(), 2, "also pass --trust and --key-file"),
+        (format!("{proxy} {rest} --access reader.json"), 2, "cannot be used with"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ruvector-sidecar"));
+        let output = command.current_dir(&dir).args(flags.split(' ')).output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(code) && log.contains(cause),
+            "{flags}: {}: {log}",
+            output.status
+        );
+    }
+}

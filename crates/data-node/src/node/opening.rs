@@ -67,8 +67,9 @@ impl<S: ShardStore> DataNode<S> {
         Self::assemble(Arc::new(dir), control, None, config, options).await
     }
 
-    /// Like [`DataNode::open`], for a secure cluster. On the node's first start, waits until its key is signed. A node that has
-    /// no access file and has never joined runs without security. If `config.coordinators` is empty, the access file's are used.
+    /// Like [`DataNode::open`], for a secure cluster. On the node's first start, waits until the cluster accepts it. A node that
+    /// has neither an access file nor certificates, and has never joined, runs without security. If `config.coordinators` is
+    /// empty, the access file's are used.
     ///
     /// Serve it with [`DataNode::credentials`], and pass each request to [`DataNode::receive`].
     ///

@@ -1,5 +1,5 @@
 //! Keeps a data node's credentials up to date. Each periodic round rereads the node's security files, renews the node's
-//! certificate if renewal is due, and updates the cached roster.
+//! certificate if renewal is due, and updates the cached roster. Once the node uses an external CA, it renews nothing.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -100,11 +100,16 @@ impl Refresher {
     }
 
     pub(super) fn has_joined(&self) -> bool {
-        self.stored.current.is_some() && self.stored.roster.is_some()
+        let has_certificate = self.stored.current.is_some() || self.config.certificates.is_some();
+        has_certificate && self.stored.roster.is_some()
+    }
+
+    fn uses_built_in_ca(&self) -> bool {
+        self.stored.uses_built_in_ca(&self.config)
     }
 
     pub(super) async fn update(&mut self) -> Round {
-        let access = self.stored.access(self.config.access.as_deref());
+        let access = if self.uses_built_in_ca() { self.stored.access(&self.config) } else { Ok(None) };
         let own = self.config.own_certificate.iter().try_for_each(|own| self.credentials.load_own(own));
         let updated = self.sync_with_leader(access.as_ref().ok().and_then(Option::as_ref)).await;
         self.is_in_contact = !matches!(&updated, Err(Failure::Control(error)) if error.status().is_none());
@@ -144,7 +149,12 @@ impl Refresher {
 
     async fn sync_with_leader(&mut self, access: Option<&Access>) -> Result<(), Failure> {
         self.follow_access_file(access)?;
-        match self.fetch_roster().await {
+        let fetched = self.fetch_roster().await;
+        // The new roster may have begun a move. From then on, the leader signs nothing for this node.
+        if !self.uses_built_in_ca() {
+            return fetched.map(drop);
+        }
+        match fetched {
             Ok(false) => return self.renew_if_due().await,
             Ok(true) if self.saved_ca != self.stored.ca() => return self.renew_if_rotated().await,
             Err(failure) if !failure.is_unauthorized() => return Err(failure),
@@ -213,15 +223,27 @@ impl Refresher {
         Ok(self.install(key, issued)?)
     }
 
-    /// Sends the node's security report, and installs the roster if it has changed. Returns whether a new certificate is needed.
-    async fn fetch_roster(&mut self) -> Result<bool, Failure> {
-        let Some((stage, ca_sha256)) = self.saved_ca.or(self.stored.ca()) else { return Ok(true) };
-        let mut report = SecurityReport::new(&self.credentials, stage, ca_sha256, None);
+    /// Returns the node's security report, or `None` if the node has no certificate yet.
+    fn report(&self) -> Option<SecurityReport> {
+        let mut report = match self.saved_ca.or(self.stored.ca()) {
+            Some((stage, ca_sha256)) if self.credentials.validity().is_some() => {
+                SecurityReport::new(&self.credentials, stage, ca_sha256, None)
+            }
+            Some(_) | None => SecurityReport::of_external(&self.credentials)?,
+        };
         report.roster_revision = self.stored.roster.as_ref().map_or(0, |roster| roster.revision);
         report.scoped_tokens = self.stored.roster.as_ref().map(|roster| roster.scoped_tokens.len());
-        report.fault.clone_from(&self.fault);
+        let faults = report.fault.take().into_iter().chain(self.fault.clone());
+        report.fault = faults.reduce(|first, second| format!("{first}; {second}"));
         report.is_unsaved = self.is_unsaved;
         report.clock_ms = Some(now_ms());
+        Some(report)
+    }
+
+    /// Sends the node's security report, and installs the roster and the gossip key if they have changed. Returns whether a new
+    /// certificate is needed.
+    async fn fetch_roster(&mut self) -> Result<bool, Failure> {
+        let Some(report) = self.report() else { return Ok(true) };
         let answer: RosterResponse = self.post("roster", &report, None).await?;
         if let Some(roster) = answer.roster.map(Arc::new) {
             super::revocations::report(&self.control, &self.node, &self.credentials.roster(), &roster)
@@ -234,6 +256,14 @@ impl Refresher {
             self.credentials.set_roster(roster.clone());
             (self.stored.roster, self.is_unsaved) = (Some(roster), true);
         }
+        if let Some(key) = answer.gossip_key
+            && self.stored.gossip_key.as_ref() != Some(&key)
+        {
+            self.credentials.set_gossip_key(key.clone());
+            self.stored.gossip_key = Some(key);
+            self.is_unsaved = true;
+        }
+        self.is_unsaved |= self.stored.follow_phase(&self.config);
         Ok(answer.renew)
     }
 
