@@ -94,7 +94,7 @@ If it omits data nodes, it names the one with the fullest memory.")]
     Apply(Single<cluster_file::Apply>),
     /// Resume the cluster after a restore
     Cluster(Invocation<cluster::Verb>),
-    /// Set up and enforce TLS and roles, and rotate the CA
+    /// Set up and enforce TLS and roles, with the built-in CA or your own
     Security(Invocation<security::Verb>),
     /// Create, list and revoke access tokens
     Tokens(Invocation<tokens::Verb>),

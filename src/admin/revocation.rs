@@ -45,7 +45,7 @@ pub(super) async fn revoke(
     let text = if failure.exit == Exit::Denied {
         format!(
             "token {name} is revoked, but this command's own token is no longer valid, so it cannot check that all data \
-             nodes know: repeat it with another admin token, or with --security-dir"
+             nodes know: repeat it with another admin token, or with --security-dir or --cert-file"
         )
     } else if unaware.is_empty() {
         format!("token {name} is revoked, but data nodes may not know yet ({failure}): repeat the command")

@@ -1,18 +1,28 @@
-//! `security`: creates and rotates the CA, shows each node's certificates, and turns the enforcement of access control on or off.
+//! `security`: creates and rotates the built-in CA, manages the certificates of an external one, shows each node's certificates,
+//! and turns the enforcement of access control on or off.
+
+mod access_files;
+mod certificates;
+mod status;
 
 use std::path::{Path, PathBuf};
 
 use http::Method;
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::security::{
-    EnforceRequest, MAX_SKEW_MS, NodeSecurityStatus, SecurityStatus,
+    DenyRequest, EnforceRequest, MoveRequest, ReadmitRequest, SecurityStatus,
 };
-use ruvector_cluster_security::{Access, Authority, SecurityDir, files, now_ms};
+use ruvector_cluster_security::{Authority, CertificateSummary, NodeKind, SecurityDir, files, now_ms};
+use serde::Serialize;
 use serde_json::json;
 
 use super::failure::{Exit, Failure};
-use super::output::{View, time};
+use super::output::View;
 use super::target::Target;
-use crate::engine::text::{duration, quoted};
+use crate::engine::text::quoted;
+pub(super) use access_files::check_roots;
+use access_files::{check_rotated, refresh_ca, refresh_roots};
+use certificates::Tool;
 
 const ROTATION: &str = "\
 To rotate the CA, run these steps on a single copy of the security directory:
@@ -20,6 +30,14 @@ To rotate the CA, run these steps on a single copy of the security directory:
   2. security refresh FILE... --security-dir DIR, for each access file.
   3. security rotate --finish --security-dir DIR, and copy DIR to each control node again.
   4. security status succeeds once no node trusts the old CA.";
+
+const MOVE: &str = "\
+To move from the built-in CA to your own:
+  1. Run `cluster upgrade`.
+  2. Restart the control nodes, then the data nodes, adding --trust, --ca-file, --cert-file and --key-file.
+  3. Run `security move`.
+  4. Run `security refresh FILE...` on all access files, and hand them out. Their tokens stay.
+  5. Run `security move --finish`. Access files that were not refreshed stop working.";
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
@@ -50,7 +68,7 @@ pub(super) enum Verb {
         #[arg(long, requires = "finish")]
         anyway: bool,
     },
-    /// Update access files with the newest CA in --security-dir; their tokens are unchanged
+    /// Update access files with the newest CA in --security-dir, or with the roots of your own CA; their tokens are unchanged
     #[command(after_help = ROTATION)]
     Refresh {
         /// The access files
@@ -63,51 +81,124 @@ pub(super) enum Verb {
         #[arg(long)]
         older_ca: bool,
     },
+    /// Print what to ask your own CA for, to get a node's certificate; needs --trust
+    Request {
+        /// control or data
+        kind: NodeKind,
+        /// The node's id: one lower-case DNS label
+        id: String,
+        /// The tool that makes the request
+        #[arg(long = "for", value_name = "TOOL", value_enum, ignore_case = true, default_value_t = Tool::Openssl)]
+        tool: Tool,
+    },
+    /// Check a node's certificate from your own CA, its key and the roots, offline
+    Check {
+        /// The three files in any order, or a directory with tls.crt, tls.key, and ca.pem or ca.crt [default: those of --ca-file,
+        /// --cert-file and --key-file]
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+    /// Move the cluster from the built-in CA to your own
+    #[command(after_help = MOVE)]
+    Move {
+        /// Stop accepting the built-in CA
+        #[arg(long)]
+        finish: bool,
+        /// Proceed even if that locks out a silent node, or a client with an old access file
+        #[arg(long)]
+        anyway: bool,
+    },
+    /// Refuse the key of a leaked certificate from your own CA, until that certificate expires
+    Deny {
+        /// The certificate (PEM); a private key in the file is not sent
+        #[arg(value_name = "CERT")]
+        certificate: PathBuf,
+        /// Deny it even if a control node uses it
+        #[arg(long)]
+        anyway: bool,
+    },
+    /// Accept the certificates of a removed node again
+    Readmit {
+        /// control or data
+        kind: NodeKind,
+        /// The node's id
+        id: NodeId,
+    },
+    /// Replace the key that encrypts gossip, in a cluster with your own CA
+    ReplaceGossipKey,
 }
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         match self {
-            Self::Rotate { finish: true, anyway: false } if !authority(target)?.stage().finished => {
-                check_rotated(target).await?;
-            }
-            Self::Refresh { anyway: false, .. } => check_rotated(target).await?,
-            _ => {}
-        }
-        match self {
             Self::Init { out } => init(target, &out),
-            Self::Status => status(target).await,
+            Self::Status => status::run(target).await,
             Self::Enforce { off, anyway } => {
-                let request = EnforceRequest { off, anyway };
-                let json =
-                    target.connect().await?.write(Method::POST, "/v1/security/enforce", &request).await?;
                 let text = if off {
                     "Security is not enforced: all callers are served."
                 } else {
                     "Security is enforced."
                 };
-                target.output.print(&json, &View::text(text))
+                post(target, "/v1/security/enforce", &EnforceRequest { off, anyway }, text).await
             }
             Self::Rotate { finish: false, .. } => rotate(target),
-            Self::Rotate { finish: true, .. } => {
-                let stage = SecurityDir::finish_rotation(target.security_dir()?, now_ms())
-                    .map_err(Failure::failed)?;
+            Self::Rotate { finish: true, anyway } => {
+                let dir = rotated_dir(target)?;
+                if !anyway && !authority(target)?.stage().finished {
+                    check_rotated(&authority(target)?, &fetch_status(target).await?)?;
+                }
+                let stage = SecurityDir::finish_rotation(dir, now_ms()).map_err(Failure::failed)?;
                 let text = format!(
                     "The directory now has only CA {stage}. Copy it to each control node, and check `security status`."
                 );
                 target.output.print(&json!(stage), &View::text(&text))
             }
-            Self::Refresh { files, older_ca, .. } => {
+            Self::Refresh { files, anyway, older_ca } => {
+                let is_offline = anyway && target.trust.is_none() && target.security_dir().is_ok();
+                let status = if is_offline { None } else { Some(fetch_status(target).await?) };
+                if let Some(status) = &status
+                    && status.trust.is_domain()
+                {
+                    if !anyway {
+                        check_roots(status)?;
+                    }
+                    return refresh_roots(target, status, &files);
+                }
                 let authority = authority(target)?;
-                refresh(
-                    target,
-                    &authority,
-                    &files,
-                    if older_ca { u32::MAX } else { authority.stage().generation },
-                )
+                if !anyway && let Some(status) = &status {
+                    check_rotated(&authority, status)?;
+                }
+                let max_generation = if older_ca { u32::MAX } else { authority.stage().generation };
+                refresh_ca(target, &authority, &files, max_generation)
+            }
+            Self::Request { kind, id, tool } => certificates::request(target, kind, &id, tool),
+            Self::Check { files } => certificates::check(target, &files),
+            Self::Move { finish, anyway } => move_ca(target, MoveRequest { finish, anyway }).await,
+            Self::Deny { certificate, anyway } => {
+                let summary = summary_of(&certificate)?;
+                deny(target, &summary.subject, &DenyRequest { certificate_pem: summary.pem, anyway }).await
+            }
+            Self::Readmit { kind, id } => {
+                let text = format!("The certificates of {kind} node {id} are accepted again.");
+                post(target, "/v1/security/readmit", &ReadmitRequest { kind, id }, &text).await
+            }
+            Self::ReplaceGossipKey => {
+                let text = "The leader replaces the gossip key. Gossip pauses until the nodes have fetched the new one.";
+                post(target, "/v1/security/gossip-key", &json!({}), text).await
             }
         }
     }
+}
+
+/// Sends a change, and prints `text` once it is committed.
+async fn post(target: &Target, path: &str, request: &impl Serialize, text: &str) -> Result<(), Failure> {
+    let json = target.connect().await?.write(Method::POST, path, request).await?;
+    target.output.print(&json, &View::text(text))
+}
+
+async fn fetch_status(target: &Target) -> Result<SecurityStatus, Failure> {
+    let (_, status) = target.connect().await?.get("/v1/security").await?;
+    Ok(status)
 }
 
 fn init(target: &Target, out: &Path) -> Result<(), Failure> {
@@ -139,7 +230,7 @@ fn init(target: &Target, out: &Path) -> Result<(), Failure> {
 
 /// Begins a CA rotation. Leaves the directory unchanged if one has already begun, so that the command can be repeated.
 fn rotate(target: &Target) -> Result<(), Failure> {
-    let dir = target.security_dir()?;
+    let dir = rotated_dir(target)?;
     let (stage, text) = match SecurityDir::rotate(dir, now_ms()) {
         Ok(stage) => (stage, "now. Next, copy it to each control node (step 1)"),
         Err(error) => {
@@ -152,119 +243,42 @@ fn rotate(target: &Target) -> Result<(), Failure> {
     target.output.print(&json!(stage), &View::text(&text))
 }
 
-async fn status(target: &Target) -> Result<(), Failure> {
-    let (json, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
-    let newest = status.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.stage)).max();
-    let fault = |node: &NodeSecurityStatus| {
-        let report = node.report.as_ref()?;
-        let is_rotating = !report.stage.finished || Some(report.stage) != newest;
-        let rotating =
-            is_rotating.then_some("still trusts the old CA: see `security rotate --help` for the steps");
-        let mut others = status.nodes.iter().filter_map(|other| other.report.as_ref());
-        let sibling = others
-            .any(|it| it.stage.generation == report.stage.generation && it.ca_sha256 != report.ca_sha256)
-            .then_some("other nodes have a different CA with the same number: copy the same security directory to all control nodes");
-        let skew_ms = report.clock_ms.map(|ms| ms.abs_diff(now_ms())).filter(|ms| *ms > MAX_SKEW_MS);
-        let clock = skew_ms.map(|ms| {
-            format!(
-                "its clock differs from this machine's by {}: correct the one that is wrong",
-                duration(ms)
-            )
-        });
-        let why = report.fault.as_deref().or(clock.as_deref()).or(sibling).or(rotating)?;
-        Some(format!("{} node {}: {why}", node.kind, node.id))
-    };
-    let state = match (status.enforced, status.findings.is_empty()) {
-        (true, _) => "is enforced",
-        (false, true) => {
-            "is NOT enforced, and no caller would be rejected: run `ruvector-cluster security enforce`"
-        }
-        (false, false) => "is NOT enforced, and the callers below would be rejected",
-    };
-    let view = View {
-        above: vec![format!("Security {state}. Trust id {}.", status.trust)],
-        columns: &["NODE", "KIND", "ENFORCES", "CA", "CERTIFICATE ENDS"],
-        wide_columns: &["ROSTER", "CA KEY"],
-        rows: status.nodes.iter().map(row).collect(),
-        below: status.nodes.iter().filter_map(fault).chain(status.findings).collect(),
-    };
-    target.output.print(&json, &view)?;
-    match status.nodes.iter().filter(|node| node.report.is_none() || fault(node).is_some()).count() {
-        0 => Ok(()),
-        count => Err(Failure::new(Exit::Unhealthy, format!("nodes that need attention: {count}"))),
+/// Returns the directory whose CA is rotated.
+fn rotated_dir(target: &Target) -> Result<&Path, Failure> {
+    let external =
+        "If your own CA issues the certificates, rotation is the issuer's job: the nodes reload their files.";
+    if target.trust.is_some() {
+        return Err(Failure::new(
+            Exit::Usage,
+            format!("only the built-in CA is rotated by this command\n{external}"),
+        ));
     }
-}
-
-fn row(node: &NodeSecurityStatus) -> Vec<String> {
-    let cells = node.report.as_ref().map_or(["-"; 5].map(str::to_owned), |report| {
-        [
-            if report.enforced { "yes" } else { "no" }.to_owned(),
-            report.stage.to_string(),
-            report.certificates.iter().map(|end| end.expires_at).min().map(time).unwrap_or_default(),
-            report.roster_revision.to_string(),
-            String::from(report.ca_sha256)[..12].to_owned(),
-        ]
-    });
-    [node.id.to_string(), node.kind.clone()].into_iter().chain(cells).collect()
+    target.security_dir().map_err(|missing| Failure::new(Exit::Usage, format!("{missing}\n{external}")))
 }
 
 fn authority(target: &Target) -> Result<Authority, Failure> {
     Ok(SecurityDir::read(target.security_dir()?, now_ms())?.authority)
 }
 
-/// Fails during a rotation until every node has a certificate of the new CA. A caller that trusts only the new CA would reject
-/// the other nodes.
-async fn check_rotated(target: &Target) -> Result<(), Failure> {
-    let authority = authority(target)?;
-    let (_, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
-    let is_behind = |node: &&NodeSecurityStatus| {
-        node.report.as_ref().is_none_or(|report| report.ca_sha256 != authority.sha256())
+async fn move_ca(target: &Target, request: MoveRequest) -> Result<(), Failure> {
+    let text = if request.finish {
+        "The cluster now uses only your CA.\n\
+         Drop --security-dir and the data nodes' --access at their next restart, and destroy all copies of ca.key."
+    } else {
+        "The nodes now call each other with your CA's certificates, and still serve clients of the built-in CA.\n\
+         Next, run `security refresh FILE...` on all access files, hand them out, and run `security move --finish`."
     };
-    let behind: Vec<&str> = status.nodes.iter().filter(is_behind).map(|node| node.id.as_str()).collect();
-    // After `--finish`, a response from the control nodes is enough: the file may be for a node that missed the rotation.
-    if behind.is_empty() || authority.stage().finished {
-        return Ok(());
-    }
-    let text = format!(
-        "nothing was changed, because these nodes don't have the new CA of this directory yet: {}\nCopy the directory to each control \
-         node (rotate only one copy), start or remove nodes that are down, and retry in a few seconds.\n\
-         `ruvector-cluster security status` lists nodes that can't save their files. Use --anyway to proceed without them.",
-        behind.join(", ")
-    );
-    Err(Failure::new(Exit::Unhealthy, text))
+    post(target, "/v1/security/move", &request, text).await
 }
 
-/// Writes the directory's CA into the access files. Rejects files whose CA generation is above `max_generation`.
-fn refresh(
-    target: &Target,
-    authority: &Authority,
-    paths: &[PathBuf],
-    max_generation: u32,
-) -> Result<(), Failure> {
-    let mut texts = Vec::new();
-    for path in paths {
-        let mut access = Access::read_file(path)?;
-        let refuse = |why| Err(Failure::failed(format!("{}: {why}; nothing was changed", path.display())));
-        if access.trust != *authority.trust() {
-            return refuse("belongs to another cluster: pass that cluster's --security-dir");
-        }
-        if access.generation() > Some(max_generation) {
-            return refuse(
-                "has a newer CA than the directory: pass the current --security-dir, or --older-ca if that CA was abandoned",
-            );
-        }
-        access.ca_pem = authority.ca_pem();
-        texts.push(access.to_json());
-    }
-    paths
-        .iter()
-        .zip(texts)
-        .try_for_each(|(path, text)| files::write_private(path, &text))
-        .map_err(Failure::failed)?;
-    let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-    let rows =
-        names.iter().map(|name| vec![name.clone(), authority.stage().generation.to_string()]).collect();
-    target
-        .output
-        .print(&json!({ "files": names }), &View { columns: &["FILE", "CA"], rows, ..View::default() })
+async fn deny(target: &Target, subject: &str, request: &DenyRequest) -> Result<(), Failure> {
+    let text = format!(
+        "The key of {subject} is denied, and nodes close its connections within seconds. Its holder needs a new key."
+    );
+    post(target, "/v1/security/deny", request, &text).await
+}
+
+fn summary_of(path: &Path) -> Result<CertificateSummary, Failure> {
+    let text = files::read(path).map_err(Failure::failed)?;
+    CertificateSummary::of_pem(&text).map_err(|why| Failure::failed(format!("{}: {why}", path.display())))
 }

@@ -7,7 +7,8 @@ use ruvector_cluster_process::arguments::{address_list, host_port};
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::check_host_port;
 use ruvector_cluster_security::{
-    Access, Credentials, Https, NodeKey, NodeKind, SecurityDir, TOKEN_VARIABLE, now_ms,
+    Access, CertificateFiles, Credentials, Expected, Https, NodeKey, NodeKind, SecurityDir, TOKEN_VARIABLE,
+    now_ms,
 };
 
 use super::connected::Connected;
@@ -44,6 +45,22 @@ pub(super) struct Target {
     #[arg(long, global = true, value_name = "DIR")]
     #[arg(overrides_with = "security_dir")]
     security_dir: Option<PathBuf>,
+    /// The cluster's domain, if your own CA issues its certificates
+    #[arg(long, global = true, value_name = "DOMAIN")]
+    #[arg(overrides_with = "trust")]
+    pub(super) trust: Option<String>,
+    /// The root certificates (PEM) of your CA
+    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(overrides_with = "ca_file")]
+    ca_file: Option<PathBuf>,
+    /// Authenticate with this certificate (PEM) of a control node, without a token; needs --trust, --ca-file and --key-file
+    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(overrides_with = "cert_file")]
+    cert_file: Option<PathBuf>,
+    /// The private key (PEM) of --cert-file
+    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(overrides_with = "key_file")]
+    key_file: Option<PathBuf>,
     /// The output format; --json is short for -o json
     #[arg(short, long, global = true, value_enum, default_value_t = Mode::Table, value_name = "MODE")]
     #[arg(aliases = ["format", "write-out"], short_alias = 'w')]
@@ -72,6 +89,22 @@ impl Target {
         self.security_dir.as_deref().ok_or_else(missing)
     }
 
+    /// Returns the files of an external CA, if their four options are given.
+    pub(super) fn certificates(&self) -> Result<Option<CertificateFiles>, Failure> {
+        let files = CertificateFiles::from_options(
+            self.trust.as_deref(),
+            self.ca_file.as_deref(),
+            self.cert_file.as_deref(),
+            self.key_file.as_deref(),
+        );
+        files.map_err(|error| Failure::new(Exit::Usage, error))
+    }
+
+    /// Returns the path with which the command authenticates as a control node, if it does.
+    fn control_identity(&self) -> Option<&PathBuf> {
+        self.cert_file.as_ref().or(self.security_dir.as_ref())
+    }
+
     /// Returns the control nodes' addresses. Precedence: `--url`, `access`, default.
     pub(super) fn addresses(&self, access: Option<&Access>) -> Result<Vec<String>, Failure> {
         let of_file = || access.map_or(DEFAULT_URL.to_owned(), |access| access.urls.join(","));
@@ -98,11 +131,15 @@ impl Target {
             .iter()
             .flat_map(|dir| ["../admin.json", "../join.json"].map(|name| dir.join(name)));
         let default = std::env::home_dir().map(|home| home.join(".config/ruvector-cluster/access.json"));
-        let may_be_secure = self.url.is_none() || (self.has_https_url() && self.security_dir.is_none());
+        let may_be_secure = self.url.is_none() || (self.has_https_url() && self.control_identity().is_none());
         self.access.clone().or_else(|| beside.chain(default).find(|path| may_be_secure && path.exists()))
     }
 
     fn credentials(&self, access: Option<&Access>) -> Result<Option<Credentials>, Failure> {
+        if let Some(files) = self.certificates()? {
+            let external = files.read(Expected::Kind(NodeKind::Control), now_ms())?;
+            return Ok(Some(Credentials::of_external(external)));
+        }
         let wants_tls =
             self.has_https_url() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
         Ok(match (&self.security_dir, access) {
@@ -139,7 +176,7 @@ impl Target {
         let (urls, credentials) = (self.addresses(access.as_ref())?, self.credentials(access.as_ref())?);
         let tls = credentials.as_ref().map(|credentials| Https::new(credentials, NodeKind::Control));
         let first = probe::find(&urls, tls.as_ref(), needs).await.map_err(|failure| {
-            match self.security_dir.as_ref().or(file.as_ref()) {
+            match self.control_identity().or(file.as_ref()) {
                 Some(file) => Failure::new(failure.exit, format!("with {}: {failure}", file.display())),
                 None => failure,
             }
@@ -158,16 +195,26 @@ impl Target {
 
     /// Adds this cluster's connection flags to a remedy command, so that it can be pasted.
     pub(super) fn aimed(&self, remedy: &str) -> String {
-        let flag = |name: &str, value: Option<&OsStr>| {
-            let from_environment = std::env::var_os(format!("RUVECTOR_CLUSTER_{}", name.to_uppercase()));
-            let value = value.filter(|value| {
-                from_environment.as_deref() != Some(value) && !remedy.contains(&format!(" --{name} "))
-            });
-            value.map(|value| format!(" --{name} {}", quoted(&value.to_string_lossy()))).unwrap_or_default()
-        };
-        let flags = flag("access", self.access.as_deref().map(Path::as_os_str))
-            + &flag("url", self.url.as_deref().map(OsStr::new))
-            + &flag("security-dir", self.security_dir.as_deref().map(Path::as_os_str));
+        let options = [
+            ("access", self.access.as_deref().map(Path::as_os_str)),
+            ("url", self.url.as_deref().map(OsStr::new)),
+            ("security-dir", self.security_dir.as_deref().map(Path::as_os_str)),
+            ("trust", self.trust.as_deref().map(OsStr::new)),
+            ("ca-file", self.ca_file.as_deref().map(Path::as_os_str)),
+            ("cert-file", self.cert_file.as_deref().map(Path::as_os_str)),
+            ("key-file", self.key_file.as_deref().map(Path::as_os_str)),
+        ];
+        let mut flags = String::new();
+        for (name, value) in options {
+            let Some(value) = value else { continue };
+            // Admin commands read only these two from the environment.
+            let is_inherited = matches!(name, "access" | "url")
+                && std::env::var_os(format!("RUVECTOR_CLUSTER_{}", name.to_uppercase())).as_deref()
+                    == Some(value);
+            if !is_inherited && !remedy.contains(&format!(" --{name} ")) {
+                flags += &format!(" --{name} {}", quoted(&value.to_string_lossy()));
+            }
+        }
         match remedy.split_once(' ') {
             Some((program, rest)) if !remedy.ends_with(" --help") => format!("{program}{flags} {rest}"),
             _ => remedy.to_owned(),

@@ -11,7 +11,7 @@ use ruvector_cluster_security::{Access, Role, Token, now_ms};
 use super::failure::{Exit, Failure};
 use super::output::{View, time};
 use super::target::Target;
-use super::{caveats, revocation};
+use super::{caveats, revocation, security};
 use crate::config::parse_duration_ms;
 
 #[derive(clap::Subcommand)]
@@ -38,6 +38,7 @@ Examples:
     /// List the tokens
     List,
     /// Revoke a token, and wait until each data node knows; without an admin token, creating one requires --security-dir
+    /// or --cert-file
     Revoke {
         /// The token's name
         name: String,
@@ -67,7 +68,11 @@ impl Verb {
             Self::Create { name, role, expires, collections } => {
                 let ((_, status), token) =
                     (cluster.get::<SecurityStatus>("/v1/security").await?, Token::generate()?);
-                check_one_ca(&status)?;
+                if status.trust.is_domain() {
+                    security::check_roots(&status)?;
+                } else {
+                    check_one_ca(&status)?;
+                }
                 let again = format!("run `ruvector-cluster tokens revoke {name}`, and create it again");
                 let request = CreateTokenRequest {
                     name,
