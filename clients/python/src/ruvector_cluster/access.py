@@ -64,7 +64,7 @@ class Access:
 
     @property
     def trust(self) -> str:
-        """The cluster's trust id."""
+        """The cluster's trust id, or its domain if an external CA issues its certificates."""
         return self._current().trust
 
     def data_connection(self, addr: str, timeout: float = 15.0) -> http.client.HTTPConnection:

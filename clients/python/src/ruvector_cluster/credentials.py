@@ -32,6 +32,13 @@ _REMEDY = "copy the access file again, or create one with `ruvector-cluster toke
 # X509_V_ERR_* of OpenSSL.
 _NOT_YET_VALID, _EXPIRED, _HOSTNAME_MISMATCH = 9, 10, 62
 
+#: X509_V_FLAG_PARTIAL_CHAIN of OpenSSL, which Python 3.9 has no name for.
+_PARTIAL_CHAIN = 0x80000
+
+_LABEL = "[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+#: The same limit as in the Rust client. It leaves room for `ID.control.` in a DNS name.
+_MAX_DOMAIN = 181
+
 NodeKind = Literal["control", "data"]
 
 
@@ -55,16 +62,31 @@ class Credentials:
     def wrap(self, sock: socket.socket, kind: NodeKind) -> ssl.SSLSocket:
         """Wraps `sock` in TLS and takes ownership of it. The caller runs the handshake. Raises OSError."""
         with sock:
-            context = _context()
+            context = _context(self.trust)
             context.load_verify_locations(cadata=self.ca_pem)
             return context.wrap_socket(sock, server_hostname=f"{kind}.{self.trust}", do_handshake_on_connect=False)
+
+    def check_identity(self, origin: Origin, kind: NodeKind, sock: ssl.SSLSocket) -> None:
+        """Checks the certificate after a handshake. Raises PeerRejected.
+
+        An external CA also signs for other services, and OpenSSL would accept their wildcards, or a matching common name.
+        """
+        if not _is_domain(self.trust):
+            return
+        certificate: Any = sock.getpeercert() or {}
+        names = [name.lower() for form, name in certificate.get("subjectAltName", ()) if form == "DNS"]
+        fault = _identity_fault(names, kind, self.trust)
+        if fault is not None:
+            remedy = "check the address, then run `ruvector-cluster security check` on that node's files"
+            raise self._rejected(origin, f"its certificate {fault}: {remedy}")
 
     def rejection(self, origin: Origin, kind: NodeKind, error: ssl.SSLError) -> PeerRejected:
         """Turns a failed handshake into an error with a remedy for operators."""
         if not isinstance(error, ssl.SSLCertVerificationError):
+            option = "--trust" if _is_domain(self.trust) else "--security-dir" if kind == "control" else "--access"
             why = (
                 f"it does not support TLS 1.3 ({error.reason}): check the address, and start the node with "
-                f"{'--security-dir' if kind == 'control' else '--access'}; an unsecured cluster needs no access file"
+                f"{option}; an unsecured cluster needs no access file"
             )
         elif error.verify_code in (_NOT_YET_VALID, _EXPIRED):
             why = f"its {error.verify_message}: check the clocks of both machines, then `ruvector-cluster security status`"
@@ -79,9 +101,32 @@ class Credentials:
                 f"cluster (expected trust id {self.trust}), check the address; if the file has missed a rotation, run "
                 "`ruvector-cluster security refresh` on it; if the node has, give it the current security files"
             )
-        rejected = PeerRejected(ssl.SSL_ERROR_SSL, f"{origin.netloc} failed verification against the access file {self.path}: {why}")
+        rejected = self._rejected(origin, why)
         rejected.is_other_kind = isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _HOSTNAME_MISMATCH
         return rejected
+
+    def _rejected(self, origin: Origin, why: str) -> PeerRejected:
+        return PeerRejected(ssl.SSL_ERROR_SSL, f"{origin.netloc} failed verification against the access file {self.path}: {why}")
+
+
+def _is_domain(trust: str) -> bool:
+    """Returns whether an external CA issues the cluster's certificates."""
+    return "." in trust
+
+
+def _identity_fault(names: list[str], kind: NodeKind, domain: str) -> Optional[str]:
+    """Returns why these DNS names don't identify one node of this kind. Names outside the domain are ignored."""
+    prefixes = {name.removesuffix(f".{domain}") for name in names if name.endswith(f".{domain}")}
+    if any("*" in prefix for prefix in prefixes):
+        return f"has a wildcard name under {domain}, so it identifies no node"
+    if kind not in prefixes:
+        return f"lacks the DNS name {kind}.{domain}"
+    others = [prefix for prefix in prefixes - {kind} if re.fullmatch(rf"({_LABEL}\.)?(control|data)", prefix)]
+    if not others:
+        return f"lacks the DNS name ID.{kind}.{domain}, where ID is the node's id"
+    if len(others) > 1 or not others[0].endswith(f".{kind}"):
+        return f"has the names of more than one identity under {domain}, so it identifies no node"
+    return None
 
 
 def read_credentials(path: Path) -> Credentials:
@@ -94,10 +139,10 @@ def read_credentials(path: Path) -> Credentials:
     origins = [parse_origin(url, "https") if isinstance(url, str) else None for url in urls]
     if None in origins:
         raise _file_error(path, f"`urls[{origins.index(None)}]` is not https://HOST:PORT")
-    trust = trust.strip().lower() if isinstance(trust, str) else ""
-    if not re.fullmatch("t[a-z0-9]{0,62}", trust):
+    trust = _parse_trust(trust)
+    if trust is None:
         raise _file_error(
-            path, "`trust` is not a valid trust id (the cluster's name in certificates: `t`, then up to 62 letters or digits)"
+            path, "`trust` is not a valid trust id (`t`, then up to 62 letters or digits), nor a domain such as vec.example.com"
         )
     if not isinstance(ca_pem, str) or not _has_ca_of(ca_pem, trust):
         raise _file_error(path, "`ca_pem` contains no CA for the trust id in `trust`")
@@ -110,6 +155,17 @@ def read_credentials(path: Path) -> Credentials:
         )
     token = given or token
     return Credentials(path, tuple(filter(None, origins)), trust, ca_pem, token.strip() if token else None)
+
+
+def _parse_trust(value: object) -> Optional[str]:
+    text = value.strip().lower() if isinstance(value, str) else ""
+    if not _is_domain(text):
+        return text if re.fullmatch("t[a-z0-9]{0,62}", text) else None
+    domain = text.removesuffix(".")
+    labels = domain.split(".")
+    # A name that ends in a number would be taken for an IP address.
+    is_name = len(labels) > 1 and not labels[-1].isdigit() and all(re.fullmatch(_LABEL, label) for label in labels)
+    return domain if is_name and len(domain) <= _MAX_DOMAIN else None
 
 
 def _check_tls_1_3() -> None:
@@ -137,20 +193,21 @@ def _read_object(path: Path) -> dict[str, Any]:
     raise _file_error(path, why)
 
 
-def _context() -> ssl.SSLContext:
-    """Creates a context for one connection. That is cheap with a single CA, and threads and forks then share no locks."""
+def _context(trust: str) -> ssl.SSLContext:
+    """Creates a context for one connection. That is cheap with a few CAs, and threads and forks then share no locks."""
     # Not `create_default_context`, whose rules depend on the version of Python.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    # As the nodes do, accept an external CA that lacks optional extensions, or that is an intermediate.
+    context.verify_flags |= _PARTIAL_CHAIN if _is_domain(trust) else ssl.VERIFY_X509_STRICT
     return context
 
 
 def _has_ca_of(ca_pem: str, trust: str) -> bool:
-    context = _context()
+    context = _context(trust)
     with suppress(ssl.SSLError, TypeError, ValueError):
         context.load_verify_locations(cadata=ca_pem)
-        return any(f"ruvector-cluster {trust} CA " in str(ca["subject"]) for ca in context.get_ca_certs())
+        return any(_is_domain(trust) or f"ruvector-cluster {trust} CA " in str(ca["subject"]) for ca in context.get_ca_certs())
     return False
 
 

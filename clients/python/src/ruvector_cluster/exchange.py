@@ -189,6 +189,7 @@ class Connection(http.client.HTTPConnection):
             if hung_up or error.reason == "UNEXPECTED_EOF_WHILE_READING":
                 raise
             raise self.credentials.rejection(self.origin, self.kind, error) from error
+        self.credentials.check_identity(self.origin, self.kind, wire.sock)
 
     def putrequest(self, method: str, url: str, skip_host: bool = False, skip_accept_encoding: bool = False) -> None:
         super().putrequest(method, url, skip_host, skip_accept_encoding)

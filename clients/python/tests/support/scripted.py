@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import json
 import socket
+import ssl
 import sys
 import threading
 from dataclasses import dataclass, field
@@ -62,7 +63,7 @@ class _Server(ThreadingHTTPServer):
 class ScriptedNode:
     """Responds as `script` says. `GET /v1/cluster` reaches the script only with `tells_members`. `asked` has the script's requests."""
 
-    def __init__(self, script: Script, *, tells_members: bool = False) -> None:
+    def __init__(self, script: Script, *, tells_members: bool = False, tls: Optional[ssl.SSLContext] = None) -> None:
         self.asked: list[Asked] = []
         self.connections = 0
         self._script = script
@@ -89,6 +90,8 @@ class ScriptedNode:
                 return
 
         self._server = _Server(("127.0.0.1", 0), Handler)
+        if tls is not None:
+            self._server.socket = tls.wrap_socket(self._server.socket, server_side=True, do_handshake_on_connect=False)
         self.addr = f"127.0.0.1:{self._server.server_address[1]}"
         self.url = f"http://{self.addr}"
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True)
