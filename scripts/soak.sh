@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Looks for rare faults with fresh simulation seeds, the model checker and each kind of chaos, and prints one summary.
 # If a part fails, the others still run. The script then keeps the logs, and exits with 1.
-#   scripts/soak.sh --minutes N     runs for about N minutes, after the build; from 60 on, it then checks the mutants too
+#   scripts/soak.sh --minutes N     runs for about N minutes, after the build; from 60 on, the renewal and the mutants follow
 #   --beside DIR                    adds chaos with every second node from DIR, whose binaries may be .xz files
 #   --seed S                        the first seed; by default the current time
 #   --built DIR                     uses the binaries in DIR instead of building
@@ -37,7 +37,7 @@ cd "$root"
 longest_chaos_s=180
 # The model checker is deterministic, so it finds something new only beyond the limits that scripts/test.sh uses.
 model_depth_factor=5
-# The mutants take as long as they need, which would dominate a shorter soak.
+# The mutants and the ten minutes of renewals take as long as they need, which would dominate a shorter soak.
 mutants_from_minutes=60
 
 # Each of these runs for $1 seconds, and returns whether it passed.
@@ -73,6 +73,13 @@ chaos() {
                 "${older[@]}" || return 1
         done
     done
+}
+
+# Renews certificates of two minutes for ten minutes under load, and then replaces their root.
+long_renewal() {
+    need_toolchain
+    RUVECTOR_CLUSTER_TEST_LONG_RENEWAL=1 RUVECTOR_CLUSTER_TEST_BIN_DIR=$built cargo test --locked --profile "$profile" \
+        --test integration security::external_renewal::certificates_and_root && say "passed: no request failed"
 }
 
 # part TITLE TOOL SECONDS ARGUMENT...: runs a tool, and adds a row to the summary.
@@ -132,9 +139,10 @@ if [ -n "$beside" ]; then
 fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"
 if [ "$minutes" -ge $mutants_from_minutes ]; then
+    whole_part "certificate renewal" long_renewal
     whole_part mutants verify/mutants.sh "$built"
 else
-    say "left out: the mutants, which run from --minutes $mutants_from_minutes on" >>"$work/summary"
+    say "left out: the certificate renewal and the mutants, which run from --minutes $mutants_from_minutes on" >>"$work/summary"
 fi
 
 printf '\n%-30s %7s %10s  %-6s  %s\n' part seconds violations result checked

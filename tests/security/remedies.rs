@@ -35,8 +35,23 @@ impl World {
         .await
     }
 
+    /// Waits until health, read with the cluster's access file, has this finding with a remedy that contains `word`.
+    pub(super) async fn wait_for_remedy(&self, code: &str, word: &str) -> Finding {
+        wait_for(code, DEADLINE, async || {
+            let reasons = self.cluster.any().get_as::<HealthReport>("/v1/health").await?.reasons;
+            let found = reasons.iter().find(|finding| finding.code == code && finding.remedy.contains(word));
+            found.cloned().ok_or_else(|| format!("{reasons:?}"))
+        })
+        .await
+    }
+
     /// Runs a finding's remedy, and waits until the finding has ended.
     async fn follow(&self, code: &str) {
+        // Remedies name the directory as the manual does, which runs `security init --out sec`.
+        if !self.file("sec").exists() {
+            std::fs::create_dir(self.file("sec")).unwrap();
+            std::os::unix::fs::symlink("../control", self.file("sec/control")).unwrap();
+        }
         let remedy = self.finding(code, true).await.unwrap().remedy;
         self.run_until_ok(remedy.strip_prefix("ruvector-cluster ").unwrap()).await;
         self.finding(code, false).await;
@@ -78,4 +93,24 @@ async fn printed_command_replaces_a_ca_that_ends() {
     let decisions = world.decide().await;
     decisions.assert_advice_of(async || world.health().await, "certificate_ends").await;
     world.follow("certificate_ends").await;
+}
+
+/// Regression: the remedy said `--security-dir control`, which doesn't exist after the manual's `--out sec`.
+#[tokio::test(flavor = "multi_thread")]
+async fn rotation_remedy_has_the_path_of_the_manual() {
+    let mut world = World::without_ca(1);
+    world.run(&format!("security init --out sec --url {}", world.cluster.addrs())).await.ok();
+    let dir = world.file("sec/control");
+    world.cluster.spawn_with(0, &["--security-dir", dir.to_str().unwrap()]);
+    world.authenticate_as("sec/admin");
+    world.cluster.wait_for_leader().await;
+    let as_admin = [("RUVECTOR_CLUSTER_ACCESS", "sec/admin.json")];
+    world.run_with("security rotate --security-dir sec/control", &as_admin).await.ok();
+    world.wait_for_all("CA 2", |report| report.stage.generation == 2).await;
+    world.run_with("security refresh sec/admin.json --security-dir sec/control", &as_admin).await.ok();
+
+    let finding = world.wait_for_remedy("rotation_unfinished", "--finish").await;
+    assert!(!finding.advice.contains("where you ran"), "{finding:?}");
+    world.run_with(finding.remedy.strip_prefix("ruvector-cluster ").unwrap(), &as_admin).await.ok();
+    world.wait_for_all("the new CA alone", |report| report.stage.finished).await;
 }

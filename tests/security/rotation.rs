@@ -156,3 +156,15 @@ async fn a_rotation_does_not_finish_until_each_data_node_has_saved_its_certifica
     world.nodes[0].spawn();
     world.wait_for_all("the new CA alone", |report| report.stage.finished).await;
 }
+
+/// Regression: a node with wrong flags got a certificate, but never registered. Rotations waited for its report.
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_node_does_not_block_a_rotation() {
+    let world = World::start(1, 1).await;
+    world.join("stray").await;
+    world.wait_for_page("/v1/security", &["is_unregistered", "nodes rekey stray"]).await;
+    world.run("security rotate --security-dir control").await.ok();
+    world.run_until_ok("security refresh admin.json --security-dir control").await;
+    world.run_until_ok("security rotate --finish --security-dir control").await;
+    world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;
+}

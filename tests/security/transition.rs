@@ -16,7 +16,7 @@ fn released(name: &str) -> Option<PathBuf> {
     std::env::var_os("RUVECTOR_CLUSTER_TEST_RELEASED_DIR").map(|dir| Path::new(&dir).join(name))
 }
 
-async fn restart_control(world: &mut World, node: usize, spawn: fn(&mut World, usize)) {
+pub(super) async fn restart_control(world: &mut World, node: usize, spawn: fn(&mut World, usize)) {
     assert!(world.cluster.process(node).terminate(DEADLINE).await.success());
     world.cluster.forget(node);
     spawn(world, node);
@@ -24,7 +24,7 @@ async fn restart_control(world: &mut World, node: usize, spawn: fn(&mut World, u
     world.cluster.wait_for_leader().await;
 }
 
-async fn restart_all(
+pub(super) async fn restart_all(
     world: &mut World,
     clients: &Clients,
     control: fn(&mut World, usize),

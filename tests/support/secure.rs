@@ -39,12 +39,17 @@ impl Ran {
 }
 
 impl World {
-    /// Starts no process. The timeouts are so long that a busy machine causes neither an election nor a failover.
-    pub(crate) async fn prepare(count: usize) -> Self {
+    /// Creates no CA, and starts no process. The timeouts are so long that a busy machine causes neither an election nor a failover.
+    pub(crate) fn without_ca(count: usize) -> Self {
         let flags = "--failure-timeout 20s --heartbeat-interval 300ms --election-timeout 2s";
         let flags = flags.split(' ').map(str::to_owned).collect();
         let cluster = ControlCluster::prepare(Options { count, num_shards: 4, flags, one_seed: false });
-        let world = Self { nodes: Vec::new(), cluster };
+        Self { nodes: Vec::new(), cluster }
+    }
+
+    /// Runs `security init`, and starts no process.
+    pub(crate) async fn prepare(count: usize) -> Self {
+        let world = Self::without_ca(count);
         world.run(&format!("security init --out . --url {}", world.cluster.addrs())).await.ok();
         world
     }
