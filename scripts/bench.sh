@@ -6,7 +6,7 @@
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
 #   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
-#   scripts/bench.sh tls          writes, reads and failover, with and without TLS and tokens
+#   scripts/bench.sh tls          writes, reads and failover: open, with the built-in CA, and with an external one; needs openssl
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map, watchers and a lost rack as the shard count grows
 #   scripts/bench.sh fleet        1,000 simulated data nodes start, restart and fail; exits with 1 if a running one is declared down

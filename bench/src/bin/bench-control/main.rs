@@ -90,7 +90,7 @@ enum Benchmark {
     Watch(watch::Options),
     /// Measures how long writes are unavailable after a leader is killed, and during a leadership transfer.
     Failover(Compared),
-    /// Measures writes, reads and leader failover, with and without TLS and tokens.
+    /// Measures writes, reads and leader failover, without TLS and tokens, with the built-in CA, and with an external one.
     Tls(Common),
     /// Sustains full write load, and fails if there is an election or a failed request.
     Steady {
