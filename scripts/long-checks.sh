@@ -40,8 +40,8 @@ group 1 \
     "demo=^(verify/demo/|scripts/demo)" \
     "openapi=^(tests/openapi/|src/api/(openapi|routes)|crates/protocol/src/wire)" \
     "dashboard=^(src|tests)/ui/" \
-    "deploy=^(tests/)?deploy/" \
-    "systemd=^(deploy/(debian|systemd)|tests/systemd|src/restore|docs/operating/(deploy|lost-quorum|rolling|systemd|upgrading))" \
+    "deploy=^((tests/)?deploy/|scripts/trial-ca)" \
+    "systemd=^(deploy/(debian|systemd)|tests/systemd|src/restore|docs/operating/(company-ca|deploy|lost-quorum|rolling|systemd|upgrading))" \
     "default rustls=^(verify/interop/|crates/security/(Cargo|src/provider))" \
     "ruvector=^examples/sidecar/ruvector/" \
     "S3=^(tests/s3/|crates/backup/src/store/s3)"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests deploy/ with the binaries in BIN_DIR, against the real Prometheus, nginx, dpkg and systemd-analyze.
+# Tests deploy/ with the binaries in BIN_DIR, against the real Prometheus, nginx, Chromium, dpkg and systemd-analyze.
 #   scripts/test-deploy.sh BIN_DIR [UNITTEST_OPTION...]     such as: scripts/test-deploy.sh target/debug -k nginx
 # Without root, tests that need it are skipped with a note. The package is only installed into a temporary directory.
 set -euo pipefail
@@ -15,7 +15,7 @@ PATH=$PATH:/usr/sbin:/sbin:$tools/usr/bin:$tools/usr/sbin
 mkdir -p "$tools"
 
 missing=()
-for need in systemd-analyze:systemd ip:iproute2 openssl:openssl zsh:zsh fish:fish; do
+for need in systemd-analyze:systemd ip:iproute2 openssl:openssl chromium:chromium certutil:libnss3-tools zsh:zsh fish:fish; do
     command -v "${need%:*}" >/dev/null || missing+=("${need#*:}")
 done
 [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}"

@@ -6,6 +6,8 @@ resources:
   - control.yaml
   - data.yaml
   - backup.yaml
+# For certificates from your company's CA, instead of the built-in one:
+#components: [cert-manager]
 # Both entries name the image of deploy/Containerfile. They have separate tags, so that an upgrade can finish the control nodes before
 # it begins with the data nodes. Keep this order: kustomize applies each entry to the result of the one before.
 images:

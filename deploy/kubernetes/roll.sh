@@ -58,7 +58,15 @@ observe() {
     fi
 }
 
-health() { kube exec "$control_set-0" -- ruvector-cluster health --security-dir /run/secrets/ruvector-cluster "$@"; }
+# Runs in the first control pod. With the overlay for cert-manager, the pod's environment names its certificate.
+health_script='
+if [ -n "${RUVECTOR_CLUSTER_TRUST-}" ]; then
+    exec ruvector-cluster health "$@" --trust "$RUVECTOR_CLUSTER_TRUST" --ca-file "$RUVECTOR_CLUSTER_CA_FILE" \
+        --cert-file "$RUVECTOR_CLUSTER_CERT_FILE" --key-file "$RUVECTOR_CLUSTER_KEY_FILE"
+fi
+exec ruvector-cluster health "$@" --security-dir /run/secrets/ruvector-cluster'
+
+health() { kube exec "$control_set-0" -- sh -c "$health_script" sh "$@"; }
 
 is_healthy() { [ "${IGNORE_HEALTH:-}" = 1 ] || health >/dev/null; }
 

@@ -151,38 +151,63 @@ class Case(unittest.TestCase):
         return json.loads((self.dir / "sec/admin.json").read_text())
 
 
+class CompanyCa:
+    """The CA of scripts/trial-ca.sh, for a cluster with the domain `trust`."""
+
+    def __init__(self, case, trust):
+        self.case, self.trust, self.dir = case, trust, case.dir / "ca"
+        run(ROOT / "scripts/trial-ca.sh", self.dir, trust.split(".", 1)[1])
+
+    def sign(self, folder, *request):
+        """Writes a new key, its certificate and the root into `folder`. `request` has options of `openssl req`."""
+        folder.mkdir(parents=True, exist_ok=True)
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", folder / "tls.key"]
+        csr = run("openssl", "req", "-new", *key, *request)
+        (folder / "tls.crt").write_text(run(ROOT / "scripts/trial-ca.sh", self.dir, input=csr))
+        (folder / "ca.pem").write_text((self.dir / "root.pem").read_text())
+
+    def issue(self, kind, name):
+        """Signs what `security request` asks for, into `tls/NAME`. Returns the node's four options."""
+        folder = self.case.dir / "tls" / name
+        self.sign(folder, "-config", self.case.write("request.cnf", run(CLI, "security", "request", kind, name, "--trust", self.trust)))
+        return ["--trust", self.trust, "--ca-file", folder / "ca.pem", "--cert-file", folder / "tls.crt", "--key-file", folder / "tls.key"]
+
+
 class Cluster:
     """Three control nodes and some data nodes. `addresses` maps those of the shipped examples to theirs.
 
-    The data nodes are sidecars if they have a `program`.
+    The data nodes are sidecars if they have a `program`. A secure cluster uses the built-in CA, unless it has a `CompanyCa`.
     """
 
-    def __init__(self, case, *, secure, data_nodes, program=None):
+    def __init__(self, case, *, secure, data_nodes, program=None, ca=None):
         control = {f"10.0.0.{n + 1}:7000": case.free_addr() for n in range(3)}
         data = {f"10.0.0.{n + 11}:7100": case.free_addr() for n in range(data_nodes)}
         seeds = ",".join(control.values())
         self.addresses = {**control, **data}
-        self.access = case.init_security(seeds) if secure else None
-        self.control = [endpoint(addr, "control", self.access) for addr in control.values()]
-        self.data = [endpoint(addr, "data", self.access) for addr in data.values()]
+        self.access = case.init_security(seeds) if secure and not ca else None
         self.processes, self.commands = {}, {}
 
-        def start(prefix, nodes, *command, last=()):
-            for n, node in enumerate(nodes, 1):
-                name = f"{prefix}{n}"
-                options = ["--node-id", name, "--listen", node.addr, "--data-dir", case.dir / name]
-                self.commands[name] = [*command, *options, *last]
+        def start(kind, addresses, *command, last=()):
+            for n, addr in enumerate(addresses, 1):
+                name = f"{'n' if kind == 'control' else 'd'}{n}"
+                options = ["--node-id", name, "--listen", addr, "--data-dir", case.dir / name]
+                self.commands[name] = [*command, *options, *(ca.issue(kind, name) if ca else []), *last]
                 self.processes[name] = case.start(name, *self.commands[name])
 
         # Slow elections, so that a busy machine keeps its leader.
         options = ["--seeds", seeds, "--num-shards", "4", "--election-timeout", "1s", "--raft-heartbeat", "100ms"]
-        start("n", self.control, CLI, "server", *options, *(["--security-dir", case.dir / "sec/control"] if secure else []))
-        for node in self.control:
-            wait_for("a ready control node", lambda node=node: node.text("/readyz"))
-        options = ["--access", case.dir / "sec/join.json"] if secure else ["--coordinators", seeds]
+        start("control", control.values(), CLI, "server", *options, *(["--security-dir", case.dir / "sec/control"] if self.access else []))
+        for addr in control.values():
+            wait_for("a ready control node", lambda addr=addr: endpoint(addr, "control", self.access).text("/readyz") is not None)
+        options = ["--access", case.dir / "sec/join.json"] if self.access else ["--coordinators", seeds]
+        if ca:
+            create = [CLI, "tokens", "create", "admin", "--role", "admin", "--url", seeds, *ca.issue("control", "operator")]
+            self.access = json.loads(case.write("sec/admin.json", wait_for("the first token", lambda: run(*create))).read_text())
+        self.control = [endpoint(addr, "control", self.access) for addr in control.values()]
+        self.data = [endpoint(addr, "data", self.access) for addr in data.values()]
         if program:
-            start("d", self.data, BIN / "ruvector-sidecar", "store", "--layout", "keys", *options, last=["--", *program])
+            start("data", data.values(), BIN / "ruvector-sidecar", "store", "--layout", "keys", *options, last=["--", *program])
         else:
-            start("d", self.data, BIN / "vector-node", "--dimensions", "3", *options)
+            start("data", data.values(), BIN / "vector-node", "--dimensions", "3", *options)
         if data:
             self.control[0].wait_until_healthy()

@@ -4,7 +4,9 @@ test_containers.py starts this in new network, mount and PID namespaces, so noth
 namespace on one bridge, and a private /etc/hosts stands in for the headless services.
 """
 
+import copy
 import itertools
+import json
 import os
 import re
 import shlex
@@ -12,19 +14,46 @@ import shutil
 import unittest
 
 import yaml
-from harness import BIN, CLI, DEADLINE_S, DEPLOY, Case, Endpoint, endpoint, run, wait_for
+from harness import BIN, CLI, DEADLINE_S, DEPLOY, ROOT, Case, CompanyCa, Endpoint, endpoint, run, wait_for
 
 FOLDER = DEPLOY / "kubernetes"
 KUSTOMIZATION = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
 MANIFESTS = [each for name in KUSTOMIZATION["resources"] for each in yaml.safe_load_all((FOLDER / name).read_text())]
 RESTORE_JOB = yaml.safe_load((FOLDER / "restore.yaml").read_text())
 NAMESPACE = "vectors"
+API = f"ruvector-cluster-api.{NAMESPACE}.svc:7000"
 # As docs/operating/kubernetes.md creates them.
 SECRETS = {"ruvector-cluster-control": "sec/control/*", "ruvector-cluster-join": "sec/join.json", "ruvector-cluster-backup": "access.json"}
 
 
-def of_kind(kind):
-    return [manifest for manifest in MANIFESTS if manifest["kind"] == kind]
+def of_kind(kind, manifests=MANIFESTS):
+    return [manifest for manifest in manifests if manifest["kind"] == kind]
+
+
+def apply_operation(manifest, operation):
+    """Applies one operation of a JSON patch (RFC 6902), as far as the overlay uses them."""
+    *parents, last = (int(step) if step.isdigit() else step for step in operation["path"].split("/")[1:])
+    for step in parents:
+        manifest = manifest[step]
+    if operation["op"] == "test":
+        assert manifest[last] == operation["value"], operation
+    elif operation["op"] == "remove":
+        del manifest[last]
+    elif operation["op"] == "replace":
+        manifest[last] = operation["value"]
+    else:
+        assert operation["op"] == "add", operation
+        manifest.insert(len(manifest) if last == "-" else last, operation["value"])
+
+
+def with_cert_manager():
+    """Returns the manifests with the overlay."""
+    manifests, folder = copy.deepcopy(MANIFESTS), FOLDER / "cert-manager"
+    for patch in yaml.safe_load((folder / "kustomization.yaml").read_text())["patches"]:
+        (manifest,) = (one for one in of_kind(patch["target"]["kind"], manifests) if one["metadata"]["name"] == patch["target"]["name"])
+        for operation in yaml.safe_load((folder / patch["path"]).read_text()):
+            apply_operation(manifest, operation)
+    return manifests
 
 
 class Pod:
@@ -37,6 +66,12 @@ class Pod:
         for claim in claims:
             run("install", "-d", "-m2770", f"-g{group}", self.dir / claim["metadata"]["name"])
         for volume in self.spec["volumes"]:
+            if "csi" in volume:
+                self.deliver_certificate()
+                continue
+            if "configMap" in volume:
+                run("install", "-D", "-m644", case.ca.dir / "root.pem", self.dir / volume["name"] / "ca.pem")
+                continue
             if "secret" not in volume:
                 run("install", "-d", "-m2777" if "emptyDir" in volume else "-m2770", f"-g{group}", self.dir / volume["name"])
                 continue
@@ -46,7 +81,29 @@ class Pod:
                 (folder / file.name).unlink(missing_ok=True)
                 (folder / file.name).symlink_to(f"..data/{file.name}")
 
-    def command(self):
+    def deliver_certificate(self):
+        """Does what cert-manager's CSI driver does at the start and at a renewal: it swaps a link to a new directory."""
+        (volume,) = (volume for volume in self.spec["volumes"] if "csi" in volume)
+        asked = {name.split("/")[1]: value for name, value in volume["csi"]["volumeAttributes"].items()}
+        names = ",".join(f"DNS:{name}" for name in asked["dns-names"].replace("${POD_NAME}", self.name).split(","))
+        usages = ",".join(usage.replace(" auth", "Auth") for usage in asked["key-usages"].split(",") if usage.endswith(" auth"))
+        folder = self.dir / volume["name"]
+        version = folder / f"..{len(list(folder.glob('..[0-9]*')))}"
+        extensions = ["-addext", f"subjectAltName=critical,{names}", "-addext", f"extendedKeyUsage={usages}"]
+        self.case.ca.sign(version, "-config", "/dev/null", "-subj", "/", *extensions)
+        for name in ["tls.crt", "tls.key"]:
+            os.chown(version / name, 0, int(asked["fs-group"]))
+            (version / name).chmod(0o440)
+            if not (folder / name).is_symlink():
+                (folder / name).symlink_to(f"..data/{name}")
+        (folder / "..new").symlink_to(version.name)
+        (folder / "..new").replace(folder / "..data")
+
+    def exec(self, *words):
+        """Runs a command in the container, as `kubectl exec` does."""
+        return run("nsenter", "--target", self.process.pid, "--mount", "--net", *self.command(words))
+
+    def command(self, instead=None):
         fields, env = {"metadata.name": self.name, "metadata.namespace": NAMESPACE}, {"PATH": "/run/image:/usr/bin"}
 
         def expand(text):
@@ -56,7 +113,8 @@ class Pod:
             source = variable.get("valueFrom")
             env[variable["name"]] = fields[source["fieldRef"]["fieldPath"]] if source else expand(variable["value"])
         user = "setpriv --no-new-privs --reuid={runAsUser} --regid={runAsGroup} --groups={fsGroup}"
-        words = ["env", "-i", *map("=".join, env.items()), *self.container["command"], *map(expand, self.container["args"])]
+        program = instead or [*self.container["command"], *map(expand, self.container["args"])]
+        words = ["env", "-i", *map("=".join, env.items()), *program]
         return user.format(**self.spec["securityContext"]).split() + words
 
     def start(self, number):
@@ -98,15 +156,20 @@ class Pods(Case):
         os.mkdir("/run/image")
         for program in ["ruvector-cluster", "vector-node"]:
             os.chmod(shutil.copy(BIN / program, "/run/image"), 0o755)
-        self.access = self.init_security(f"ruvector-cluster-api.{NAMESPACE}.svc:7000")
+        manifests = self.install()
         run("mount", "-t", "tmpfs", "tmpfs", "/var/lib")
         run("mount", "--bind", self.write("hosts", ""), "/etc/hosts")
         run("mount", "--bind", self.write("nsswitch.conf", "hosts: files\n"), "/etc/nsswitch.conf")
         # A bridge without an address of its own takes that of a port, and changes it when the port goes.
         run(*"ip link add pods address 02:00:00:00:00:01 up type bridge".split())
         run(*"ip address add 192.0.2.1/24 dev pods".split())
-        self.pods = [StatefulPod(self, each, n) for each in of_kind("StatefulSet") for n in range(each["spec"]["replicas"])]
+        self.pods = [StatefulPod(self, each, n) for each in of_kind("StatefulSet", manifests) for n in range(each["spec"]["replicas"])]
         self.numbers = itertools.count(2)
+
+    def install(self):
+        """Creates what the pods mount, and returns the manifests."""
+        self.access = self.init_security(API)
+        return MANIFESTS
 
     def schedule(self, pods):
         for pod in pods:
@@ -118,6 +181,7 @@ class Pods(Case):
         for pod in pods:
             for probe in ["startupProbe", "livenessProbe", "readinessProbe"]:
                 pod.wait_for_probe(probe)
+        self.access = self.access or self.create_first_token()
         endpoint(f"{self.pods[0].host}:7000", "control", self.access).wait_until_healthy()
 
     def test_start_and_reschedule(self):
@@ -129,8 +193,13 @@ class Pods(Case):
                 pod.stop()
             self.schedule(moved)
             wait_for("the vector", lambda: data.text("/v1/vectors/a"))
+        self.check_health_of_roll()
         self.check_backup()
         self.check_restore(data)
+
+    def check_health_of_roll(self):
+        script = re.search(r"^health_script='(.*?)'$", (FOLDER / "roll.sh").read_text(), re.M | re.S)[1]
+        self.pods[0].exec("sh", "-c", script, "sh", "--wait")
 
     def check_backup(self):
         self.write("access.json", run(CLI, "tokens", "create", "backup", "--role", "admin", "--access", self.dir / "sec/admin.json"))
@@ -155,6 +224,29 @@ class Pods(Case):
             pod.start(next(self.numbers))
             self.assertEqual(pod.process.wait(DEADLINE_S), 0, options)
             wait_for("the restored vector", lambda: node.text("/v1/vectors/a"))
+
+
+class CertManager(Pods):
+    def install(self):
+        self.ca, self.access = CompanyCa(self, "vec.example.com"), None
+        return with_cert_manager()
+
+    def create_first_token(self):
+        manual = (ROOT / "docs/operating/kubernetes.md").read_text()
+        variables = re.search(r"^tls=.*\nkey=.*\n", manual, re.M)[0]
+        script = f"{variables}ruvector-cluster tokens create admin --role admin --url {API} $key"
+        created = wait_for("the first token", lambda: self.pods[0].exec("sh", "-c", script))
+        return json.loads(self.write("sec/admin.json", created).read_text())
+
+    def test_start_and_renew(self):
+        self.schedule(self.pods)
+        for pod in self.pods:
+            pod.deliver_certificate()
+        for pod in self.pods:
+            log = self.dir / f"{pod.name}.log"
+            wait_for(f"the renewal of {pod.name}", lambda log=log: "installed new certificate files" in log.read_text())
+        self.check_health_of_roll()
+        self.check_backup()
 
 
 if __name__ == "__main__":

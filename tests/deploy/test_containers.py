@@ -55,7 +55,7 @@ class Image(Case):
 
 class Kubernetes(Case):
     def test_the_manifests_fit_the_strict_schema(self):
-        for manifest in [*pods.MANIFESTS, pods.RESTORE_JOB]:
+        for manifest in [*pods.MANIFESTS, pods.RESTORE_JOB, *pods.of_kind("StatefulSet", pods.with_cert_manager())]:
             kubernetes_validate.validate(manifest, "1.31", strict=True)
         with self.assertRaises(kubernetes_validate.ValidationError):
             kubernetes_validate.validate({**pods.MANIFESTS[0], "spec": {"clusterIp": "None"}}, "1.31", strict=True)
@@ -111,8 +111,14 @@ class Kubernetes(Case):
         self.assertEqual(services["ruvector-cluster-api"]["selector"], services["ruvector-cluster"]["selector"])
 
     def test_the_pods_form_a_cluster_and_survive_new_addresses(self):
+        self.run_pods("Pods.test_start_and_reschedule")
+
+    def test_the_pods_of_the_cert_manager_overlay_form_a_cluster_and_follow_a_renewal(self):
+        self.run_pods("CertManager.test_start_and_renew")
+
+    def run_pods(self, test):
         unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
         trial = [*unshare, "sh", "-c", "ip link add type bridge && ip link add type veth"]
         if subprocess.run(trial, capture_output=True).returncode != 0:
             self.skipTest("needs root, with the right to make network and mount namespaces")
-        run(*unshare, sys.executable, pods.__file__, env=os.environ, timeout=900)
+        run(*unshare, sys.executable, pods.__file__, test, env=os.environ, timeout=900)

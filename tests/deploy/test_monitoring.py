@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 import yaml
 from attached import Server
-from harness import BIN, CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, Endpoint, kill, replaced, run, wait_for
+from harness import BIN, CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, CompanyCa, Endpoint, kill, replaced, run, wait_for
 
 ALERTS = (DEPLOY / "prometheus/alerts.yml").read_text()
 RULES = [rule for group in yaml.safe_load(ALERTS)["groups"] for rule in group["rules"]]
@@ -120,6 +120,11 @@ class Live(Case):
                     self.wait_for_series(f"last_over_time({selector}[1h])")
         for group in self.prometheus.json("/api/v1/rules")["data"]["groups"]:
             self.assertEqual([rule for rule in group["rules"] if rule["health"] != "ok"], [])
+
+    def test_a_cluster_on_the_companys_ca_is_scraped(self):
+        cluster = Cluster(self, secure=True, data_nodes=3, ca=CompanyCa(self, "vec.acme.test"))
+        self.scrape("secure.yml", {**cluster.addresses, "TRUST": self.create_reader()["trust"]})
+        self.wait_for_series('ruvector_cluster_certificate_end_timestamp_seconds{kind="external"} > time()')
 
     def test_attached_servers_and_a_proxy_feed_their_alerts_in_an_open_cluster(self):
         cluster = Cluster(self, secure=False, data_nodes=0)

@@ -3,14 +3,17 @@
 import http.client
 import json
 import re
+import ssl
 import sys
 import threading
 import time
 
-from harness import CLI, ENV, ROOT, Case, endpoint, replaced, run, wait_for
+from harness import CLI, ENV, ROOT, Case, CompanyCa, endpoint, replaced, run, wait_for
 from machines import PACKAGES, Machine, create_network
 
 SHARDS = 8
+# The kind, the first letter of the id, the unit and the port of each machine's nodes.
+NODES = [("control", "n", "ruvector-cluster", 7000), ("data", "d", "vector-node", 7100)]
 
 
 def commands(page, containing):
@@ -24,8 +27,11 @@ class Writer(threading.Thread):
 
     def __init__(self, access):
         super().__init__(daemon=True)
-        self.nodes = [endpoint(f"10.0.0.{number}:7100", "data", access) for number in (1, 2, 3)]
+        self.use(access)
         self.acknowledged, self.longest_pause_s, self.is_stopping = 0, 0, False
+
+    def use(self, access):
+        self.nodes = [endpoint(f"10.0.0.{number}:7100", "data", access) for number in (1, 2, 3)]
 
     def run(self):
         attempts, last = 0, time.monotonic()
@@ -55,7 +61,8 @@ class Manual(Case):
         self.machines = [Machine(self, number) for number in (1, 2, 3)]
         self.addCleanup(self.save_journals)
         self.start_cluster()
-        self.writer = Writer(json.loads(self.cli("tokens", "create", "app", "--role", "writer")))
+        self.app = self.write("app.json", self.cli("tokens", "create", "app", "--role", "writer"))
+        self.writer = Writer(json.loads(self.app.read_text()))
         self.writer.start()
         self.addCleanup(self.writer.stop)
         self.writer.wait_for_all_shards()
@@ -68,6 +75,8 @@ class Manual(Case):
         # The second loss leaves no survivor.
         self.recover(self.machines[1:], commands("lost-quorum.md", "snapshot save"))
         self.recover(self.machines, commands("lost-quorum.md", "*.snapshot"))
+        self.move_to_company_ca()
+        self.renew()
 
         self.writer.stop()
         exported = run(CLI.with_name("vector-node"), "export", "-", "--access", self.dir / "sec/admin.json")
@@ -173,3 +182,43 @@ class Manual(Case):
         self.wait_until_whole()
         self.writer.wait_for_all_shards()
         print(f"\n{len(lost)} disks lost: writes paused for at most {self.writer.longest_pause_s:.1f} s", file=sys.stderr)
+
+    def deliver_certificates(self):
+        for machine in self.machines:
+            for kind, letter, unit, _ in NODES:
+                name = f"{letter}{machine.number}"
+                self.ca.issue(kind, name)
+                machine.copy_in(self.dir / "tls" / name)
+                machine.run(replaced(commands("systemd.md", "id=n1"), {"id=n1 group=ruvector-cluster": f"id={name} group={unit}"}))
+
+    def move_to_company_ca(self):
+        self.ca = CompanyCa(self, "vec.acme.internal")
+        self.deliver_certificates()
+        # The recoveries have revoked the token for the restarts.
+        operator = self.write("operator.json", self.cli("tokens", "create", "moving", "--role", "operator"))
+        for machine in self.machines:
+            machine.copy_in(operator)
+            machine.run(replaced(commands("systemd.md", "cert_file"), {"n1": f"n{machine.number}", "d1": f"d{machine.number}"}))
+        self.restart("ruvector-cluster", "rolling-restart.md")
+        self.restart("vector-node", "rolling-restart.md")
+        self.wait_until_whole()
+        for step in [["move"], ["refresh", self.dir / "sec/admin.json", self.app]]:
+            wait_for(f"security {step[0]}", lambda step=step: self.cli("security", *step) is not None)
+        self.writer.use(json.loads(self.app.read_text()))
+        # The writer's old access file stays listed for a minute.
+        wait_for("the end of the move", lambda: self.cli("security", "move", "--finish", "--anyway") is not None)
+        self.writer.wait_for_all_shards()
+
+    def renew(self):
+        def processes():
+            return [machine.run("systemctl show --property MainPID ruvector-cluster vector-node") for machine in self.machines]
+
+        before = processes()
+        self.deliver_certificates()
+        for machine in self.machines:
+            for _, letter, _, port in NODES:
+                chain = (self.dir / f"tls/{letter}{machine.number}/tls.crt").read_text()
+                address = (machine.address, port)
+                wait_for(f"a renewal at {address}", lambda chain=chain, address=address: chain.startswith(ssl.get_server_certificate(address)))
+        self.writer.wait_for_all_shards()
+        self.assertEqual(processes(), before)
