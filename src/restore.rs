@@ -87,6 +87,17 @@ fn check_certificates(config: &Config, state: &Metadata) -> Result<(), SecurityE
             state.command_version()
         )));
     }
+    let committed = state.security();
+    if let Some(domain) = committed.trust()
+        && domain.is_domain()
+        && *domain != files.trust
+        && committed.is_enforced()
+    {
+        return Err(SecurityError::new(format!(
+            "--trust is {}, but the backup has {domain}: restore it with that domain and its certificates",
+            files.trust
+        )));
+    }
     // The backup's other control nodes are no members of the new cluster.
     enforcement::check_ids(state, &[])
 }

@@ -255,10 +255,14 @@ impl Transport for HttpTransport {
             let request = self.bulk.plain.get(format!("http://{seed}/v1/hello"));
             let response = self.bulk.send(seed, request).await?;
             if response.status() == StatusCode::UNAUTHORIZED {
-                let remedy = "start this node with the cluster's current --security-dir, and check its clock";
+                let body = response.bytes().await.map_err(|error| failed(seed, error))?;
+                let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+                let why = problem["detail"].as_str().unwrap_or("no reason").to_owned();
+                let remedy = "start this node with the cluster's current --security-dir or certificate, and check its clock";
                 self.refused.call_once(|| {
-                    tracing::warn!(seed, "a seed enforces security and rejected this node; {remedy}")
+                    tracing::warn!(seed, why, "a seed enforces security and rejected this node; {remedy}")
                 });
+                return Err(TransportError::NoAnswer { peer: seed.to_owned(), why });
             }
             if response.status() == StatusCode::FORBIDDEN {
                 let remedy = "add this node to that seed's seeds, or set `insecure_listen` there if the network is trusted";

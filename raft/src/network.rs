@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -332,13 +333,24 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
 impl Link {
     /// Streams requests to the follower and returns the responses. Yields a single error if the follower is unreachable.
-    async fn stream_entries<S>(self, requests: S) -> BoxStream<'static, pipeline::Response>
+    async fn stream_entries<S>(self, mut requests: S) -> BoxStream<'static, pipeline::Response>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let (send, messages) = pipeline::channel();
         let (url, envelope) = (self.url(), self.links.envelope(Some(self.target)));
         let transport = self.links.transport.clone();
+        // After a renewal, the stream ends and openraft opens another. Otherwise all followers would cut their streams at once,
+        // when the old certificate expires.
+        let version = transport.credentials_version();
+        let watched = transport.clone();
+        let requests = futures::stream::poll_fn(move |context| {
+            if watched.credentials_version() == version {
+                requests.poll_next_unpin(context)
+            } else {
+                Poll::Ready(None)
+            }
+        });
         match transport.duplex(&url, RpcKind::AppendStream, envelope, messages, OPEN_TIMEOUT).await {
             Ok(responses) => pipeline::run(requests, send, responses, self.links.timeouts.disk_allowance())
                 .inspect_ok(move |_| self.record_response(None))

@@ -263,7 +263,8 @@ fn authority(target: &Target) -> Result<Authority, Failure> {
 async fn move_ca(target: &Target, request: MoveRequest) -> Result<(), Failure> {
     let text = if request.finish {
         "The cluster now uses only your CA.\n\
-         Drop --security-dir and the data nodes' --access at their next restart, and destroy all copies of ca.key."
+         Remove --security-dir from the control nodes' settings, and replace the data nodes' --access by --coordinators.\n\
+         Then save a new snapshot, and destroy all copies of ca.key."
     } else {
         "The nodes now call each other with your CA's certificates, and still serve clients of the built-in CA.\n\
          Next, run `security refresh FILE...` on all access files, hand them out, and run `security move --finish`."

@@ -203,7 +203,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Returns the leader, the members and the bootstrap settings
     GET    "/v1/cluster",                   Routing,  Any,                  Only(&["consistency", "state_hash"]), () => cluster::FullClusterView, cluster::cluster;
     /// Returns the settings that can be changed at run time
-    GET    "/v1/settings",                  Reader,   Any,                  READ,    () => RuntimeSettings, settings::get;
+    GET    "/v1/settings",                  Routing,  Any,                  READ,    () => RuntimeSettings, settings::get;
     /// Changes the given settings
     PATCH  "/v1/settings",                  Manager,  Leader(Write),        NOTHING, PatchSettingsRequest => RuntimeSettings, settings::patch;
     /// Returns the settings, the policy, the collections and the operator's labels as a TOML file

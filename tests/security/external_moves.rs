@@ -1,7 +1,7 @@
 //! Running clusters move to an external CA, from the built-in one and from no security at all.
 
 use ruvector_cluster_local::pki::Pki;
-use ruvector_cluster_security::{CaPhase, REREAD_EVERY};
+use ruvector_cluster_security::{CaPhase, NodeKey, REREAD_EVERY};
 use ruvector_cluster_witness::balancer::Retry;
 use serde_json::{Value, json};
 
@@ -57,14 +57,18 @@ async fn built_in_cluster_moves_without_failed_requests() {
     world.run("security move").await.fails(1, &["--trust"]);
     restart_all(&mut world, &clients, spawn_control_with_both, spawn_data_with_both).await;
 
-    let decisions = Decisions::make(&world.cluster, |id| {
-        world.issue_to(&pki, id);
-        let flags = flags_with_both(&world, id);
+    let mut decisions = Decisions::make(&world.cluster, |id| {
         let mut node = DataNode::prepare(&world.cluster, id);
-        node.spawn_program(&program("vector-node"), &flags.split(' ').collect::<Vec<_>>());
+        node.spawn_program(&program("vector-node"), &["--access", world.file("join.json").to_str().unwrap()]);
         node
     })
     .await;
+    for spare in &mut decisions.spares {
+        world.issue_to(&pki, spare.name());
+        let flags = flags_with_both(&world, spare.name());
+        spare.stop().await;
+        spare.spawn_program(&program("vector-node"), &flags.split(' ').collect::<Vec<_>>());
+    }
     decisions.assert_advice(&world.cluster, "ca_move_unfinished").await;
     world.run_until_ok(&remedy(&world, "security move").await).await;
     world.wait_for_all("the move", |report| report.phase == CaPhase::Moving).await;
@@ -118,9 +122,15 @@ async fn printed_commands_move_a_cluster_once_all_ids_are_labels() {
     // From the move on, a token with the built-in CA would count as an old access file. So these commands use a certificate.
     let begin = remedy(&world, "security move").await;
     world.run_as_control(&begin).await;
+    let key = json!({"public_key_pem": NodeKey::generate().unwrap().public_pem()});
+    let as_control = world.control(0, &world.certificate_of("n1"));
+    let signed = as_control.send("POST", "/v1/nodes/late/certificate", &[], Some(&key)).await.unwrap();
+    assert_eq!(signed.status, 409, "the built-in CA admits no node once the move has begun");
     world.run_as_control("security refresh admin.json").await;
     world.authenticate_as("admin");
-    world.run_until_ok(&remedy(&world, "--finish").await).await;
+    // This command ends the CA of its own connection, and must still get its response.
+    let finish = remedy(&world, "--finish").await;
+    world.run_until_ok(&format!("{finish} --security-dir control")).await;
     world.wait_for_all("the end of the move", |report| report.phase == CaPhase::External).await;
     let health = world.cluster.any().get("/v1/health").await.unwrap().body.to_string();
     assert!(!health.contains("ca_move_unfinished"), "{health}");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ruvector_cluster::{Cluster, ClusterConfig, SecurityOptions};
+use ruvector_cluster_local::pki::{self, Request};
 use serde_json::{Value, json};
 
 use crate::security::world::{World, wait_for_status};
@@ -57,6 +58,33 @@ async fn lost_quorum_is_recovered_with_certificates() {
         let refusal = wait_for_status(&world.control(0, &world.certificate_of(id)), "/v1/map", 401).await;
         assert!(refusal.contains(reason), "{refusal}");
     }
+}
+
+/// The node may have been readmitted after the backup, and may have the newest writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_cluster_needs_its_domain_and_names_a_node_that_its_backup_bars() {
+    let (mut world, pki) = World::start_external(1, 0).await;
+    world.issue_to(&pki, "back");
+    world.register_and_remove("back").await;
+    world.run_as_control("snapshot save backup.snapshot").await;
+    world.cluster.kill(0);
+    std::fs::remove_dir_all(world.cluster.data_dir(0)).unwrap();
+
+    let restore = format!("snapshot restore backup.snapshot {}", world.cluster.server_flags(0).join(" "));
+    pki.issue(&Request::node("control", "n1", "other.acme.test"), &world.tls_dir("other"));
+    let of_other = pki::flags("other.acme.test", &world.tls_dir("other")).join(" ");
+    world.run_with(&format!("{restore} {of_other}"), &[]).await.fails(1, &["the backup has vec.acme.test"]);
+    world.run_with(&format!("{restore} {}", world.flags_of("n1")), &[]).await.ok();
+    world.spawn_external_control(0, &[]);
+
+    let back = world.control(0, &world.certificate_of("back"));
+    let admin = world.control(0, &world.certificate_of("n1"));
+    wait_for("the remedy", DEADLINE, async || {
+        wait_for_status(&back, "/v1/map", 401).await;
+        let health = admin.get("/v1/health").await?.body.to_string();
+        if health.contains("security readmit data back") { Ok(()) } else { Err(health) }
+    })
+    .await;
 }
 
 fn assert_lacks_key(backup: &[u8], key: &[u8]) {

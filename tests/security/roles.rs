@@ -41,7 +41,7 @@ const CONTROL_NODE: &str = "
     GET    /v1/migrations                 reader writer operator admin control
     GET    /v1/migrations/{id}            reader writer operator admin control
     GET    /v1/rebalance/policy           reader writer operator admin control
-    GET    /v1/settings                   reader writer operator admin control
+    GET    /v1/settings                   reader writer operator admin own other control
     GET    /v1/cluster-file               reader writer operator admin control
     POST   /v1/cluster-file/diff          reader writer operator admin control
     GET    /v1/hotspots                   reader writer operator admin control

@@ -72,6 +72,8 @@ const HEAD_LIMIT_BYTES: u32 = 64 << 10;
 /// An idle connection is always closed after this time. It exceeds the idle timeout of client pools (reqwest: 90 s), so the close
 /// rarely races with a new request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the requests of a barred connection may take to finish. One of them may be the command that has barred it.
+const BARRED_GRACE: Duration = Duration::from_secs(2);
 /// The interval between sweeps for idle connections.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 /// A peer that acknowledges no sent data for this long is dead or has stopped reading.
@@ -364,10 +366,15 @@ async fn run(
             () = connection.activity.evict.notified() => return,
         },
     };
+    let stop = stop.child_token();
     let mut unauthorized = pin!(async {
         match (&tls, &peer) {
             (Some(Tls::ForControlNodes(_)), Some(peer)) => Box::pin(peer.until_no_control_node()).await,
-            (Some(Tls::ForClients(_)), Some(peer)) => Box::pin(peer.until_barred()).await,
+            (Some(Tls::ForClients(_)), Some(peer)) => {
+                Box::pin(peer.until_barred()).await;
+                stop.cancel();
+                Box::pin(tokio::time::sleep(BARRED_GRACE)).await;
+            }
             _ => std::future::pending().await,
         }
     });

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::X509Name;
+use x509_parser::x509::{X509Name, X509Version};
 
 use crate::error::SecurityError;
 use crate::provider::PROVIDER;
@@ -123,6 +123,7 @@ pub(crate) struct Certificate {
     pub(crate) validity: Validity,
     /// The hash of its public key.
     pub(crate) key: Digest,
+    /// Whether it has the CA flag, or is a root of X.509 version 1, which has no flags.
     pub(crate) is_ca: bool,
     /// Whether its key usage, if it has one, allows the signature of a handshake.
     pub(crate) may_sign: bool,
@@ -156,7 +157,8 @@ impl Certificate {
                 until_ms: ms(parsed.validity().not_after),
             },
             key: Digest::of(parsed.public_key().raw),
-            is_ca: parsed.is_ca(),
+            is_ca: parsed.is_ca()
+                || (parsed.version() == X509Version::V1 && parsed.subject() == parsed.issuer()),
             may_sign: parsed.key_usage().ok().flatten().is_none_or(|usage| usage.value.digital_signature()),
             dns_names,
             uri,

@@ -12,8 +12,8 @@ use crate::token::Digest;
 use crate::trust::{NodeKind, Trust, check_label};
 use crate::verify::{Issuers, Roots, Usage};
 
-/// Each report lists the roots. The limit also refuses a system's bundle of public CAs.
-const MAX_ROOTS: usize = 64;
+/// The most roots in a node's file, since each report lists them. The limit also refuses a system's bundle of public CAs.
+pub const MAX_ROOTS: usize = 64;
 
 /// The domain of a cluster with an external CA, and the files of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,10 +187,7 @@ impl CertificateFiles {
                 }
             }
             let all = Certificate::all_of(&text).map_err(|why| SecurityError::of_file(path, why))?;
-            match all
-                .into_iter()
-                .find(|one| !one.is_ca && (one.subject != one.issuer || !one.dns_names.is_empty()))
-            {
+            match all.into_iter().find(|one| !one.is_ca) {
                 Some(leaf) => {
                     certificates.push(path);
                     names = leaf.dns_names;
@@ -378,11 +375,13 @@ fn only<'a>(paths: &[&'a PathBuf], content: &str) -> Result<&'a PathBuf, Securit
     }
 }
 
-/// Returns the shortest domain for which a name has the form `KIND.DOMAIN` or `ID.KIND.DOMAIN`.
+/// Returns a domain for which a name has the form `KIND.DOMAIN` or `ID.KIND.DOMAIN`. Prefers one under which the names identify a
+/// node, since a domain such as `data.example.com` has that form itself.
 fn domain_in(names: &[String]) -> Option<&str> {
     let whole = names.iter().map(String::as_str);
     let without_id = names.iter().filter_map(|name| Some(name.split_once('.')?.1));
     let candidates = whole.chain(without_id).filter_map(|name| name.split_once('.'));
     let domains = candidates.filter(|(kind, _)| kind.parse::<NodeKind>().is_ok()).map(|(_, domain)| domain);
-    domains.min_by_key(|domain| domain.len())
+    let names_node = |domain: &str| Trust::domain(domain).is_ok_and(|trust| trust.node_named(names).is_ok());
+    domains.max_by_key(|domain| (names_node(domain), domain.len()))
 }

@@ -61,7 +61,8 @@ pub(crate) struct State {
     built_in: Option<Side>,
     external: Option<Side>,
     external_info: Option<ExternalInfo>,
-    external_fault: Option<SecurityError>,
+    /// The hash of the refused files, and the reason.
+    external_fault: Option<(Digest, SecurityError)>,
     pub(crate) token: Option<HeaderValue>,
     pub(crate) own: Option<(Arc<CertifiedKey>, Validity)>,
     /// Only nodes have one.
@@ -175,10 +176,16 @@ impl Credentials {
 
     /// Returns why the current files of the external CA are not in use, if they were refused.
     pub fn external_fault(&self) -> Option<SecurityError> {
-        self.state().external_fault.clone()
+        self.state().external_fault.as_ref().map(|(_, error)| error.clone())
     }
 
-    pub(crate) fn set_external_fault(&self, fault: Option<SecurityError>) {
+    /// Stores which files were refused, and why. Logs each refusal once, although its text may change with the clock.
+    pub(crate) fn set_external_fault(&self, fault: Option<(Digest, SecurityError)>) {
+        if let Some((files, error)) = &fault
+            && self.state().external_fault.as_ref().is_none_or(|(logged, _)| logged != files)
+        {
+            tracing::error!(%error, "cannot reload the certificate files; keeping the last valid ones");
+        }
         // No connection depends on it, so don't notify watchers.
         self.0.state.send_if_modified(|state| {
             state.external_fault = fault;

@@ -57,7 +57,7 @@ pub use audience::{Audience, CallerAddress, Gate};
 pub use audit::{Audit, Refused};
 pub use authority::{Authority, Issued, NodeKey, Stage};
 pub use certificate::{CertificateSummary, Validity, now_ms};
-pub use certificate_files::{CertificateFiles, Expected, External, ExternalInfo};
+pub use certificate_files::{CertificateFiles, Expected, External, ExternalInfo, MAX_ROOTS};
 pub use class::{Class, ClassCaller, ClassUsage, FullClass};
 pub use credentials::Credentials;
 pub use directory::SecurityDir;

@@ -11,7 +11,6 @@ use crate::REREAD_EVERY;
 use crate::certificate::{now_ms, time_text};
 use crate::certificate_files::{CertificateFiles, Expected, joined};
 use crate::credentials::Credentials;
-use crate::error::SecurityError;
 use crate::token::Digest;
 
 /// A new certificate waits until it is this old. Some issuers don't backdate, and a peer's clock may be slightly behind.
@@ -37,7 +36,7 @@ impl CertificateFiles {
         let digest = texts.digest();
         let Some(current) = credentials.external() else { return digest };
         if digest == current.files {
-            set_fault(credentials, None);
+            credentials.set_external_fault(None);
             return digest;
         }
         if seen != Some(digest) {
@@ -46,7 +45,7 @@ impl CertificateFiles {
         // Refused files are checked again in each round, since they may become valid with time.
         match self.check_texts(texts, Expected::Node(current.kind, &current.id), now_ms) {
             Ok(external) => {
-                set_fault(credentials, None);
+                credentials.set_external_fault(None);
                 let validity = external.info.validity;
                 let is_old_enough = now_ms >= validity.from_ms.saturating_add(MIN_AGE_MS);
                 let can_wait = now_ms.saturating_add(MIN_AGE_MS) <= current.validity.until_ms;
@@ -56,18 +55,8 @@ impl CertificateFiles {
                     tracing::info!(file = %self.certificate.display(), expires_at, "installed new certificate files");
                 }
             }
-            Err(problems) => set_fault(credentials, Some(joined(&problems))),
+            Err(problems) => credentials.set_external_fault(Some((digest, joined(&problems)))),
         }
         digest
     }
-}
-
-/// Stores the fault, and logs it if it is the first since the files were last usable. Its text may change with the clock.
-fn set_fault(credentials: &Credentials, fault: Option<SecurityError>) {
-    if let Some(error) = &fault
-        && credentials.external_fault().is_none()
-    {
-        tracing::error!(%error, "cannot reload the certificate files; keeping the last valid ones");
-    }
-    credentials.set_external_fault(fault);
 }

@@ -53,8 +53,8 @@ impl Roots {
         let certificates = Certificate::all_of(ca_pem)?;
         let mut store = RootCertStore::empty();
         for ca in &certificates {
-            // webpki lets any anchor sign, so a node's certificate would become a CA. An X.509 v1 root has no CA flag.
-            if !ca.is_ca && ca.subject != ca.issuer {
+            // webpki lets any anchor sign, so a node's certificate would become a CA.
+            if !ca.is_ca {
                 return Err(format!("contains {ca}, which is not a CA: keep only the roots in it"));
             }
             store
@@ -122,8 +122,12 @@ impl Roots {
         use webpki::Error::{
             CertExpired, CertNotValidYet, NameConstraintViolation, RequiredEkuNotFoundContext, UnknownIssuer,
         };
-        let names: Vec<String> = self.certificates.iter().map(|ca| format!("'{}'", ca.subject)).collect();
-        let names = names.join(" and ");
+        // The text is repeated for each refused caller in a node's report, whose size is limited.
+        let names = match &self.certificates[..] {
+            [only] => format!("'{}'", only.subject),
+            [first, second] => format!("'{}' and '{}'", first.subject, second.subject),
+            all => format!("any of the {} trusted roots", all.len()),
+        };
         match error {
             UnknownIssuer if !self.trust.is_domain() => format!(
                 "is not signed by {names}: the side with the older CA has missed a rotation; give that side the current \

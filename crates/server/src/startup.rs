@@ -20,7 +20,7 @@ use ruvector_cluster_data_node::unstable::{report_classes, set_slow_search_ms};
 use ruvector_cluster_process::data_node::{StartingListener, classes, serve_classes};
 use ruvector_cluster_process::supervisor;
 use ruvector_cluster_protocol::control::ControlError;
-use ruvector_cluster_security::{Expected, NodeKind, SecurityError, check_label, now_ms};
+use ruvector_cluster_security::{SecurityError, check_label};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
@@ -163,7 +163,6 @@ pub async fn open<T>(
     security: &SecurityConfig,
     opening: impl Future<Output = Result<T, OpenError>>,
 ) -> Result<T, ServerError> {
-    check_certificates(config, security)?;
     has_to_join(config, security)?;
     supervisor::notify_ready();
 
@@ -179,7 +178,7 @@ pub async fn open<T>(
     match unless_stuck(opening, is_stuck).await {
         Some(Ok(opened)) => Ok(opened),
         Some(Err(OpenError::Node(error))) => Err(error.into()),
-        Some(Err(error)) => Err(start_error(config, security, error.to_string())),
+        Some(Err(error)) => Err(file_error(security, &error)),
         None => {
             let why = format!(
                 "the node has not joined within {} s, and exits so that systemd restarts it with a new copy of its access file",
@@ -190,22 +189,19 @@ pub async fn open<T>(
     }
 }
 
-fn check_certificates(config: &NodeConfig, security: &SecurityConfig) -> Result<(), ServerError> {
-    let Some(files) = &security.certificates else { return Ok(()) };
-    let expected = Expected::Node(NodeKind::Data, config.node_id.as_str());
-    files.read(expected, now_ms()).map(drop).map_err(ServerError::Certificates)
-}
-
-/// Classifies an error about the security files. An issuer may have begun to replace its files since they were checked.
-fn start_error(config: &NodeConfig, security: &SecurityConfig, why: String) -> ServerError {
-    check_certificates(config, security).err().unwrap_or(ServerError::Options(why))
+/// Classifies an error about the security files. The issuer of an external CA may deliver or replace them a moment later.
+fn file_error(security: &SecurityConfig, error: &impl std::error::Error) -> ServerError {
+    match security.certificates {
+        Some(_) => ServerError::Certificates(SecurityError::new(error)),
+        None => ServerError::Options(error.to_string()),
+    }
 }
 
 /// Reads the security files, and returns whether the node is secure and has no certificate yet.
 fn has_to_join(config: &NodeConfig, security: &SecurityConfig) -> Result<bool, ServerError> {
     let opened =
         NodeSecurity::open(security.clone(), &config.node_id, &config.data_dir, &config.coordinators);
-    let opened = opened.map_err(|error| start_error(config, security, error.to_string()))?;
+    let opened = opened.map_err(|error| file_error(security, &error))?;
     Ok(security.certificates.is_none()
         && opened.is_some_and(|opened| opened.credentials().validity().is_none()))
 }

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::security::{
     CertificateRequest, RosterResponse, SECURITY_VERSION, SecurityReport,
 };
-use ruvector_cluster_security::{CaPhase, Identity, NodeKind, Proof};
+use ruvector_cluster_security::{CaPhase, Identity, MAX_ROOTS, NodeKind, Proof};
 use serde_json::json;
 
 use crate::api::app::App;
@@ -24,8 +24,6 @@ use crate::security::{NO_KEY_PEM, no_key, roster_for_data_nodes};
 
 /// Bounds the report that the leader retains for each data node. The largest legitimate report is about half this size.
 const MAX_REPORT_BYTES: usize = 64 << 10;
-/// The most roots that a node's `--ca-file` may have. Health compares them between nodes.
-const MAX_ROOTS: usize = 64;
 
 /// `POST /v1/nodes/{id}/certificate`. Returns the certificate only after its key is committed.
 pub(crate) async fn sign(
@@ -50,6 +48,10 @@ pub(crate) async fn sign(
     }
     let issued = dir.authority.issue(NodeKind::Data, &id, &write.body.public_key_pem, security.now_ms());
     let issued = issued.map_err(|why| HttpError::invalid(format!("field `public_key_pem` {why}")))?;
+    // Once a move has begun, no other node could call a newcomer that has only the built-in CA.
+    if state.security().has_domain() && state.security().key_of(&node) != Some(&issued.key_sha256) {
+        return mark_embedded(&app, &state, node, &write).await;
+    }
     if let Some(command) = plan_key(&state, node, issued.key_sha256, credential)? {
         // No idempotency key: a retry is harmless, and a recorded outcome doesn't show which key is recorded now.
         app.propose_for(&write.caller, None, command).await?;
@@ -57,7 +59,7 @@ pub(crate) async fn sign(
     response::ok(app.published().revision(), &issued)
 }
 
-/// Serves [`sign`] without a built-in CA. Nothing can be signed, but an embedded data node still records [`NO_KEY_PEM`].
+/// Serves [`sign`] with an external CA. No new key is signed, but an embedded data node still records [`NO_KEY_PEM`].
 async fn mark_embedded(
     app: &App,
     state: &Metadata,
@@ -99,6 +101,11 @@ pub(crate) async fn roster(
     }
     let (state, security) = app.read_secure().await?;
     if !state.security().is_secured(&node) {
+        if proof.is_external {
+            let detail = "the cluster still uses its built-in CA: run `ruvector-cluster security move`, or let this node join \
+                          without --trust first";
+            return Err(HttpError::new(ErrorCode::Conflict, detail));
+        }
         return Err(HttpError::not_found(format_args!("key of {node}")));
     }
     let caller = write.caller.or_node(&node);

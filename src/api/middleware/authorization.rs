@@ -23,8 +23,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use futures::StreamExt;
-use http::header;
 use http::request::Parts;
+use http::{StatusCode, header};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_security::unstable::RequestTrace;
 use ruvector_cluster_security::{CallerAddress, Denied, Gate, Identity, Need, Peer, Proof};
@@ -177,7 +177,11 @@ impl Authorization {
             error.detail += ". Security is not enforced, but only a control node with --insecure-listen serves callers beyond \
                 loopback without it";
         }
-        if state.restored().is_none() || !denied.may_be_outdated() {
+        // A node that the backup bars may have been readmitted since.
+        let is_barred = self.proof.is_external
+            && self.proof.token.is_none()
+            && denied.status() == StatusCode::UNAUTHORIZED;
+        if state.restored().is_none() || !(denied.may_be_outdated() || is_barred) {
             return error;
         }
         if self.proof.token.is_some() {

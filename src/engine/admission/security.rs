@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::security::{
 use ruvector_cluster_security::check_label;
 
 use super::Refusal;
-use crate::engine::health::security::of_roots;
+use crate::engine::health::security::missing_root;
 use crate::engine::metadata::{Command, DeniedRow, Metadata, SecurityChange, view};
 use crate::engine::text::some;
 
@@ -119,8 +119,8 @@ fn check_certificates(domain: &Trust, nodes: &[&NodeSecurityStatus]) -> Result<(
             some(lacking)
         )));
     }
-    match of_roots(ready.iter().map(|(name, external)| (name.as_str(), *external))) {
-        Some(issue) => Err(Refusal::Conflict(format!("{}: add it there", &*issue.detail))),
+    match missing_root(ready.iter().map(|(name, external)| (name.as_str(), *external))) {
+        Some(detail) => Err(Refusal::Conflict(format!("{detail}: add it there"))),
         None => Ok(()),
     }
 }

@@ -186,13 +186,9 @@ impl fmt::Display for Remedy {
             Self::Rekey(node) => write!(f, "nodes rekey {}", operands([node])),
             Self::ReadmitDataNode(node) => write!(f, "security readmit data {}", operands([node])),
             Self::SetLocation { node, zone, rack } => {
-                write!(
-                    f,
-                    "nodes set{}{} {}",
-                    option("zone", zone.as_deref()),
-                    option("rack", rack.as_deref()),
-                    operands([node])
-                )
+                let zone = option("zone", zone.as_deref());
+                let rack = option("rack", rack.as_deref());
+                write!(f, "nodes set{zone}{rack} {}", operands([node]))
             }
             Self::Drain(nodes) => write!(f, "nodes drain --wait {}", operands(nodes)),
             Self::Undrain(nodes) => write!(f, "nodes undrain {}", operands(nodes)),

@@ -84,9 +84,19 @@ fn unfinished_move(report: &SecurityReport) -> Issue {
         .remedy("Once all access files are refreshed and handed out", Remedy::FinishMove)
 }
 
-/// Reports a root of an external CA that one node's certificate leads to, and that another node doesn't trust. Each report comes
-/// with the name of its node.
+/// Reports a [`missing_root`].
 pub(crate) fn of_roots<'a>(reports: impl Iterator<Item = (&'a str, &'a ExternalReport)>) -> Option<Issue> {
+    Some(notice(Code::CasDiffer, missing_root(reports)?).remedy(
+        "Add that root to the --ca-file of every node, or new connections between them fail. Then check",
+        Remedy::ShowSecurity,
+    ))
+}
+
+/// Describes a root of an external CA that one node's certificate leads to, and that another node doesn't trust. Each report comes
+/// with the name of its node.
+pub(crate) fn missing_root<'a>(
+    reports: impl Iterator<Item = (&'a str, &'a ExternalReport)>,
+) -> Option<String> {
     let reports: Vec<(&str, &ExternalReport)> = reports.collect();
     // A root that passes is in every node's file, which has at most 64. That bounds the number of scans.
     let mut checked = BTreeSet::new();
@@ -100,11 +110,10 @@ pub(crate) fn of_roots<'a>(reports: impl Iterator<Item = (&'a str, &'a ExternalR
             continue;
         }
         let users = reports.iter().filter(|(_, report)| report.root_sha256 == root).map(|(name, _)| *name);
-        let detail =
-            format!("the root CA of {} is missing from the --ca-file of {}", some(users), some(lacking));
-        return Some(notice(Code::CasDiffer, detail).remedy(
-            "Add that root to the --ca-file of every node, or new connections between them fail. Then check",
-            Remedy::ShowSecurity,
+        return Some(format!(
+            "the root CA of {} is missing from the --ca-file of {}",
+            some(users),
+            some(lacking)
         ));
     }
     None

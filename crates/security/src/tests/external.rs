@@ -226,6 +226,19 @@ fn files_are_told_apart_in_any_order() {
 }
 
 #[test]
+fn domain_is_inferred_even_if_it_begins_like_a_node_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = Pki::new(&dir.path().join("acme"), "acme.test");
+    let paths = ["ca.pem", "tls.crt", "tls.key"].map(|name| dir.path().join(name));
+    for domain in ["data.acme.test", "vec.acme.test"] {
+        let mut request = Request::node("control", "n1", domain);
+        request.names.push("DNS:host1.data.acme.test".to_owned());
+        pki.issue(&request, dir.path());
+        assert_eq!(CertificateFiles::among(&paths, None).unwrap().trust.to_string(), domain);
+    }
+}
+
+#[test]
 fn summary_describes_the_node_and_refuses_a_ca() {
     let company = Company::new("acme");
     let files = company.issue("d1", &d1());

@@ -181,7 +181,7 @@ impl Tx<'_> {
     }
 
     /// Returns whether a key was recorded.
-    fn clear_key(&mut self, node: &NodeId) -> bool {
+    pub(super) fn clear_key(&mut self, node: &NodeId) -> bool {
         let was_recorded = self.state.security.keys.remove(node).is_some();
         if was_recorded {
             self.security_changed(

@@ -122,7 +122,7 @@ impl Tx<'_> {
         self.remove_node(node);
         let about = About { node: Some(node), ..About::default() };
         self.emit(about, CollectionMessage::ServerRemoved { node: node.clone(), id });
-        self.lock_out(node);
+        self.clear_key(node);
     }
 
     fn servers_of(&self, id: CollectionId) -> Vec<NodeId> {
