@@ -62,7 +62,7 @@ mod wall_clock;
 
 pub use apply::MAX_BATCH;
 pub(crate) use apply::{
-    CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection, check_domain_name,
+    CREATE_FAILED, Reader, apply_for, apply_log_entry, apply_unchecked, check_collection, check_domain_name,
 };
 pub(crate) use attached::Pool;
 pub use balance_window::{BalanceWindow, WindowChange};

@@ -101,7 +101,8 @@ pub(crate) fn apply_for(
     applied
 }
 
-fn apply_unchecked(
+/// Like [`apply_for`], but even a debug build checks no invariants.
+pub(crate) fn apply_unchecked(
     reader: Reader,
     state: &mut Metadata,
     index: u64,

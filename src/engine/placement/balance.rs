@@ -73,6 +73,14 @@ impl<'s> Targets<'s> {
     }
 }
 
+/// Returns what [`Targets::are_missed`] would, without storing the marks of each node. Most collections need none.
+pub(crate) fn are_copies_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths: u64) -> bool {
+    layout.count().iter().enumerate().any(|(node, held)| {
+        (shares.is_above(node, *held, upto_thousandths) && layout.usage()[node].gives())
+            || (shares.is_below(node, *held, upto_thousandths) && layout.takes(node))
+    })
+}
+
 /// Makes the direct moves that balance a collection, if it needs only a few. Each costs a scan of the nodes and of the collection's
 /// shards. That is cheaper than indexing them for a [`Balancer`], which matters when a new node affects every collection.
 pub(crate) fn balance_by_scans(layout: &mut Layout<'_>, targets: &Targets<'_>) {

@@ -39,7 +39,7 @@ struct Link {
 pub(crate) fn are_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths: u64) -> bool {
     let nodes = layout.primaries().iter().zip(layout.usage()).enumerate();
     nodes.filter(|(_, (_, usage))| usage.leads()).any(|(node, (held, _))| {
-        *held > shares.high(node, upto_thousandths) || *held < shares.low(node, upto_thousandths)
+        shares.is_above(node, *held, upto_thousandths) || shares.is_below(node, *held, upto_thousandths)
     })
 }
 

@@ -202,6 +202,38 @@ impl Shares {
         let anchored = anchors.shares(problem, &basin);
         let basin =
             |node: NodeIndex| Basin { anchored: anchored.get(node).copied().unwrap_or(0), ..basin(node) };
+        // No cap matters if one rack may hold everything, which is always so for primaries.
+        if target <= rack_cap.min(zone_cap)
+            && let Some(shares) = Self::at_one_level(problem, &basin, target)
+        {
+            return shares;
+        }
+        Self::within_caps(problem, &basin, rack_cap, zone_cap, target)
+    }
+
+    /// Fills all nodes as if they were one rack, so that the search for the level visits only the kinds of basins. Returns `None`
+    /// if the lower bounds exceed `target`.
+    fn at_one_level(problem: &Problem, basin: &impl Fn(NodeIndex) -> Basin, target: u64) -> Option<Self> {
+        let nodes = 0..problem.nodes.len();
+        let mut all = Rack::default();
+        for node in nodes.clone() {
+            all.add(basin(node));
+        }
+        if all.at(0) > fixed(target) {
+            return None;
+        }
+        let level = level_for(fixed(target), TOP_LEVEL, |level| all.at(level));
+        let share = |node: NodeIndex| u64::try_from(basin(node).at(level)).unwrap_or(u64::MAX);
+        Some(Self(nodes.map(share).collect()))
+    }
+
+    fn within_caps(
+        problem: &Problem,
+        basin: &impl Fn(NodeIndex) -> Basin,
+        rack_cap: u64,
+        zone_cap: u64,
+        target: u64,
+    ) -> Self {
         let mut racks = vec![Rack::default(); problem.zone_of_rack.len()];
         for (node, spec) in problem.nodes.iter().enumerate() {
             racks[spec.rack].add(basin(node));
@@ -244,6 +276,18 @@ impl Shares {
         (loose >> PLACES).max(self.ceil(node))
     }
 
+    /// Whether `held` is below [`Shares::low`]. Most nodes are within rounding of their share, which is faster to check.
+    #[inline]
+    pub(crate) fn is_below(&self, node: usize, held: u64, upto_thousandths: u64) -> bool {
+        held < self.floor(node) && held < self.low(node, upto_thousandths)
+    }
+
+    /// Whether `held` is above [`Shares::high`].
+    #[inline]
+    pub(crate) fn is_above(&self, node: usize, held: u64, upto_thousandths: u64) -> bool {
+        held > self.ceil(node) && held > self.high(node, upto_thousandths)
+    }
+
     /// Returns the share rounded down.
     pub(crate) fn floor(&self, node: usize) -> u64 {
         self.0[node].saturating_add(SLACK) >> PLACES
@@ -273,7 +317,11 @@ impl Basin {
         Self { weight, low, high, others: 0, anchored: 0 }
     }
 
+    #[inline]
     fn at(&self, level: u128) -> u128 {
+        if self.high == 0 {
+            return self.anchored.into();
+        }
         let content = u128::from(self.weight).saturating_mul(level) >> LEVEL_PLACES;
         let own = content.saturating_sub(fixed(self.others)).clamp(fixed(self.low), fixed(self.high));
         own.max(self.anchored.into())
@@ -360,6 +408,28 @@ mod tests {
             Group { usage: &usage, shards: problem.shards.len() as u64, copies: held, anchors: &anchors };
         let shares = Shares::of_copies(problem, group, Caps::of(problem, 0));
         (0..held.len()).map(|node| (shares.floor(node), shares.ceil(node))).collect()
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn caps_that_hold_everything_do_not_change_the_shares(
+            nodes in proptest::collection::vec((0_u64..3, 0_usize..4, 0_u64..3, 0_u64..6), 1..12),
+            target in 0_u64..12,
+            spare in 0_u64..2,
+        ) {
+            let specs: Vec<_> = nodes.iter().map(|node| (node.0 * 1_000, node.1, NodeUse::Open)).collect();
+            let mut problem = problem(0, &specs);
+            problem.zones = 2;
+            problem.zone_of_rack = (0..problem.zone_of_rack.len()).map(|rack| rack % 2).collect();
+            let basin = |node: NodeIndex| {
+                let (weight, _, low, more) = nodes[node];
+                Basin::new(weight * 1_000, low / 2, low / 2 + more)
+            };
+            let cap = target + spare;
+            if let Some(shares) = Shares::at_one_level(&problem, &basin, target) {
+                assert_eq!(shares, Shares::within_caps(&problem, &basin, cap, cap, target));
+            }
+        }
     }
 
     #[test]

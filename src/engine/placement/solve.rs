@@ -14,7 +14,7 @@
 //! With `c` copies, `n` nodes, `r` racks and `m` moves, reading the state costs O(c), and each move costs O(r + log n). A search
 //! for a chain of moves through several nodes (`chain.rs`) costs O(c r), and ordering the steps costs O(m log m).
 
-use super::balance::{Balancer, Targets, balance_by_scans};
+use super::balance::{Balancer, Targets, are_copies_uneven, balance_by_scans};
 use super::bound::lower_bound;
 use super::cancel;
 use super::chain;
@@ -370,7 +370,7 @@ fn hand_over(layout: &mut Layout<'_>, balancing: Balancing) {
 /// Balances copies if the start threshold is exceeded. Returns whether it was.
 fn balance(layout: &mut Layout<'_>, balancing: Balancing, unplaced: &mut Unplaced) -> bool {
     let shares = layout.shares(Unit::Copies);
-    if !Targets::of(layout, &shares, balancing.start.upto_thousandths).are_missed(layout) {
+    if !are_copies_uneven(layout, &shares, balancing.start.upto_thousandths) {
         return false;
     }
     let shares = balance_to(layout, balancing.stop, unplaced);

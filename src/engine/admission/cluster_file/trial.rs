@@ -18,7 +18,7 @@ use crate::engine::admission::Refusal;
 use crate::engine::admission::settings::{normalized, plan_change};
 use crate::engine::metadata::collections::{CollectionCommand, CollectionRow};
 use crate::engine::metadata::labels::LabelEdits;
-use crate::engine::metadata::{Command, LogEntry, Metadata, NodeRow, apply_log_entry};
+use crate::engine::metadata::{Command, LogEntry, Metadata, NodeRow, Reader, apply_unchecked};
 use crate::engine::text::{reword_stored, some};
 
 /// The nodes of one command. Its entry has at most the file's labels, and 128 released keys of 64 bytes for each node.
@@ -148,7 +148,9 @@ impl Trial<'_, '_> {
             )));
         }
         let index = self.after.revision().0.saturating_add(1);
-        let effects = apply_log_entry(&mut self.after, index, self.before.log_time_ms(), &entry);
+        let time_ms = self.before.log_time_ms();
+        // A debug build's check visits every collection for each step. It runs when the step is committed.
+        let effects = apply_unchecked(Reader::Proposer, &mut self.after, index, time_ms, &entry);
         effects.outcome.result.map_err(Refusal::Rejected)?;
         Ok(entry.command)
     }
