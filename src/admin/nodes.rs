@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{Intent, NodeSetStatus, NodeStatus};
+use ruvector_cluster_security::Credentials;
 use serde_json::{Value, json};
 
 use super::caveats;
@@ -125,9 +126,14 @@ impl Verb {
             Self::Maintenance(maintenance) => maintenance.run(target, &cluster).await,
             Self::Remove { dead: true, .. } => remove_dead(target, &cluster).await,
             Self::Remove { ids, .. } => {
+                let text = if cluster.credentials.as_ref().is_some_and(Credentials::uses_external_ca) {
+                    "is removed. Its certificates are refused until you run `security readmit`"
+                } else {
+                    "is removed. If it is still running, it will register again, as drained"
+                };
                 for id in &ids {
                     let json = Removal::DataNode(id).send(&cluster).await?;
-                    done(json, id, "is removed. If it is still running, it will register again, as drained")?;
+                    done(json, id, text)?;
                 }
                 Ok(())
             }

@@ -61,7 +61,8 @@ pub(super) async fn find(addresses: &[String], tls: Option<&Https>, needs: Needs
                     failure.to_string()
                 }
             };
-            text = format!("{text}\n{}: {why}", addresses[at]);
+            let address = format!("{}: ", addresses[at]);
+            text = format!("{text}\n{address}{}", why.trim_start_matches(&address));
         }
         match (survivor, needs) {
             (Some((_, at)), Needs::Survivor) => return Ok(at),

@@ -112,8 +112,8 @@ impl World {
         let registration = json!({"addr": "127.0.0.1:1", "store_id": id, "capacity": 0});
         let api = self.control(0, &self.certificate_of(id));
         api.put_as::<Value>(&format!("/v1/nodes/{id}"), &registration).await.unwrap();
-        let removal = self.cluster.any().send("DELETE", &format!("/v1/nodes/{id}"), &[], None).await;
-        removal.unwrap().ok::<Value>().unwrap();
+        let printed = self.run(&format!("nodes remove {id}")).await.ok();
+        assert!(printed.contains("`security readmit`"), "{printed}");
     }
 
     /// Waits until every node has the newest roster that any node has now.

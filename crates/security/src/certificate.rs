@@ -167,6 +167,7 @@ impl Certificate {
 
     /// Parses all certificates in a PEM text. Fails if there are none.
     pub(crate) fn all_of(pem: &str) -> Result<Vec<Self>, &'static str> {
+        let pem = separate_blocks(pem);
         let all = CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| Self::parse(&der.ok()?));
         match all.collect::<Option<Vec<Self>>>() {
             None => Err("contains a truncated or damaged certificate"),
@@ -232,9 +233,15 @@ pub(crate) fn ca_name(trust: &Trust, generation: impl fmt::Display) -> String {
     format!("ruvector-cluster {trust} CA {generation}")
 }
 
+/// Puts the start of each PEM block on a line of its own, or the parser would silently skip that block. In joined files, it may
+/// follow a byte order mark, or the end of a file without a final newline.
+fn separate_blocks(pem: &str) -> String {
+    pem.replace("-----BEGIN ", "\n-----BEGIN ")
+}
+
 /// Parses all private keys in a PEM text. Fails if there are none.
 pub(crate) fn keys_of(pem: &str) -> Result<Vec<PrivateKeyDer<'static>>, &'static str> {
-    match PrivateKeyDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+    match PrivateKeyDer::pem_slice_iter(separate_blocks(pem).as_bytes()).collect::<Result<Vec<_>, _>>() {
         _ if pem.contains("ENCRYPTED") => Err("contains an encrypted key (`openssl pkey` decrypts it)"),
         Err(_) => Err("contains a truncated or damaged key"),
         Ok(all) if !all.is_empty() => Ok(all),
@@ -254,6 +261,8 @@ pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<Cert
         Err(rustls::Error::InvalidCertificate(_)) => {
             Err("cannot be used, because the certificate is not in valid X.509 v3 format")
         }
-        Err(_) => Err("is not a valid key of a supported type (RSA, P-256, P-384 or Ed25519)"),
+        Err(_) => Err(
+            "is not a valid key of a supported type (RSA with 2048, 3072 or 4096 bits, P-256, P-384 or Ed25519)",
+        ),
     }
 }

@@ -1,6 +1,8 @@
 //! Reads and checks the three files that an external CA's issuer delivers to a node: the roots, the certificate with its
 //! intermediates, and the key. A start, a reload and `security check` all use the same check.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,6 +16,9 @@ use crate::verify::{Issuers, Roots, Usage};
 
 /// The most roots in a node's file, since each report lists them. The limit also refuses a system's bundle of public CAs.
 pub const MAX_ROOTS: usize = 64;
+
+/// Peers accept a handshake message of up to 64 KiB.
+const MAX_CHAIN_BYTES: usize = 60 << 10;
 
 /// The domain of a cluster with an external CA, and the files of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,8 +183,12 @@ impl CertificateFiles {
         let mut certificates = Vec::new();
         let mut keys = Vec::new();
         let mut names = Vec::new();
+        let mut seen = BTreeSet::new();
         for path in paths {
             let text = files::read(path)?;
+            if !seen.insert(text.clone()) {
+                continue;
+            }
             if text.contains("PRIVATE KEY") {
                 keys.push(path);
                 if !text.contains("CERTIFICATE") {
@@ -310,6 +319,11 @@ impl CertificateFiles {
                 "begins with {first}, which is a CA: the order must be the node's certificate, then its intermediates"
             )));
         }
+        if chain.iter().map(|certificate| certificate.der.len()).sum::<usize>() > MAX_CHAIN_BYTES {
+            let why =
+                "has more than 60 KiB of certificates, which no handshake can carry: ask for fewer names";
+            return Err(self.problem(why.to_owned()));
+        }
         Ok(chain)
     }
 
@@ -344,7 +358,10 @@ impl CertificateFiles {
         problems: &mut Problems,
     ) -> Option<Issuers> {
         let leaf = &chain[0];
-        let intermediates: Vec<_> = chain[1..].iter().map(|ca| ca.der.clone()).collect();
+        // The first valid path decides when health warns, and the chain may have both an intermediate and its renewal.
+        let mut by_expiry: Vec<&Certificate> = chain[1..].iter().collect();
+        by_expiry.sort_by_key(|ca| Reverse(ca.validity.until_ms));
+        let intermediates: Vec<_> = by_expiry.iter().map(|ca| ca.der.clone()).collect();
         // The caller reports the certificate's own dates. They must not hide the other problems.
         let at_ms = now_ms.max(leaf.validity.from_ms).min(leaf.validity.until_ms);
         let [as_server, as_client] = [Usage::Server, Usage::Client].map(|usage| {
@@ -364,7 +381,7 @@ pub(crate) fn joined(problems: &[SecurityError]) -> SecurityError {
 
 /// Returns the one file that has this content.
 fn only<'a>(paths: &[&'a PathBuf], content: &str) -> Result<&'a PathBuf, SecurityError> {
-    let remedy = "pass one node's certificate, its key, and the file with the roots";
+    let remedy = "pass one node's certificate, its key, and the file with the roots, such as ca.pem";
     match *paths {
         [path] => Ok(path),
         [] => Err(SecurityError::new(format!("none of the files contains {content}: {remedy}"))),

@@ -77,7 +77,7 @@ impl Connector {
         }
         let why = match (of_tls, self.kind) {
             (Some(rustls::Error::General(why)), _) => why.clone(),
-            _ if is_plain && self.credentials.state().calling().roots.trust.is_domain() => {
+            _ if is_plain && self.credentials.uses_external_ca() => {
                 "does not use TLS: start it with --trust, --ca-file, --cert-file and --key-file".to_owned()
             }
             (_, NodeKind::Control) if is_plain => "does not use TLS: start it with --security-dir".to_owned(),

@@ -169,6 +169,11 @@ impl Credentials {
         });
     }
 
+    /// Returns whether new connections use an external CA.
+    pub fn uses_external_ca(&self) -> bool {
+        self.state().calling().roots.trust.is_domain()
+    }
+
     /// Describes the node's certificate of an external CA, if it has one.
     pub fn external(&self) -> Option<ExternalInfo> {
         self.state().external_info.clone()

@@ -23,7 +23,8 @@ pub fn read(path: &Path) -> Result<String, SecurityError> {
     let no_text = |_| {
         SecurityError::of_file(
             path,
-            "is not UTF-8: save text as UTF-8, and convert DER to PEM (`openssl x509 -inform der`)",
+            "is not UTF-8: save text as UTF-8, and convert a binary file to PEM (`openssl x509 -inform der`, `openssl pkey` or \
+             `openssl pkcs12`)",
         )
     };
     Ok(String::from_utf8(bytes).map_err(no_text)?.trim_start_matches('\u{feff}').to_owned())

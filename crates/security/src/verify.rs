@@ -120,7 +120,9 @@ impl Roots {
     /// Completes a sentence about the certificate that failed, with the violated rule and the remedy.
     fn explain(&self, error: &webpki::Error, usage: Usage) -> String {
         use webpki::Error::{
-            CertExpired, CertNotValidYet, NameConstraintViolation, RequiredEkuNotFoundContext, UnknownIssuer,
+            CertExpired, CertNotValidYet, InvalidSignatureForPublicKey, MaximumPathDepthExceeded,
+            NameConstraintViolation, RequiredEkuNotFoundContext, UnknownIssuer,
+            UnsupportedSignatureAlgorithmContext, UnsupportedSignatureAlgorithmForPublicKeyContext,
         };
         // The text is repeated for each refused caller in a node's report, whose size is limited.
         let names = match &self.certificates[..] {
@@ -138,10 +140,17 @@ impl Roots {
                  control nodes the same security directory, then update the access files from that directory with \
                  `ruvector-cluster security refresh`"
             ),
-            UnknownIssuer => format!(
-                "is not signed by {names}: append its intermediates to --cert-file, and add its root to each --ca-file and \
-                 access file"
+            // Two CAs may have the same name.
+            UnknownIssuer | InvalidSignatureForPublicKey => format!(
+                "is not signed by {names}: append its intermediates to --cert-file, and add its root to each --ca-file; to \
+                 update an access file, run `ruvector-cluster security refresh FILE` with a current one"
             ),
+            UnsupportedSignatureAlgorithmContext(_) | UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+                "or one of its intermediates has an unsupported signature, such as one with SHA-1, or ECDSA with SHA-512: have it \
+                 signed with SHA-256 or SHA-384"
+                    .to_owned()
+            }
+            MaximumPathDepthExceeded => "has more than 6 intermediates: have a CA nearer to the root issue it".to_owned(),
             RequiredEkuNotFoundContext(_) => {
                 let missing = match usage {
                     Usage::Server => "serverAuth",
@@ -156,10 +165,7 @@ impl Roots {
             CertExpired { .. } | CertNotValidYet { .. } => {
                 "has an intermediate that has expired or is not valid yet: renew the chain, or set the clock if it is wrong".to_owned()
             }
-            _ => format!(
-                "failed verification against {names} ({error}): check that both sides have the same roots, and run \
-                 `ruvector-cluster security check` on the files"
-            ),
+            _ => format!("failed verification against {names} ({error}): ask its issuer for another certificate"),
         }
     }
 }

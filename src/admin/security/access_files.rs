@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::View;
 use crate::admin::target::Target;
-use crate::engine::text::some;
+use crate::engine::text::{counted, some};
 
 /// Fails during a rotation until every node has a certificate of the new CA. A caller that trusts only the new CA would reject
 /// the other nodes.
@@ -82,7 +82,8 @@ pub(super) fn refresh_roots(
     paths: &[PathBuf],
 ) -> Result<(), Failure> {
     rewrite(paths, |access| adopt_roots(access, status))?;
-    print(target, paths, &status.trust.to_string())
+    let roots = status.ca_pem.matches("BEGIN CERTIFICATE").count();
+    print(target, paths, &format!("{}, {}", status.trust, counted(roots, "root")))
 }
 
 fn adopt_roots(access: &mut Access, status: &SecurityStatus) -> Result<(), &'static str> {

@@ -109,6 +109,13 @@ pub(super) fn check(target: &Target, paths: &[PathBuf]) -> Result<(), Failure> {
     let until_ms = info.validity.until_ms.min(info.issuer_validity.until_ms);
     let expires_at = i64::try_from(until_ms).ok().and_then(Time::from_timestamp_millis);
     let until = expires_at.map(time).unwrap_or_default();
+    // Nodes ignore a root's dates, as RFC 5280 allows.
+    if until_ms < now_ms() {
+        return Err(Failure::failed(format!(
+            "{}: the certificate's root expired at {until}, so Python, curl and browsers refuse it: add the current root",
+            files.ca.display()
+        )));
+    }
     let text =
         format!("The files are valid for {} node {} of {} until {until}.", info.kind, info.id, info.trust);
     let json = json!({ "kind": info.kind, "id": info.id, "trust": info.trust, "expires_at": expires_at });

@@ -101,8 +101,9 @@ fn has_built_in_ca(report: &SecurityReport) -> bool {
 fn row(node: &NodeSecurityStatus) -> Vec<String> {
     let cells = node.report.as_ref().map_or(["-"; 5].map(str::to_owned), |report| {
         let built_in = has_built_in_ca(report).then(|| report.stage.to_string());
-        let external =
-            report.external.as_ref().map(|external| format!("root {}", abbreviated(external.root_sha256)));
+        let external = report.external.as_ref().map(|external| {
+            format!("root {} ({} trusted)", abbreviated(external.root_sha256), external.roots.len())
+        });
         let cas: Vec<String> = built_in.into_iter().chain(external).collect();
         [
             if report.enforced { "yes" } else { "no" }.to_owned(),
@@ -149,7 +150,7 @@ mod tests {
             faults,
             ["data node d3: its --ca-file lacks the root of another node's certificate: add that root"]
         );
-        assert_eq!(row(&status.nodes[0])[3], "1, root ca978112ca1b");
-        assert_eq!(row(&status.nodes[2])[3], "root ca978112ca1b");
+        assert_eq!(row(&status.nodes[0])[3], "1, root ca978112ca1b (2 trusted)");
+        assert_eq!(row(&status.nodes[2])[3], "root ca978112ca1b (1 trusted)");
     }
 }

@@ -184,11 +184,11 @@ fn reasons(node: &str, report: &SecurityReport, day_ms: u64) -> Vec<Issue> {
                     Remedy::ShowSecurity,
                 ),
             };
-            notice(
-                Code::CertificateEnds,
-                format!("{what} of {node} is valid only until {}", end.expires_at.to_rfc3339()),
-            )
-            .remedy(advice, remedy)
+            // No node renews an external CA's certificate by itself, and some clients refuse it from now on.
+            let has_expired = end.warn_at.is_some() && end.expires_at < view::time(day_ms);
+            let status = if has_expired { HealthStatus::Degraded } else { HealthStatus::Healthy };
+            let detail = format!("{what} of {node} is valid only until {}", end.expires_at.to_rfc3339());
+            Issue::new(Code::CertificateEnds, status, detail).remedy(advice, remedy)
         });
     let fault = report.fault.iter().map(|fault| {
         notice(Code::SecurityFiles, Message::sentence(format!("{node}: {fault}")))

@@ -176,8 +176,8 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_
          meanwhile",
         some(&alive)
     );
-    let advice =
-        "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
+    let advice = "After a crash this clears within seconds. Otherwise repair their connection to the control nodes. Their logs say \
+                  why it fails, for example for a certificate";
     Some(Issue::new(Code::HeardByOthers, Degraded, detail).about(alive).drain(advice, blockers))
 }
 

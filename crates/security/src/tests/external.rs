@@ -319,3 +319,24 @@ fn roster_of_the_built_in_ca_has_no_new_fields() {
     let json = serde_json::to_string(&Roster::default()).unwrap();
     assert_eq!(json, r#"{"revision":0,"enforced":false,"tokens":[],"keys":{}}"#);
 }
+
+#[test]
+fn joined_files_lose_no_certificate() {
+    let company = Company::new("acme");
+    let files = company.issue("d1", &d1());
+    let chain = Certificate::all_of(&fs::read_to_string(&files.certificate).unwrap()).unwrap();
+    let next = Company::new("next").pki.root_pem();
+    for joint in ["", "\n\u{feff}"] {
+        fs::write(&files.ca, [next.trim_end(), &company.pki.root_pem()].join(joint)).unwrap();
+        fs::write(&files.certificate, [chain[0].pem().trim_end(), &chain[1].pem()].join(joint)).unwrap();
+        assert_eq!(files.read(Expected::Any, now_ms()).unwrap().info.roots.len(), 2, "{joint:?}");
+    }
+}
+
+#[test]
+fn chain_that_no_handshake_can_carry_is_refused() {
+    let company = Company::new("acme");
+    let files = company.issue("d1", &d1());
+    fs::write(&files.certificate, fs::read_to_string(&files.certificate).unwrap().repeat(100)).unwrap();
+    assert_problems(&files, &["tls.crt: has more than 60 KiB"]);
+}

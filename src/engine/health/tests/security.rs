@@ -1,6 +1,7 @@
 //! Tests of the findings about certificates of an external CA, and about a rotation of the built-in one.
 
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::{
     CaPhase, CertificateEnd, Digest, ExternalReport, SecurityReport, Stage, Trust,
@@ -53,6 +54,8 @@ fn expiry_is_reported_from_the_certificates_own_warning_time() {
         let found = findings(&report, &SETTLED, warn_ms + 1);
         assert_eq!(found[0].code, "certificate_ends");
         assert!(found[0].advice.contains("issuer"), "{found:?}");
+        assert_eq!(found[0].status, HealthStatus::Healthy);
+        assert_eq!(findings(&report, &SETTLED, until_ms + 1)[0].status, HealthStatus::Degraded);
     }
     let built_in = report_with("node", None, 90 * DAY_MS);
     assert_eq!([75, 77].map(|day| findings(&built_in, &SETTLED, day * DAY_MS).len()), [0, 1]);
