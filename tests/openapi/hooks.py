@@ -13,10 +13,11 @@ def before_call(context, case, kwargs):
             if isinstance(case.body.get(field), str):
                 case.body[field] = os.environ["OWN_URL"]
     # For a date-time that may be null, schemathesis draws an empty string, and takes it for valid.
-    if case.path.endswith("/heartbeat") and case.meta.generation.mode.is_positive and isinstance(case.body, dict):
-        for record in (case.body.get("collections") or {}).get("records", []):
-            if record.get("purge_at") == "":
-                record["purge_at"] = "2030-01-01T00:00:00Z"
+    if case.path.endswith(("/heartbeat", "/roster")) and case.meta.generation.mode.is_positive and isinstance(case.body, dict):
+        for record in [*(case.body.get("collections") or {}).get("records", []), *case.body.get("certificates", [])]:
+            for field in ("purge_at", "warn_at"):
+                if record.get(field) == "":
+                    record[field] = "2030-01-01T00:00:00Z"
     # OpenAPI can't say that one of two query parameters is required.
     if (case.method.upper(), case.path) == ("GET", "/v1/route") and not {"key", "partition"} & set(case.query or {}):
         case.query = {**(case.query or {}), "key": "k"}

@@ -19,6 +19,11 @@ const MAX_LABEL_BYTES: usize = 63;
 /// A DNS name has at most 253 bytes, and must have room for `ID.control.` before the domain.
 const MAX_DOMAIN_BYTES: usize = 253 - MAX_LABEL_BYTES - ".control.".len();
 
+/// The normalized forms of a [`Trust`].
+#[cfg(feature = "schema")]
+const PATTERN: &str =
+    r"^(t[a-z0-9]{0,62}|([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?)$";
+
 /// The role in a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -57,9 +62,14 @@ impl fmt::Display for NodeKind {
     }
 }
 
-/// The id that all certificates of one cluster contain: random with the built-in CA, or else a domain. It stays the same across CA rotations.
+/// The id that all certificates of one cluster contain: random with the built-in CA, or else a domain. It stays the same across CA
+/// rotations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(extend("pattern" = PATTERN, "maxLength" = MAX_DOMAIN_BYTES))
+)]
 #[serde(try_from = "String")]
 pub struct Trust(String);
 
@@ -80,9 +90,9 @@ impl Trust {
     fn parse_domain(text: &str) -> Result<Self, &'static str> {
         let text = text.trim();
         let text = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-        // A name that ends in a number would be taken for an IP address.
+        // The last label begins with a letter, so that the name is not taken for an IP address (RFC 1123, section 2.1).
         let ends_in_word =
-            text.rsplit_once('.').is_some_and(|(_, last)| !last.bytes().all(|byte| byte.is_ascii_digit()));
+            text.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
         if ends_in_word && text.len() <= MAX_DOMAIN_BYTES && text.split('.').all(is_label) {
             Ok(Self(text))
         } else {

@@ -163,8 +163,8 @@ def _parse_trust(value: object) -> Optional[str]:
         return text if re.fullmatch("t[a-z0-9]{0,62}", text) else None
     domain = text.removesuffix(".")
     labels = domain.split(".")
-    # A name that ends in a number would be taken for an IP address.
-    is_name = len(labels) > 1 and not labels[-1].isdigit() and all(re.fullmatch(_LABEL, label) for label in labels)
+    # The last label begins with a letter, so that the name is not taken for an IP address.
+    is_name = len(labels) > 1 and labels[-1][:1].isalpha() and all(re.fullmatch(_LABEL, label) for label in labels)
     return domain if is_name and len(domain) <= _MAX_DOMAIN else None
 
 
